@@ -20,6 +20,7 @@ from flask_migrate import Migrate
 from flask_sqlalchemy import SQLAlchemy
 from gevent import Timeout, idle, monkey
 from gevent.threadpool import ThreadPoolExecutor as RealThreads
+from sqlalchemy import orm
 
 from restante.accounts.origins import AllowedOrigins
 from restante.audit.repeats import RepeatSummarizer
@@ -53,13 +54,14 @@ from restante.notifications.console_feed import ChangedTopics, ConsoleStream
 from restante.notifications.hub import Hub
 from restante.notifications.presence import PresenceBuffer
 from restante.notifications.streams import OpenStreams
+from restante.session import Session
 from restante.sources.refusals import RefusalCounter
 from restante.sources.secrets import SourceSecrets
 from restante.stats.counters import CounterBuffer
 from restante.storage.engine import configure_engine, engine_options
 from restante.storage.group_commit import GroupCommitter
 from restante.storage.tables import metadata
-from restante.storage.transaction import Database, Session
+from restante.storage.transaction import Database
 from restante.webhooks.challenger import Challenger
 from restante.webhooks.secrets import CallbackSecrets
 from restante_server.config import Settings
@@ -284,7 +286,7 @@ def _install_console_extensions(app: Flask) -> None:
 def run_in_db_session(work: Callable[[Session], T]) -> T:
     """Run `work` in one transaction on `db.session`, with the retries and hooks of `Database.run`."""
 
-    def open_session(info: dict[Any, Any]) -> Session:
+    def open_session(info: dict[Any, Any]) -> orm.Session:
         db.session.remove()
         return db.session(info=info)
 

@@ -12,7 +12,6 @@ from typing import Any, TypeVar
 
 import orjson
 from sqlalchemy import insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus, set_status
 from restante.accounts.operators import Administrator
@@ -37,6 +36,7 @@ from restante.lifecycle import State
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
 from restante.quarantine import redrive
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, new_id
 from restante.storage.tables.accounts import granted_scope, principal, project, tenant
@@ -195,7 +195,7 @@ class Mailbox:
     def set_limits(self, **columns: Any) -> None:
         """Update the agent's row: `paused`, `max_in_flight`, `max_pending` or `status`."""
         statement = update(principal).where(principal.c.principal_id == self.id).values(columns)
-        self.run(lambda session: session.connection().execute(statement))
+        self.run(lambda session: session.execute(statement))
 
     def removing(self) -> Callable[[Session], object]:
         """Return the work that removes the agent. A triage job then cancels its events."""
@@ -302,16 +302,16 @@ class Mailbox:
     def row(self, event_id: bytes) -> Any:
         """Return the event's inbox row, or None."""
         query = select(agent_inbox).where(agent_inbox.c.event_id == event_id)
-        return self.run(lambda session: session.connection().execute(query).first())
+        return self.run(lambda session: session.execute(query).first())
 
     def state(self, event_id: bytes) -> State | None:
         """Return the stored state of an inbox or scheduled event, or None."""
         row = self.row(event_id)
         if row is None:
             query = select(scheduled_event).where(scheduled_event.c.event_id == event_id)
-            row = self.run(lambda session: session.connection().execute(query).first())
+            row = self.run(lambda session: session.execute(query).first())
         return None if row is None else State(row.state)
 
     def inbox_row(self) -> Any:
         query = select(inbox).where(inbox.c.recipient_id == self.id)
-        return self.run(lambda session: session.connection().execute(query).one())
+        return self.run(lambda session: session.execute(query).one())

@@ -22,9 +22,10 @@ from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
+from restante.session import Session
 from restante.storage.engine import make_engine
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.transaction import Database, Session
+from restante.storage.transaction import Database
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.servers import Server

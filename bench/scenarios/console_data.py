@@ -22,6 +22,7 @@ from restante.accounts.operators import Operator
 from restante.audit.chain import entry_hash
 from restante.coordination.assignments import AssignmentState
 from restante.lifecycle import Status
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.ids import Prefix, decode_id, encode_id, new_ids
@@ -32,7 +33,6 @@ from restante.storage.tables.inbox import agent_inbox, event_content, event_corr
 from restante.storage.tables.questions import answer, answerer
 from restante.storage.tables.stats import arrival_mark
 from restante.storage.tables.webhooks import callback_attempt
-from restante.storage.transaction import Session
 from tests.blueprints.console.support.questions import ask
 from tests.blueprints.support.resources import Resources
 from tests.blueprints.support.route_requests import ALL_VERBS
@@ -127,7 +127,7 @@ def seed_tenant(world: World, home: Resources, events: int, *, agents: int = AGE
     run(lambda s: write_sample_history(s, tenant_id))
     room_id = decode_id(Prefix.ROOM, home.ids.room_id)
     posts = update(room).where(room.c.room_id == room_id).values(last_number=counts["posts"])
-    run(lambda s: s.connection().execute(posts))
+    run(lambda s: s.execute(posts))
     with world.state.database.engine.connect() as connection:
         names = connection.execute(text("SHOW TABLES")).scalars().all()
         connection.execute(text(f"ANALYZE TABLE {', '.join(names)}")).all()
@@ -147,7 +147,7 @@ def seed_questions(world: World, person: Operator) -> str:
         ),
     )
     values = {"r": agent_id, "o": person.id, "email": person.email}
-    run(lambda s: [s.connection().execute(text(statement), values) for statement in statements])
+    run(lambda s: [s.execute(text(statement), values) for statement in statements])
     asker = world.service("acme", "asker", ["tenant:events:publish"])
     recipient = Caller(world.client, encode_id(Prefix.AGENT, agent_id), secret="")
     ids = [ask(asker, recipient, report=[]) for _ in range(FULL_PAGE)]
@@ -299,7 +299,7 @@ def _assignment_rows(run: Any, home: Resources, count: int) -> Iterator[dict[str
     query = select(assignment).where(
         assignment.c.assignment_id == decode_id(Prefix.ASSIGNMENT, home.ids.assignment_id)
     )
-    template = dict(run(lambda s: s.connection().execute(query).mappings().one()))
+    template = dict(run(lambda s: s.execute(query).mappings().one()))
     for number, assignment_id in enumerate(new_ids(count)):
         state = AssignmentState.COMPLETED if number % 50 else AssignmentState.UNROUTABLE
         yield template | {
@@ -328,7 +328,7 @@ def _audit_rows(
 ) -> Iterator[dict[str, Any]]:
     """Yield valid entries for the tenant's audit chain, then move the head of the chain."""
     is_chain = audit_chain.c.chain_id == tenant_id
-    chain = run(lambda s: s.connection().execute(select(audit_chain).where(is_chain)).one())
+    chain = run(lambda s: s.execute(select(audit_chain).where(is_chain)).one())
     previous, now = chain.last_hash, run(database_now)
     for number, entry_id in enumerate(new_ids(count)):
         row = {
@@ -349,9 +349,9 @@ def _audit_rows(
         previous = row["entry_hash"] = entry_hash(row)
         yield row
     last = {"last_number": chain.last_number + count, "last_hash": previous}
-    run(lambda s: s.connection().execute(update(audit_chain).where(is_chain).values(**last)))
+    run(lambda s: s.execute(update(audit_chain).where(is_chain).values(**last)))
 
 
 def _insert(run: Any, table: Table, rows: Iterator[dict[str, Any]]) -> None:
     while batch := list(islice(rows, INSERT_BATCH)):
-        run(lambda s, batch=batch: s.connection().execute(insert(table), batch))
+        run(lambda s, batch=batch: s.execute(insert(table), batch))

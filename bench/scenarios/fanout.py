@@ -26,12 +26,13 @@ from restante.accounts.tenants import create_tenant
 from restante.coordination.posts import add_post
 from restante.coordination.rooms import MAX_MEMBERS, create_room
 from restante.permissions.principal import Principal
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.ids import new_id
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.inbox import inbox
-from restante.storage.transaction import Database, Session
+from restante.storage.transaction import Database
 from restante_server.serving.worker import GC_THRESHOLD
 from tests.support.servers import Server
 
@@ -131,5 +132,5 @@ def _create_author_and_members(session: Session) -> tuple[Principal, list[bytes]
         inbox: [{"recipient_id": m, "tenant_id": tenant.id, "epoch": new_id()} for m in members],
     }
     for table, rows in tables.items():
-        session.connection().execute(insert(table), rows)
+        session.execute(insert(table), rows)
     return build_producer(tenant.id, new_id(), load_projects(session, tenant.id)), members

@@ -30,10 +30,11 @@ from restante.accounts.tenants import create_tenant
 from restante.context import EngineContext, Limits
 from restante.inbox.leasing.in_flight import InFlightEstimator
 from restante.inbox.read import ReadRequest, read_page
+from restante.session import Session
 from restante.storage.engine import make_engine
 from restante.storage.ids import new_id
 from restante.storage.tables import inbox as inbox_tables
-from restante.storage.transaction import Database, Session
+from restante.storage.transaction import Database
 from tests.factories import Mailbox, Tenant
 from tests.query_plans.large_inbox import Amounts, Large, fill
 from tests.query_plans.plans import cost_of, faults

@@ -20,9 +20,9 @@ from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import principal
-from restante.storage.transaction import Session
 
 AGENT_SCOPES = tuple(
     f"agent:{PROJECT}:{action}" for action in ("read", "claim", "publish", "memory")
@@ -159,7 +159,7 @@ def _create_tenant(session: Session) -> tuple[EnrolledClient, list[EnrolledClien
         create_agent(session, tenant_id, name=f"agent-{n}", grants=AGENT_SCOPES)
         for n in range(AGENTS)
     ]
-    session.connection().execute(
+    session.execute(
         update(principal).where(principal.c.principal_id == agents[SENDERS + 2].id).values(a2a=True)
     )
     return service, agents

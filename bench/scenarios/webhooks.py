@@ -105,7 +105,7 @@ def _register_callbacks(hooks: Hooks, paths: list[str]) -> tuple[list[Mailbox], 
         inboxes.append(tenants[number % TENANTS].agent(verbs=VERBS))
         callbacks.append(hooks.active(inboxes[-1], url=f"https://localhost:{path}"))
         # Reset the rate limit on challenges.
-        hooks.database.run(lambda s: s.connection().execute(delete(callback_challenge)))
+        hooks.database.run(lambda s: s.execute(delete(callback_challenge)))
     return inboxes, callbacks
 
 

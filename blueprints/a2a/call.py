@@ -14,7 +14,7 @@ from restante.a2a.agents import Channel, open_channel
 from restante.a2a.errors import A2AError
 from restante.auth.authenticator import Caller
 from restante.permissions.protocols import AgentProtocol, ProtocolDisabled
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante_server.extensions import AppState
 
 T = TypeVar("T")

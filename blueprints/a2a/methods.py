@@ -25,7 +25,7 @@ from restante.a2a.agents import Channel
 from restante.a2a.errors import PushNotSupported, UnsupportedOperation
 from restante.a2a.tasks import Task
 from restante.a2a.views import Json, read_task, serialize_task, serialize_tasks
-from restante.storage.transaction import Session
+from restante.session import Session
 
 MAX_WAIT_SECONDS = 29.5
 """How long SendMessage blocks, so that it responds within 30 seconds. An agent can be offline."""

@@ -29,7 +29,7 @@ from restante.errors import OutcomeUnknown, Overloaded, RateLimited, RestanteErr
 from restante.notifications.notify import OUTCOME
 from restante.notifications.streams import MAX_STREAMS_PER_AGENT, EndReason, Stream
 from restante.quotas.limits import Quota
-from restante.storage.transaction import Session
+from restante.session import Session
 
 INTERNAL_ERROR = -32603
 MAX_FAILED_READS = 3

@@ -33,8 +33,8 @@ from restante.accounts.tenants import MAX_PENDING
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.questions.answerers import MAX_ANSWERERS, change_agent_and_answerers, list_answerers
+from restante.session import Session
 from restante.storage.pagination import Page
-from restante.storage.transaction import Session
 
 router = Router(admin, tag="Agents", changes=Affects.AGENTS)
 

@@ -17,8 +17,8 @@ from restante.accounts.names import resolve_agent_id
 from restante.coordination.reassign import reassign
 from restante.errors import EventFinal
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.transaction import Session
 
 router = Router(admin, tag="Assignments", changes=Affects.ASSIGNMENTS)
 

@@ -17,8 +17,8 @@ from restante.accounts.names import find_agent_id_by_name
 from restante.audit.entries import Action
 from restante.audit.listing import StoredEntry, list_entries
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.transaction import Session
 
 router = Router(admin, tag="Audit log")
 

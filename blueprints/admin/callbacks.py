@@ -24,7 +24,7 @@ from blueprints.api.fields import ListQuery, ReasonText, RequestModel
 from blueprints.api.responses import NextPageToken, PageItems, ResponseModel
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed
 from restante.permissions.roles import Permission
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante.webhooks.approval import MAX_REASON_LENGTH, apply_decision
 from restante.webhooks.attempts import list_attempts
 from restante.webhooks.callbacks import (

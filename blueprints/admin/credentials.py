@@ -32,7 +32,7 @@ from restante.auth.credentials import (
 from restante.errors import TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
-from restante.storage.transaction import Session
+from restante.session import Session
 
 router = Router(admin, tag="Credentials", changes=Affects.AGENTS)
 

@@ -17,8 +17,8 @@ from blueprints.api.responses import ResponseModel
 from restante.erasure import agents, events
 from restante.permissions.roles import Permission
 from restante.quarantine.jobs import read_job
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.transaction import Session
 
 router = Router(admin, tag="Publishing", changes=Affects.ERASURE)
 

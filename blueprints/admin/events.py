@@ -26,8 +26,8 @@ from restante.permissions.roles import Permission
 from restante.quarantine.jobs import TriageAction, TriageRequest
 from restante.quarantine.republish import republish
 from restante.quarantine.waiting_events import WaitingFilter
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.transaction import Session
 
 router = Router(admin, tag="Publishing", changes=Affects.EVENTS)
 

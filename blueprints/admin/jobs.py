@@ -17,8 +17,8 @@ from blueprints.api.idempotency import run_once
 from blueprints.api.responses import EventId, ResponseModel, UtcTimestamp
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.transaction import Session
 
 router = Router(admin, tag="Jobs", changes=Affects.QUARANTINE)
 

@@ -25,7 +25,7 @@ from restante.accounts.projects import list_projects as load_projects
 from restante.errors import RecipientRefused
 from restante.permissions.principal import DEFAULT_MAX_HOPS
 from restante.permissions.roles import Permission
-from restante.storage.transaction import Session
+from restante.session import Session
 
 router = Router(admin, tag="Projects")
 

@@ -49,8 +49,8 @@ from restante.quarantine.causes import FailureCause, list_groups
 from restante.quarantine.jobs import TriageAction, TriageRequest
 from restante.quarantine.listing import COUNT_CAP, list_quarantined
 from restante.quarantine.selection import FailureFilter
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.transaction import Session
 
 router = Router(admin, tag="Quarantine", changes=Affects.QUARANTINE)
 

@@ -19,7 +19,7 @@ from restante.accounts.grants import get_grants
 from restante.accounts.services import add_service
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
-from restante.storage.transaction import Session
+from restante.session import Session
 
 router = Router(admin, tag="Services")
 

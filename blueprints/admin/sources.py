@@ -18,11 +18,11 @@ from restante.accounts.names import MAX_NAME_LENGTH
 from restante.errors import RecipientRefused
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
+from restante.session import Session
 from restante.sources import manage
 from restante.sources.counts import Outcome
 from restante.sources.schemes import Scheme
 from restante.sources.secrets import MAX_SECRET_LENGTH
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 router = Router(admin, tag="Sources", changes=Affects.SOURCES)

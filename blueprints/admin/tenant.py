@@ -17,7 +17,7 @@ from restante.accounts.redaction import MAX_RULE_LENGTH, MAX_RULES
 from restante.accounts.tenants import MAX_PENDING, change_settings, read_settings
 from restante.permissions.roles import Permission
 from restante.quotas.limits import DEFAULT_LIMITS
-from restante.storage.transaction import Session
+from restante.session import Session
 
 router = Router(admin, tag="Tenant")
 

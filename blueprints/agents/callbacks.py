@@ -30,7 +30,7 @@ from restante.auth.denials import DeniedRequest
 from restante.egress.url import Target
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed, ValidationFailed
 from restante.permissions.scopes import ScopeAction
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante.webhooks import registration
 from restante.webhooks.attempts import list_own_attempts
 from restante.webhooks.callbacks import (

@@ -46,8 +46,8 @@ from restante.inbox.leasing.claim_id import list_live_claims
 from restante.inbox.leasing.settle import release_consumer
 from restante.inbox.summary import COUNT_CAP
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage.clock import format_timestamp
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 router = Router(agents, tag="Claims", changes=Affects.EVENTS)

@@ -51,8 +51,8 @@ from restante.errors import (
 )
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.transaction import Session
 
 router = Router(agents, tag="Memory", changes=Affects.MEMORY)
 

@@ -35,8 +35,8 @@ from restante.inbox.leasing.commit import commit_through
 from restante.inbox.read import ReadRequest, read_event, read_page
 from restante.inbox.stats import load_stats
 from restante.permissions.scopes import SLUG, ScopeAction
+from restante.session import Session
 from restante.storage.ids import Prefix
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 router = Router(agents, tag="Inbox", changes=Affects.EVENTS)

@@ -20,8 +20,8 @@ from restante.accounts.enrollment import require_fresh_token
 from restante.auth.signatures.signing_keys import list_live_keys, revoke_key
 from restante.errors import TokenTooOld, TooManyKeys
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage.ids import Prefix
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 router = Router(agents, tag="Signing keys", changes=Affects.AGENTS)

@@ -16,7 +16,7 @@ from blueprints.api.fields import PageToken, QueryLimit, QueryModel
 from blueprints.api.responses import NextPageToken, ResponseModel
 from restante.coordination.state import read_state
 from restante.permissions.scopes import ScopeAction
-from restante.storage.transaction import Session
+from restante.session import Session
 
 router = Router(agents, tag="Inbox")
 

@@ -47,9 +47,9 @@ from restante.notifications.streams import EndReason, FinalFrame, OpenStreams, S
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.quotas.limits import Quota
+from restante.session import Session
 from restante.storage.clock import to_unix_time
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 router = Router(agents, tag="Notifications", changes=Affects.AGENTS)

@@ -62,8 +62,8 @@ from restante.inbox.publishing.publication import Publication, serialize_publish
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 router = Router(agents, tag="Claims", changes=Affects.TURN)

@@ -58,8 +58,9 @@ from restante.errors import (
 )
 from restante.notifications.console_feed import Topic
 from restante.permissions.principal import ActionNotAllowed
+from restante.session import Session
 from restante.storage.group_commit import Operation, Postponed
-from restante.storage.transaction import MAX_ATTEMPTS, Session
+from restante.storage.transaction import MAX_ATTEMPTS
 from restante_server.extensions import app_state, run_in_db_session
 
 Function = TypeVar("Function", bound=Callable[..., Any])

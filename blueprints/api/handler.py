@@ -13,7 +13,7 @@ from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.fields import QueryModel
 from blueprints.api.idempotency import REPLAY_HEADERS
 from blueprints.api.responses import ResponseModel
-from restante.storage.transaction import Session
+from restante.session import Session
 
 
 class Handler:

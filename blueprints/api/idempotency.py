@@ -17,7 +17,7 @@ from restante.inbox.publishing.idempotency import (
     store_result,
 )
 from restante.inbox.publishing.publication import hash_key
-from restante.storage.transaction import Session
+from restante.session import Session
 
 Result = TypeVar("Result")
 

@@ -12,7 +12,7 @@ from blueprints.console.user import current_user
 from restante.accounts.operators import Operator
 from restante.auth.login.drafts import Draft, read_draft, save_draft
 from restante.auth.login.sessions import SignedIn
-from restante.storage.transaction import Session
+from restante.session import Session
 
 DRAFT_FIELD = "draft"
 TRIAGE_FORMS = {

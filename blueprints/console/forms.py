@@ -15,7 +15,7 @@ from blueprints.console.filters import full_stop
 from blueprints.console.user import current_user
 from restante.errors import IdempotencyKeyReused, RestanteError, ValidationFailed
 from restante.inbox.publishing.idempotency import replay_or_reserve, request_hash, store_result
-from restante.storage.transaction import Session
+from restante.session import Session
 
 FORM_KEY_FIELD = "form_key"
 _MAX_FORM_KEY_LENGTH = 64

@@ -39,7 +39,9 @@ from restante.auth.login.sessions import find_timed_out_operator
 from restante.errors import NotFound, RestanteError
 from restante.notifications.console_feed import Topic
 from restante.permissions.roles import RULES, Permission, SudoRequired, permission_error
-from restante.storage.transaction import Session, after_commit
+from restante.session import Session
+from restante.storage.session import OrmSession
+from restante.storage.transaction import after_commit
 from restante_server.extensions import app_state, db, htmx, login_manager, run_in_db_session
 
 View = Callable[..., Response | RestanteError]
@@ -291,7 +293,7 @@ def require_sudo(session: Session) -> SudoRequired:
 
 def _handle_invalid_session() -> Response:
     """Redirect to the sign-in page. If the session has just expired, save the submitted form."""
-    session = db.session()
+    session = OrmSession(db.session())
     operator = find_timed_out_operator(session, read_cookie(request, SESSION_COOKIE) or "")
     next_url = None if operator is None else _save_interrupted_form(session, operator)
     return _redirect_to_sign_in(next_url)

@@ -21,6 +21,7 @@ from restante.accounts.projects import load_projects
 from restante.lifecycle import Status
 from restante.reporting.alerts import is_offline
 from restante.reporting.inboxes import InboxOverview
+from restante.session import Session
 from restante.stats.counters import ActivityCounts
 from restante.stats.drain import WINDOW, DrainEstimate, Trend, estimate_drain
 from restante.stats.series import (
@@ -36,7 +37,6 @@ from restante.stats.series import (
 from restante.stats.slots import MINUTE
 from restante.stats.tenant_history import MAX_SAMPLE_AGE
 from restante.storage.clock import database_now
-from restante.storage.transaction import Session
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,8 +18,8 @@ from blueprints.console.responses import (
 from blueprints.console.user import current_user
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import QuarantineSpike, find_spike, has_kept_spiking
+from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.transaction import Session
 
 blueprint = Blueprint("incident", __name__)
 

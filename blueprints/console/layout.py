@@ -39,8 +39,8 @@ from restante.questions.listing import COUNT_CAP as QUESTION_COUNT_CAP
 from restante.questions.listing import count_open
 from restante.reporting.assignments import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.reporting.assignments import count_unroutable
+from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.transaction import Session
 from restante.webhooks.callbacks import COUNT_CAP as APPROVAL_COUNT_CAP
 from restante.webhooks.callbacks import count_callbacks
 

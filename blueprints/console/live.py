@@ -31,7 +31,7 @@ from restante.auth.login.sessions import Watcher
 from restante.errors import Overloaded, RestanteError
 from restante.notifications.console_feed import ALL_TOPIC_IDS, PLATFORM_ID, ConsoleStream
 from restante.notifications.streams import RECONNECT_DELAYS, EndReason, FinalFrame, Stream
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("live", __name__)

@@ -11,7 +11,7 @@ from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound
 from restante.permissions.principal import PrincipalKind
-from restante.storage.transaction import Session
+from restante.session import Session
 
 
 def load_names(session: Session, ids: Iterable[str | None]) -> dict[str, str]:

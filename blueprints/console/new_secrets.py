@@ -17,7 +17,7 @@ from blueprints.console.forms import previous_result, save_result
 from blueprints.console.guard import is_background_request
 from blueprints.console.responses import redirect
 from blueprints.console.sealed import seal, unseal
-from restante.storage.transaction import Session
+from restante.session import Session
 
 _LIFETIME = timedelta(minutes=1)
 _MAX_COOKIE_LENGTH = 1_000

@@ -10,8 +10,8 @@ from datetime import datetime, timedelta
 
 from blueprints.console.user import current_user
 from restante.crypto import DecryptionFailed, Encryptor
+from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.transaction import Session
 from restante.tokens import decode_base64url, encode_base64url
 from restante_server.extensions import app_state
 

@@ -23,8 +23,8 @@ from restante.reporting.id_search import Location, complete_event_id, locate
 from restante.reporting.key_scan import get_step_size
 from restante.reporting.name_search import find_by_name
 from restante.reporting.search_terms import EventValues, find_event_values
+from restante.session import Session
 from restante.storage.ids import Prefix
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state, htmx
 
 blueprint = SectionBlueprint("search", __name__, section="search")

@@ -45,7 +45,7 @@ from restante.auth.oauth.consent import Approval, LoginRequest
 from restante.auth.oauth.device_flow import validate_login_scopes
 from restante.auth.oauth.public_clients import PublicClient
 from restante.permissions.token_scopes import InvalidScope, drop_foreign_scopes, split_scopes
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante_server.extensions import app_state
 
 PATH = "/oauth/authorize"

@@ -30,7 +30,7 @@ from restante.auth.oauth.client_documents import get_document_host
 from restante.auth.oauth.device_flow import is_public_client
 from restante.auth.oauth.public_clients import PublicClient, find_registered_client
 from restante.errors import OutcomeUnknown, Overloaded, RateLimited, RestanteError
-from restante.storage.transaction import Session
+from restante.session import Session
 
 BASIC_CHALLENGE = f'Basic realm="{REALM}", charset="UTF-8"'
 

@@ -42,7 +42,7 @@ from restante.auth.denials import (
 )
 from restante.errors import RateLimited, TenantSuspended
 from restante.permissions.token_scopes import InvalidScope
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante_server.extensions import app_state
 
 TOKEN_PATH = "/oauth/token"

@@ -42,9 +42,9 @@ from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import check_recipients, report_addresses_as_given
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage.clock import from_unix_time
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("a2a_push", __name__, url_prefix="/api/v1/a2a")

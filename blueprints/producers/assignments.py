@@ -42,9 +42,9 @@ from restante.errors import (
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.transaction import Session
 
 router = Router(coordination, tag="Assignments", changes=Affects.ASSIGNMENTS)
 

@@ -16,7 +16,7 @@ from blueprints.producers.blueprint import coordination
 from blueprints.producers.publish import Presence
 from restante.context import PAGE_EXAMINED
 from restante.inbox.publishing import directory
-from restante.storage.transaction import Session
+from restante.session import Session
 
 router = Router(coordination, tag="Publishing")
 

@@ -11,7 +11,7 @@ from blueprints.api.responses import ResponseModel
 from blueprints.producers.blueprint import coordination
 from restante.accounts.grants import list_publishable_projects
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.storage.transaction import Session
+from restante.session import Session
 
 router = Router(coordination, tag="Publishing")
 

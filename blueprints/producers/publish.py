@@ -70,9 +70,10 @@ from restante.inbox.publishing.receipts import list_receipts as load_receipts
 from restante.inbox.waiting import NoOutcome
 from restante.lifecycle import CANCEL_REQUESTED
 from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.transaction import Session, run_before_commit
+from restante.storage.transaction import run_before_commit
 from restante_server.extensions import app_state
 
 PUBLISH_ERRORS = (RecipientRefused, *IDEMPOTENCY_PROBLEMS, InboxFull, PayloadTooLarge)

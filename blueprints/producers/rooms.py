@@ -42,9 +42,9 @@ from restante.coordination import posts, rooms
 from restante.errors import InboxFull, PayloadTooLarge, RecipientRefused
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 router = Router(coordination, tag="Rooms", changes=Affects.ROOMS)

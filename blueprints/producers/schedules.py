@@ -27,8 +27,8 @@ from restante.inbox.publishing.recipients import report_addresses_as_given, reso
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.schedules import manage
 from restante.schedules.cron import MAX_EXPRESSION_CHARACTERS
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 router = Router(coordination, tag="Schedules")

@@ -10,10 +10,10 @@ from orjson import dumps
 from blueprints.api.auth import public, requires
 from restante.errors import DatabaseRewound, RestanteError
 from restante.inbox.timers import oldest_due
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.failures import Refusal, classify
 from restante.storage.readiness import is_writable
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("health", __name__)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus
 from restante.accounts.grants import get_grants
@@ -13,6 +12,7 @@ from restante.errors import NotFound
 from restante.permissions.principal import NoSingleScope, Principal, Project
 from restante.permissions.protocols import AgentProtocol, parse_protocols
 from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.loading import RowLoader, converted
 from restante.storage.tables.a2a import a2a_task
@@ -112,7 +112,7 @@ def open_channel(session: Session, caller: Principal, public_id: str) -> Channel
         raise NotFound(_NOT_FOUND)
     if agent.is_removed:
         tasks = select(a2a_task.c.task_id).filter_by(caller_id=caller.id, agent_id=agent.id)
-        if session.connection().scalar(tasks.limit(1)) is None:
+        if session.scalar(tasks.limit(1)) is None:
             raise NotFound(_NOT_FOUND)
         return Channel(caller, agent.id, tuple(allowed), is_closed=True)
     grants = set(map(str, get_grants(session, agent.id)))

@@ -7,7 +7,6 @@ from dataclasses import astuple, dataclass
 from datetime import datetime
 
 from sqlalchemy import ColumnElement, func, select
-from sqlalchemy.orm import Session
 
 from restante.a2a.agents import Channel
 from restante.a2a.errors import InvalidParams
@@ -17,6 +16,7 @@ from restante.errors import PageTokenInvalid
 from restante.inbox.page_size import fit_page
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.timers import run_due
+from restante.session import Session
 from restante.storage import pagination
 from restante.storage.tables.a2a import a2a_task
 
@@ -61,19 +61,19 @@ def list_tasks(
             "filters."
         ) from None
     run_due(session, channel.agent_id, nowait=True)
-    conditions, connection = _build_conditions(channel, task_filter), session.connection()
+    conditions = _build_conditions(channel, task_filter)
     status_at, task_id = a2a_task.c.status_at, a2a_task.c.task_id
     query = select(a2a_task).where(*conditions).order_by(status_at.desc(), task_id.desc())
     if after is not None:
         last_at, last_id = datetime.fromisoformat(after[0]), bytes.fromhex(after[1])
         query = query.where(status_at <= last_at, (status_at < last_at) | (task_id < last_id))
-    tasks = [Task(**row._asdict()) for row in connection.execute(query.limit(limit + 1))]
+    tasks = [Task(**row._asdict()) for row in session.execute(query.limit(limit + 1))]
     fitting = fit_page(tasks[:limit], lambda task: task.stored_bytes)
     page, next_token = pagination.paginate(
         session, list_key, tasks, len(fitting), lambda task: [task.status_at, task.task_id]
     )
     count = select(func.count()).select_from(a2a_task).where(*conditions)
-    return TaskPage(page, next_token, connection.execute(count).scalar_one())
+    return TaskPage(page, next_token, session.execute(count).scalar_one())
 
 
 def _build_conditions(channel: Channel, task_filter: TaskFilter) -> list[ColumnElement[bool]]:

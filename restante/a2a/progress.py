@@ -11,7 +11,6 @@ from contextlib import suppress
 from dataclasses import replace
 
 from sqlalchemy import select, update
-from sqlalchemy.orm import Session
 
 from restante.a2a.agents import Channel
 from restante.a2a.errors import TaskNotCancelable
@@ -32,6 +31,7 @@ from restante.inbox import failures, timeline
 from restante.inbox.cancel import withdraw
 from restante.inbox.transitions import Change
 from restante.lifecycle import ENDED_STATES, State
+from restante.session import Session
 from restante.storage.tables.a2a import a2a_message
 from restante.storage.types import not_null
 
@@ -42,7 +42,7 @@ def update_tasks(session: Session, changes: Sequence[Change]) -> None:
     """Apply the new states of events to their tasks. This is one of `EngineContext.followers`."""
     if not (event_ids := {change.row.event_id for change in changes if change.row.has_task}):
         return
-    rows = session.connection().execute(
+    rows = session.execute(
         select(a2a_message.c.event_id, a2a_message.c.task_id).where(
             a2a_message.c.event_id.in_(sorted(event_ids)), a2a_message.c.is_open
         )
@@ -161,7 +161,7 @@ def _mention_unanswered(outcome: Outcome, count: int) -> Outcome:
 def _close_events(session: Session, event_ids: Collection[bytes]) -> None:
     """Stop following events."""
     for event_id in sorted(event_ids):
-        session.connection().execute(
+        session.execute(
             update(a2a_message).where(a2a_message.c.event_id == event_id).values(is_open=False)
         )
 

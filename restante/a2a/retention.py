@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import timedelta
 
 from sqlalchemy import delete, select
-from sqlalchemy.orm import Session
 
+from restante.session import Session
 from restante.storage.prune import retention_cutoff
 from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
 from restante.storage.tenant_status import not_suspended
@@ -24,9 +24,8 @@ def prune_tasks(session: Session) -> int:
     Returns:
         The number of deleted tasks.
     """
-    connection = session.connection()
     cutoff = retention_cutoff(session)
-    found = connection.execute(
+    found = session.execute(
         select(a2a_task.c.task_id)
         .where(a2a_task.c.idle_since < cutoff - ARCHIVE_MARGIN, not_suspended(a2a_task))
         .order_by(a2a_task.c.idle_since)
@@ -37,5 +36,5 @@ def prune_tasks(session: Session) -> int:
     for task_id in task_ids:
         # With a list of ids, the database may scan a small table and wait for other tasks' rows.
         for table in (a2a_message, a2a_entry, a2a_task):
-            connection.execute(delete(table).where(table.c.task_id == task_id))
+            session.execute(delete(table).where(table.c.task_id == task_id))
     return len(task_ids)

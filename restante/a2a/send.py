@@ -8,7 +8,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import insert, select
-from sqlalchemy.orm import Session
 
 from restante.a2a.agents import Channel
 from restante.a2a.errors import InvalidParams, UnsupportedOperation
@@ -34,6 +33,7 @@ from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publication import Publication, Published, hash_key
 from restante.inbox.publishing.publish import publish, write_events
 from restante.lifecycle import State
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.a2a import a2a_message
@@ -79,7 +79,7 @@ def send_message(
         open_events.update(find_open_events(session, [task.task_id]))
         lock_events(session, open_events)
     writer = lock_task(session, task.task_id) if message.task_id else create_task(session, task)
-    session.connection().execute(
+    session.execute(
         insert(a2a_message),
         {"event_id": event.event_id, "task_id": task.task_id, "is_open": True, **hashes},
     )
@@ -98,7 +98,7 @@ def _find_earlier_task(
 ) -> str | None:
     """Return the public id of the task that already has this message, or None."""
     query = select(a2a_message).where(a2a_message.c.key_hash == key_hash)
-    row = session.connection().execute(query).first()
+    row = session.execute(query).first()
     if row is None:
         return None
     if row.body_hash != body_hash:

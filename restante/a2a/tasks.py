@@ -17,7 +17,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import delete, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.a2a.agents import Channel
 from restante.a2a.errors import TaskNotFound
@@ -34,6 +33,7 @@ from restante.inbox import ordering
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.rows import select_by_event_id
 from restante.notifications.notify import notify_outcome
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
@@ -103,9 +103,7 @@ class Task:
 def find_task(session: Session, channel: Channel, public_id: str) -> Task:
     """Return one of the caller's tasks with the agent, without a lock. Raises TaskNotFound."""
     task_id = decode_id(Prefix.TASK, public_id) or bytes(16)
-    row = (
-        session.connection().execute(select(a2a_task).where(a2a_task.c.task_id == task_id)).first()
-    )
+    row = session.execute(select(a2a_task).where(a2a_task.c.task_id == task_id)).first()
     if (
         row is None
         or (row.caller_id, row.agent_id) != (channel.caller.id, channel.agent_id)
@@ -117,7 +115,7 @@ def find_task(session: Session, channel: Channel, public_id: str) -> Task:
 
 def find_open_events(session: Session, task_ids: Collection[bytes]) -> dict[bytes, bytes]:
     """Return the task id of each event that these tasks still follow, by event id."""
-    rows = session.connection().execute(
+    rows = session.execute(
         select(a2a_message.c.event_id, a2a_message.c.task_id).where(
             a2a_message.c.task_id.in_(sorted(task_ids)), a2a_message.c.is_open
         )
@@ -133,7 +131,7 @@ def lock_ordering_key(session: Session, task: Task) -> None:
 def lock_events(session: Session, event_ids: Collection[bytes]) -> None:
     """Lock events whose ordering keys are locked. Only a claim can be holding one of them."""
     if event_ids:
-        session.connection().execute(
+        session.execute(
             select_by_event_id(agent_inbox.c.state)
             .where(agent_inbox.c.event_id.in_(sorted(event_ids)))
             .with_for_update()
@@ -142,14 +140,14 @@ def lock_events(session: Session, event_ids: Collection[bytes]) -> None:
 
 def create_task(session: Session, task: Task) -> TaskWriter:
     """Insert a new task, and return a writer for its first entries."""
-    session.connection().execute(insert(a2a_task), asdict(task))
+    session.execute(insert(a2a_task), asdict(task))
     return TaskWriter(session, task)
 
 
 def lock_task(session: Session, task_id: bytes) -> TaskWriter:
     """Lock a task and return its writer. Raises TaskNotFound if the task has just been pruned."""
     query = select(a2a_task).where(a2a_task.c.task_id == task_id).with_for_update()
-    row = session.connection().execute(query).first()
+    row = session.execute(query).first()
     if row is None:
         raise TaskNotFound(encode_id(Prefix.TASK, task_id))
     return TaskWriter(session, Task(**row._asdict()))
@@ -189,16 +187,16 @@ class TaskWriter:
         """Write the new entries, and wake the requests and streams that follow the task."""
         if not self._entries:
             return
-        task, connection = self.task, self._session.connection()
-        connection.execute(insert(a2a_entry), self._entries)
-        connection.execute(
+        task = self.task
+        self._session.execute(insert(a2a_entry), self._entries)
+        self._session.execute(
             update(a2a_task)
             .where(a2a_task.c.task_id == task.task_id)
             .values({name: getattr(task, name) for name in _CHANGING_COLUMNS})
         )
         # An agent can claim and release an event any number of times.
         if task.state == TaskState.SUBMITTED and task.status_number > KEPT_RETRY_ENTRIES:
-            connection.execute(
+            self._session.execute(
                 delete(a2a_entry).where(
                     a2a_entry.c.task_id == task.task_id,
                     a2a_entry.c.number <= task.status_number - KEPT_RETRY_ENTRIES,

@@ -7,7 +7,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import ColumnElement, func, select, tuple_
-from sqlalchemy.orm import Session
 
 from restante.a2a.agents import Channel
 from restante.a2a.models import TaskState
@@ -16,6 +15,7 @@ from restante.inbox.answers import build_answered_by
 from restante.inbox.rows import select_by_event_id
 from restante.inbox.timers import run_due
 from restante.inbox.waiting import LOCKED_TIMER_SECONDS
+from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.tables.a2a import a2a_entry, a2a_message
 from restante.storage.tables.inbox import agent_inbox
@@ -38,9 +38,7 @@ def read_task(session: Session, channel: Channel, public_id: str) -> tuple[Task,
         return task, None
     event_ids = sorted(find_open_events(session, [task.task_id]))
     query = select_by_event_id(func.min(agent_inbox.c.due_at))
-    due_at = (
-        session.connection().execute(query.where(agent_inbox.c.event_id.in_(event_ids))).scalar()
-    )
+    due_at = session.execute(query.where(agent_inbox.c.event_id.in_(event_ids))).scalar()
     if due_at is None:
         return task, None
     if (seconds := (due_at - database_now(session)).total_seconds()) > 0:
@@ -72,7 +70,7 @@ def serialize_tasks(
     if include_artifacts:
         wanted |= ~is_history
     entries: dict[bytes, list[Any]] = {task.task_id: [] for task in tasks}
-    for entry in session.connection().execute(
+    for entry in session.execute(
         select(a2a_entry)
         .where(a2a_entry.c.task_id.in_(sorted(entries)), a2a_entry.c.body.is_not(None), wanted)
         .order_by(a2a_entry.c.task_id, a2a_entry.c.number)
@@ -89,7 +87,7 @@ def list_updates(session: Session, task: Task, after_number: int) -> list[Json]:
     """Return a stream's responses for the entries after `after_number`, up to the task's last."""
     if task.last_number <= after_number:
         return []
-    entries = session.connection().execute(
+    entries = session.execute(
         select(a2a_entry)
         .where(
             a2a_entry.c.task_id == task.task_id,
@@ -112,7 +110,7 @@ def _load_metadata(session: Session, tasks: Sequence[Task]) -> dict[bytes, Json]
     completed = [task.task_id for task in tasks if task.state == TaskState.COMPLETED]
     if not completed:
         return {}
-    rows = session.connection().execute(
+    rows = session.execute(
         select(a2a_message.c.task_id, answer.c.operator_id, answer.c.email)
         .outerjoin(answer, answer.c.event_id == a2a_message.c.event_id)
         .where(a2a_message.c.task_id.in_(completed))

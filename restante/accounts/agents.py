@@ -13,7 +13,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import insert, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, ClientStatus, find_client, lock_live_client
 from restante.accounts.enrollment import EnrolledClient, enroll_client
@@ -27,6 +26,7 @@ from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.errors import ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.accounts import principal
@@ -79,7 +79,7 @@ def create_agent(
             "a2a": a2a,
         },
     )
-    session.connection().execute(
+    session.execute(
         insert(inbox).values(
             recipient_id=agent.id,
             tenant_id=tenant_id,
@@ -265,6 +265,4 @@ def _check_changes(changes: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _update_agent(session: Session, agent: Client, row: Mapping[str, Any]) -> None:
-    session.connection().execute(
-        update(principal).where(principal.c.principal_id == agent.id).values(row)
-    )
+    session.execute(update(principal).where(principal.c.principal_id == agent.id).values(row))

@@ -11,11 +11,11 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from sqlalchemy import ColumnElement, delete, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.revocation import mark_revoked
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.loading import RowLoader, as_public_id
@@ -122,7 +122,7 @@ def cancel_unused_approvals(session: Session, operator_id: bytes) -> None:
     Otherwise such an approval could become a login after the operator's logins were reviewed.
     """
     device = device_authorization.c
-    session.connection().execute(
+    session.execute(
         update(device_authorization)
         .where(
             device.expires_at > database_now(session),
@@ -132,7 +132,7 @@ def cancel_unused_approvals(session: Session, operator_id: bytes) -> None:
         .values(status="denied")
     )
     code = authorization_code.c
-    session.connection().execute(
+    session.execute(
         delete(authorization_code).where(
             code.expires_at > database_now(session),
             code.approved_by == operator_id,

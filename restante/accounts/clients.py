@@ -12,7 +12,6 @@ from enum import StrEnum
 from typing import Any
 
 from sqlalchemy import Select, delete, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.names import find_client_id
 from restante.accounts.offboarding import close_inbox, pause_schedules, release_rooms
@@ -23,6 +22,7 @@ from restante.audit.entries import Action
 from restante.errors import NotFound
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import decode_id, encode_id
 from restante.storage.loading import RowLoader
@@ -142,9 +142,7 @@ def find_client(
         principal.c.kind == kind.value,
     )
     if locked:
-        session.connection().execute(
-            select(principal.c.principal_id).where(*conditions).with_for_update()
-        )
+        session.execute(select(principal.c.principal_id).where(*conditions).with_for_update())
     return CLIENTS.one(session, select_clients().where(*conditions))
 
 
@@ -229,15 +227,14 @@ def set_status(
         raise removed_error(kind)
     if status is ClientStatus.REMOVED and kind is PrincipalKind.AGENT:
         close_inbox(session, admin, client.id)
-    connection = session.connection()
     is_client = principal.c.principal_id == client.id
-    connection.execute(update(principal).where(is_client).values(status=status.value))
+    session.execute(update(principal).where(is_client).values(status=status.value))
     if status is not ClientStatus.ACTIVE:
         pause_schedules(session, admin, client.public_id)
     if status is ClientStatus.REMOVED:
         release_rooms(session, admin.tenant_id, client.id, client.public_id)
         mark_revoked(session, credential.c.principal_id == client.id, database_now(session))
-        connection.execute(delete(granted_scope).where(granted_scope.c.principal_id == client.id))
+        session.execute(delete(granted_scope).where(granted_scope.c.principal_id == client.id))
     action = _ACTIONS[kind, status]
     audit_reason = client.name if reason is None else f"{client.name}: {reason}"
     admin.record(session, action, client.public_id, reason=audit_reason)

@@ -12,7 +12,6 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from sqlalchemy import and_, bindparam, exists, insert, or_, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.grants import add_grants
 from restante.accounts.names import check_name, find_client_id
@@ -23,6 +22,7 @@ from restante.permissions.principal import CLIENT_KINDS, PrincipalKind
 from restante.permissions.scopes import Scope
 from restante.quotas.counts import lock_tenant, reserve_object
 from restante.quotas.limits import Quota
+from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
 from restante.storage.ids import decode_id, encode_id, new_id
 from restante.storage.tables.accounts import credential, principal
@@ -67,7 +67,7 @@ def add_client_secret(
 ) -> str:
     """Create and return a client secret. Only its hash is stored, so it cannot be read again."""
     secret = new_secret(_SECRET_PREFIX)
-    session.connection().execute(
+    session.execute(
         insert(credential).values(
             credential_id=credential_id or new_id(),
             principal_id=principal_id,
@@ -97,7 +97,7 @@ def load_live_credentials(
 ) -> Sequence[Any]:
     """Return an active client's unrevoked credentials of one kind: ids, `secret_hash`, `public_jwk`."""
     values = {"client": principal_id, "client_kind": kind.value, "of_kind": credential_kind}
-    return session.connection().execute(_SELECT_LIVE_CREDENTIALS, values).all()
+    return session.execute(_SELECT_LIVE_CREDENTIALS, values).all()
 
 
 def authenticate_client(
@@ -194,7 +194,7 @@ def enroll_client(
     )
     principal_id = new_id()
     with retry_on_duplicate():
-        session.connection().execute(
+        session.execute(
             insert(principal).values(
                 principal_id=principal_id,
                 tenant_id=tenant_id,

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from sqlalchemy import Select, delete, insert, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import NAME_INDEX_HINT, ClientStatus, find_client, lock_live_client
 from restante.accounts.operators import Administrator
@@ -32,6 +31,7 @@ from restante.permissions.scopes import (
     parse_scopes,
 )
 from restante.permissions.token_scopes import effective_scopes
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.loading import count_rows
 from restante.storage.pagination import Page, fetch_page
@@ -87,12 +87,12 @@ def add_grants(session: Session, principal_id: bytes, scopes: Iterable[Scope]) -
     """Grant scopes to a principal, which must not have any of them yet."""
     rows = [{"principal_id": principal_id, "scope": str(scope)} for scope in scopes]
     if rows:
-        session.connection().execute(insert(granted_scope), rows)
+        session.execute(insert(granted_scope), rows)
 
 
 def get_grants(session: Session, principal_id: bytes) -> frozenset[Scope]:
     """Return a principal's current grants."""
-    texts = session.connection().execute(
+    texts = session.execute(
         select(granted_scope.c.scope).where(granted_scope.c.principal_id == principal_id)
     )
     return parse_scopes(texts.scalars())
@@ -166,7 +166,7 @@ def replace_grants(
     if given:
         admin.require(Permission.GRANTS_WRITE)
     if withdrawn:
-        session.connection().execute(
+        session.execute(
             delete(granted_scope).where(
                 granted_scope.c.principal_id == agent.id,
                 granted_scope.c.scope.in_([str(scope) for scope in withdrawn]),
@@ -352,7 +352,7 @@ def load_grants_by_principal(
     """Return the current grants of several principals, by id."""
     grants: defaultdict[bytes, set[str]] = defaultdict(set)
     if ids:
-        rows = session.connection().execute(
+        rows = session.execute(
             select(granted_scope)
             # Without statistics, MySQL would scan all grants. The join makes it look up each id.
             .join_from(
@@ -393,7 +393,7 @@ def _filter_by_grant(
     """
     scopes = [str(ProjectScope(slug, verb)) for slug in slugs for verb in verbs]
     holders = select(granted_scope.c.principal_id).where(granted_scope.c.scope.in_(scopes))
-    holder_ids = session.connection().execute(holders.limit(MAX_ID_LOOKUPS + 1)).scalars().all()
+    holder_ids = session.execute(holders.limit(MAX_ID_LOOKUPS + 1)).scalars().all()
     if len(holder_ids) <= MAX_ID_LOOKUPS:
         return agents.where(principal.c.principal_id.in_(holder_ids)).with_hint(
             principal, "FORCE INDEX (PRIMARY)", "mysql"

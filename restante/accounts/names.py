@@ -7,11 +7,11 @@ import re
 from collections.abc import Iterable
 
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
 from restante.permissions.principal import CLIENT_KINDS, PrincipalKind
 from restante.permissions.scopes import SLUG
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import operator, principal, project
 from restante.storage.tables.schedules import schedule
@@ -88,7 +88,6 @@ def display_names(
     An operator's display name is their email address. A callback is named after its agent.
     """
     public_ids = {text for text in ids if text}
-    connection = session.connection()
     names: dict[str, str] = {}
     for prefixes, table, id_column, name_column in _NAME_SOURCES:
         public_by_id = {
@@ -99,7 +98,7 @@ def display_names(
         }
         if not public_by_id:
             continue
-        rows = connection.execute(
+        rows = session.execute(
             select(id_column.label("id"), name_column.label("name")).where(
                 id_column.in_(list(public_by_id)), table.c.tenant_id == tenant_id
             )
@@ -116,13 +115,13 @@ def find_agent_id_by_name(session: Session, tenant_id: bytes, name: str) -> byte
 def load_client_name(session: Session, principal_id: bytes) -> str:
     """Return the name of an agent or service that exists."""
     query = select(principal.c.name).where(principal.c.principal_id == principal_id)
-    return str(session.connection().execute(query).scalar_one())
+    return str(session.execute(query).scalar_one())
 
 
 def find_client_tenant_id(session: Session, principal_id: bytes) -> bytes | None:
     """Return the id of an agent's or a service's tenant, or None if there is no such client."""
     query = select(principal.c.tenant_id).where(principal.c.principal_id == principal_id)
-    return session.connection().execute(query).scalar()
+    return session.execute(query).scalar()
 
 
 def resolve_agent_id(session: Session, tenant_id: bytes, address: str) -> bytes:
@@ -145,8 +144,7 @@ def derive_unknown_id(name: str) -> bytes:
 
 def find_id_by_name(session: Session, tenant_id: bytes, name: str) -> str | None:
     """Return the public id of the operator, else agent, else service with this email or name."""
-    connection = session.connection()
-    row_id = connection.execute(
+    row_id = session.execute(
         select(operator.c.operator_id).where(
             operator.c.tenant_id == tenant_id, operator.c.email == name.lower()
         )
@@ -163,7 +161,7 @@ def find_client_id(
     session: Session, tenant_id: bytes, kind: PrincipalKind, name: str
 ) -> bytes | None:
     """Return the id of the agent or service with this name, even if it is removed, or None."""
-    rows = session.connection().execute(
+    rows = session.execute(
         select(principal.c.principal_id, principal.c.name).where(
             principal.c.tenant_id == tenant_id,
             principal.c.kind == kind.value,

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from sqlalchemy import delete, exists, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
 from restante.lifecycle import RECIPIENT_REMOVED
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.coordination import room, room_member, room_post
@@ -26,10 +26,9 @@ def pause_schedules(session: Session, admin: Administrator, creator: str) -> Non
 
     A schedule outlives the credential that created it, which may have been stolen.
     """
-    connection = session.connection()
     running = (schedule.c.created_by == creator, schedule.c.next_at.is_not(None))
-    ids = connection.scalars(select(schedule.c.schedule_id).where(*running).with_for_update()).all()
-    connection.execute(
+    ids = session.scalars(select(schedule.c.schedule_id).where(*running).with_for_update()).all()
+    session.execute(
         update(schedule)
         .where(*running)
         .values(next_at=None, due_at=None, paused_reason=CREATOR_INACTIVE, delayed_reason=None)
@@ -45,10 +44,10 @@ def close_inbox(session: Session, admin: Administrator, agent_id: bytes) -> None
     The update waits for concurrent publishers, so the job finds their events. `quarantine.runner`
     runs the job.
     """
-    connection, actor = session.connection(), admin.audit.actor
-    connection.execute(update(inbox).filter_by(recipient_id=agent_id).values(closed=True))
+    actor = admin.audit.actor
+    session.execute(update(inbox).filter_by(recipient_id=agent_id).values(closed=True))
     used = select(inbox.c.head + inbox.c.scheduled_total).where(inbox.c.recipient_id == agent_id)
-    if connection.scalar(used):
+    if session.scalar(used):
         now = database_now(session)
         job = insert(triage_job).values(
             job_id=new_id(),
@@ -62,7 +61,7 @@ def close_inbox(session: Session, admin: Administrator, agent_id: bytes) -> None
             created_at=now,
             due_at=now,
         )
-        connection.execute(job)
+        session.execute(job)
 
 
 def release_rooms(session: Session, tenant_id: bytes, client_id: bytes, public_id: str) -> None:
@@ -71,17 +70,16 @@ def release_rooms(session: Session, tenant_id: bytes, client_id: bytes, public_i
     Its own rooms are deleted at once if they have no members and no posts. Retention deletes the
     other rooms that are left without members.
     """
-    connection = session.connection()
     is_own, is_member = room.c.created_by == public_id, room_member.c.agent_id == client_id
     has_members = exists().where(room_member.c.room_id == room.c.room_id)
     has_posts = exists().where(room_post.c.room_id == room.c.room_id)
     rooms = select(room.c.room_id)
     found = rooms.where(room.c.tenant_id == tenant_id, is_own | has_members.where(is_member))
-    is_affected = room.c.room_id.in_(connection.scalars(found).all())
-    connection.execute(rooms.where(is_affected).with_for_update())
-    connection.execute(delete(room_member).where(is_member))
-    connection.execute(delete(room).where(is_affected, is_own, ~has_members, ~has_posts))
-    connection.execute(
+    is_affected = room.c.room_id.in_(session.scalars(found).all())
+    session.execute(rooms.where(is_affected).with_for_update())
+    session.execute(delete(room_member).where(is_member))
+    session.execute(delete(room).where(is_affected, is_own, ~has_members, ~has_posts))
+    session.execute(
         update(room)
         .where(is_affected, ~has_members, room.c.empty_since.is_(None))
         .values(empty_since=database_now(session))

@@ -15,7 +15,6 @@ from enum import StrEnum
 from typing import Any
 
 from sqlalchemy import Select, and_, delete, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import cancel_unused_approvals
 from restante.audit.chain import record
@@ -33,6 +32,7 @@ from restante.permissions.roles import (
     scopes_for_permission,
 )
 from restante.permissions.scopes import Scope, TenantScope
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.loading import RowLoader
@@ -122,7 +122,7 @@ def invite_operator(
         raise ValidationFailed.at("/email", f"must be unique, but {email} is already an operator")
     operator_id = new_id()
     with retry_on_duplicate():
-        session.connection().execute(
+        session.execute(
             insert(operator).values(
                 operator_id=operator_id,
                 tenant_id=tenant_id,
@@ -179,7 +179,7 @@ def get_operator(session: Session, operator_id: bytes) -> Operator:
 
 def lock_operator(session: Session, operator_id: bytes) -> Operator:
     """Lock the operator's row and return the operator, or raise NotFound."""
-    session.connection().execute(
+    session.execute(
         select(operator.c.operator_id)
         .where(operator.c.operator_id == operator_id)
         .with_for_update()
@@ -189,7 +189,7 @@ def lock_operator(session: Session, operator_id: bytes) -> Operator:
 
 def mark_signed_in(session: Session, account: Operator) -> bool:
     """Mark the operator as active and signed in. Return False if they have been disabled."""
-    result = session.connection().execute(
+    result = session.execute(
         update(operator)
         .where(
             operator.c.operator_id == account.id, operator.c.status != OperatorStatus.DISABLED.value
@@ -207,8 +207,7 @@ def disable_operator(
     audit: AuditContext = IN_PROCESS,
 ) -> None:
     """Disable an operator and delete their sessions and sign-in links, or raise NotFound."""
-    connection = session.connection()
-    result = connection.execute(
+    result = session.execute(
         update(operator)
         .where(operator.c.operator_id == operator_id, operator.c.tenant_id == tenant_id)
         .values(status=OperatorStatus.DISABLED.value)
@@ -216,7 +215,7 @@ def disable_operator(
     if not result.rowcount:
         raise NotFound
     for table in (operator_session, sign_in_link):
-        connection.execute(delete(table).where(table.c.operator_id == operator_id))
+        session.execute(delete(table).where(table.c.operator_id == operator_id))
     cancel_unused_approvals(session, operator_id)
     target = encode_id(Prefix.OPERATOR, operator_id)
     record(session, tenant_id, audit, Action.OPERATOR_DISABLE, target)
@@ -229,7 +228,7 @@ def enable_operator(
     if account.status is not OperatorStatus.DISABLED:
         return account
     query = select(operator.c.signed_in_at).where(operator.c.operator_id == account.id)
-    signed_in_at = session.connection().execute(query).scalar_one()
+    signed_in_at = session.execute(query).scalar_one()
     status = OperatorStatus.INVITED if signed_in_at is None else OperatorStatus.ACTIVE
     update_operator(session, account, status=status.value)
     record(session, account.tenant_id, audit, Action.OPERATOR_ENABLE, account.public_id)
@@ -269,13 +268,13 @@ def change_role(
 def update_operator(session: Session, account: Operator, **values: Any) -> None:
     """Set columns of an operator's row."""
     statement = update(operator).where(operator.c.operator_id == account.id)
-    session.connection().execute(statement.values(values))
+    session.execute(statement.values(values))
 
 
 def delete_sessions(session: Session, account: Operator) -> int:
     """Delete an operator's sessions without auditing each one, and return their number."""
     statement = delete(operator_session).where(operator_session.c.operator_id == account.id)
-    return session.connection().execute(statement).rowcount
+    return session.execute(statement).rowcount
 
 
 def select_operators(*extra_columns: Any) -> Select[Any]:

@@ -11,11 +11,11 @@ from typing import NamedTuple
 
 import orjson
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
 from restante.egress.errors import EgressRefused
 from restante.egress.url import Target, is_loopback_name, parse_url
 from restante.errors import ValidationFailed
+from restante.session import Session
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import tenant
 from restante.storage.transaction import Database

@@ -14,7 +14,6 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.names import check_slug, resolve_agent_id
 from restante.accounts.operators import Administrator
@@ -26,6 +25,7 @@ from restante.permissions.roles import Permission
 from restante.permissions.scopes import SLUG, ScopeAction
 from restante.quotas.counts import lock_tenant, reserve_object
 from restante.quotas.limits import Quota
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader, as_public_id
@@ -58,7 +58,7 @@ def create_project(
     reserve_object(session, tenant_id, Quota.PROJECTS)
     created = Project(new_id(), slug)
     with retry_on_duplicate():
-        session.connection().execute(
+        session.execute(
             insert(project).values(
                 project_id=created.id,
                 tenant_id=tenant_id,
@@ -89,7 +89,7 @@ def load_project_slugs(session: Session, tenant_id: bytes) -> dict[bytes, str]:
 def mark_projects_changed(session: Session, tenant_id: bytes) -> None:
     """Make every process reload the tenant's projects. Call it in the transaction of the change."""
     # Not a counter, which would repeat its values after a backup is restored.
-    session.connection().execute(
+    session.execute(
         update(tenant).where(tenant.c.tenant_id == tenant_id).values(projects_revision=new_id())
     )
 
@@ -115,7 +115,7 @@ class EscalationPolicy:
 
 def load_escalation_policies(session: Session) -> list[EscalationPolicy]:
     """Return the escalation policies of all projects that have one."""
-    rows = session.connection().execute(
+    rows = session.execute(
         select(project)
         .where(project.c.unread_after_seconds.is_not(None), not_suspended(project))
         .order_by(project.c.project_id)
@@ -140,7 +140,7 @@ def map_receiving_scopes(slugs: Iterable[str]) -> dict[str, str]:
 
 def can_receive(session: Session, tenant_id: bytes, agent_id: bytes, slug: str) -> bool:
     """Return whether the agent is in the tenant, is not removed, and may read or claim in the project."""
-    result = session.connection().execute(
+    result = session.execute(
         select(principal.c.principal_id)
         .join(granted_scope, granted_scope.c.principal_id == principal.c.principal_id)
         .where(
@@ -262,7 +262,7 @@ def change_project(
     changed = {name: value for name, value in changed.items() if value != getattr(settings, name)}
     if not changed:
         return settings
-    session.connection().execute(
+    session.execute(
         update(project)
         .where(project.c.project_id == settings.id)
         .values({name: _column_value(name, value) for name, value in changed.items()})

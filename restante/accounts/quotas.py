@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from sqlalchemy import update
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator, Operator
 from restante.accounts.suspension import record_tenant_action
@@ -25,6 +24,7 @@ from restante.quotas.limits import (
     encode_limits,
 )
 from restante.quotas.volume import load_quotas
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import tenant
 
@@ -99,7 +99,7 @@ def set_limits(
     if not changed:
         return False
     stored = encode_limits({**before, **changed})
-    session.connection().execute(
+    session.execute(
         update(tenant).where(tenant.c.tenant_id == tenant_id).values(quota_limits=stored)
     )
     reason = ", ".join(f"{q} {UNLIMITED if n is None else n}" for q, n in changed.items())

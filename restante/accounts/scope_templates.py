@@ -16,7 +16,6 @@ from typing import Any
 
 from sqlalchemy import delete, func, insert, select
 from sqlalchemy.exc import IntegrityError
-from sqlalchemy.orm import Session
 
 from restante.accounts.grants import ALL_PROJECTS, ScopeChange
 from restante.accounts.names import check_name
@@ -25,6 +24,7 @@ from restante.audit.entries import Action
 from restante.errors import NotFound, ValidationFailed
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader, converted
@@ -138,10 +138,9 @@ def add_template(
     admin.require(Permission.GRANTS_WRITE)
     check_name(name)
     _check_rules(rules)
-    connection = session.connection()
     in_tenant = scope_template.c.tenant_id == admin.tenant_id
     count = select(func.count()).select_from(scope_template).where(in_tenant)
-    if connection.execute(count).scalar_one() >= MAX_TEMPLATES:
+    if session.execute(count).scalar_one() >= MAX_TEMPLATES:
         raise ValidationFailed.at(
             "/name",
             f"cannot be added, because the tenant already has the maximum of {MAX_TEMPLATES} "
@@ -163,7 +162,7 @@ def add_template(
         "created_at": template.created_at,
     }
     try:
-        connection.execute(insert(scope_template), row)
+        session.execute(insert(scope_template), row)
     except IntegrityError:
         raise ValidationFailed.at(
             "/name", f"must be unique, but a template named {name!r} already exists"
@@ -176,7 +175,7 @@ def remove_template(session: Session, admin: Administrator, public_id: str) -> N
     """Delete a template, or raise NotFound. Grants that were made from it remain."""
     admin.require(Permission.GRANTS_WRITE)
     template = _find_template(session, admin, public_id)
-    result = session.connection().execute(
+    result = session.execute(
         delete(scope_template).where(scope_template.c.template_id == template.id)
     )
     if not result.rowcount:

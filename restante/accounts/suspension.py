@@ -8,13 +8,13 @@ from __future__ import annotations
 from dataclasses import replace
 
 from sqlalchemy import select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Operator
 from restante.accounts.tenants import Tenant, find_tenant
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.permissions.roles import Permission, require
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import tenant
@@ -58,7 +58,7 @@ def change_suspension(
 def lock_tenant(session: Session, id_or_name: str, *, even_if_deleting: bool = False) -> Tenant:
     """Lock a tenant's row and return its current state. Raises NotFound like `find_tenant`."""
     tenant_id = find_tenant(session, id_or_name, even_if_deleting=even_if_deleting).id
-    session.connection().execute(
+    session.execute(
         select(tenant.c.status).where(tenant.c.tenant_id == tenant_id).with_for_update()
     )
     public_id = encode_id(Prefix.TENANT, tenant_id)
@@ -67,7 +67,7 @@ def lock_tenant(session: Session, id_or_name: str, *, even_if_deleting: bool = F
 
 def save_status(session: Session, tenant_id: bytes, status: TenantStatus) -> None:
     """Change the status of a locked tenant."""
-    session.connection().execute(
+    session.execute(
         update(tenant)
         .where(tenant.c.tenant_id == tenant_id)
         .values(status=status.value, status_changed_at=database_now(session))

@@ -12,7 +12,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import func, insert, literal, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import STATUS_INDEX_HINT
 from restante.accounts.names import check_name
@@ -25,6 +24,7 @@ from restante.context import context
 from restante.errors import NotFound, TenantSuspended, ValidationFailed
 from restante.permissions.protocols import AgentProtocol, parse_protocols, select_protocols
 from restante.permissions.roles import Permission, require, role_allows
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id, not_self_test
 from restante.storage.loading import RowLoader, as_public_id, converted, count_rows
@@ -55,7 +55,7 @@ def create_tenant(
         )
     created = Tenant(new_id(), name, require_signatures)
     with retry_on_duplicate():
-        session.connection().execute(
+        session.execute(
             insert(tenant).values(
                 tenant_id=created.id,
                 name=name,
@@ -91,15 +91,11 @@ def lookup_tenant(session: Session, text: str) -> Tenant | None:
     """Return the tenant with this public id or name, or None."""
     tenant_id = decode_id(Prefix.TENANT, text)
     condition = tenant.c.tenant_id == tenant_id if tenant_id else tenant.c.name == text
-    row = (
-        session.connection()
-        .execute(
-            select(
-                tenant.c.tenant_id, tenant.c.name, tenant.c.require_signatures, tenant.c.status
-            ).where(condition)
-        )
-        .one_or_none()
-    )
+    row = session.execute(
+        select(
+            tenant.c.tenant_id, tenant.c.name, tenant.c.require_signatures, tenant.c.status
+        ).where(condition)
+    ).one_or_none()
     # Compare again, because utf8mb4_bin ignores trailing spaces.
     if row is None or not (tenant_id or row.name == text):
         return None
@@ -116,26 +112,26 @@ def load_tenant_names(session: Session, public_ids: Iterable[str | None]) -> dic
     """Return the names of the existing tenants among these ids, by public id."""
     ids = {raw for text in public_ids if text and (raw := decode_id(Prefix.TENANT, text))}
     query = select(tenant.c.tenant_id, tenant.c.name).where(tenant.c.tenant_id.in_(ids))
-    rows = session.connection().execute(query)
+    rows = session.execute(query)
     return {encode_id(Prefix.TENANT, row.tenant_id): row.name for row in rows}
 
 
 def load_protocols(session: Session, tenant_id: bytes) -> tuple[AgentProtocol, ...]:
     """Return the agent protocols that the tenant has turned on."""
     query = select(tenant.c.protocols).where(tenant.c.tenant_id == tenant_id)
-    return select_protocols(session.connection().execute(query).scalar_one().split())
+    return select_protocols(session.execute(query).scalar_one().split())
 
 
 def requires_signatures(session: Session, tenant_id: bytes) -> bool:
     """Return whether the tenant's agents must sign requests that change data."""
     query = select(tenant.c.require_signatures).where(tenant.c.tenant_id == tenant_id)
-    return bool(session.connection().execute(query).scalar_one())
+    return bool(session.execute(query).scalar_one())
 
 
 def dismiss_checklist(session: Session, admin: Administrator) -> None:
     """Hide the console's first-run checklist for good. Dismissing it again changes nothing."""
     admin.require(Permission.SETTINGS_WRITE)
-    result = session.connection().execute(
+    result = session.execute(
         update(tenant)
         .where(tenant.c.tenant_id == admin.tenant_id, tenant.c.checklist_dismissed_at.is_(None))
         .values(checklist_dismissed_at=database_now(session))
@@ -192,7 +188,7 @@ def load_tenant_page(
     )
     page = fetch_page(session, query, list_key, by=tenant.c.name, limit=limit, token=token)
     ids = [row.id for row in page.items]
-    projects = session.connection().execute(
+    projects = session.execute(
         select(project.c.tenant_id, func.count().label("many"))
         .where(project.c.tenant_id.in_(ids))
         .group_by(project.c.tenant_id)
@@ -281,7 +277,7 @@ def load_redacted_paths(session: Session, admin: Administrator) -> tuple[str, ..
     if admin.role is None or role_allows(admin.role, Permission.PAYLOADS_UNREDACTED):
         return ()
     query = select(tenant.c.redacted_paths).where(tenant.c.tenant_id == admin.tenant_id)
-    return tuple(orjson.loads(session.connection().execute(query).scalar() or "[]"))
+    return tuple(orjson.loads(session.execute(query).scalar() or "[]"))
 
 
 def read_settings(
@@ -318,9 +314,7 @@ def change_settings(
         row[name] = orjson.dumps(items).decode() if items else None
     if "protocols" in row:
         row["protocols"] = " ".join(after.protocols)
-    session.connection().execute(
-        update(tenant).where(tenant.c.tenant_id == admin.tenant_id).values(row)
-    )
+    session.execute(update(tenant).where(tenant.c.tenant_id == admin.tenant_id).values(row))
     serialized = after.to_dict()
     reason = ", ".join(f"{name} {orjson.dumps(serialized[name]).decode()}" for name in changed)
     admin.record(session, Action.TENANT_UPDATE, serialized["tenant_id"], reason=reason)

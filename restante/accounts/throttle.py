@@ -12,10 +12,10 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.projects import load_projects
 from restante.notifications.tailer import notify_if_claimable
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import principal
@@ -79,8 +79,8 @@ def end_hours(session: Session, *, limit: int) -> int:
     Returns:
         The number of agents whose count was reset.
     """
-    connection, now = session.connection(), database_now(session)
-    due = connection.execute(
+    now = database_now(session)
+    due = session.execute(
         select(principal.c.principal_id, principal.c.tenant_id)
         .where(principal.c.claim_hour_ends_at <= now, not_suspended(principal))
         .order_by(principal.c.claim_hour_ends_at)

@@ -16,10 +16,10 @@ from functools import partial
 from typing import Any
 
 from sqlalchemy import RowMapping, bindparam, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
 from restante.context import context
+from restante.session import Session
 from restante.storage.application import join_transaction
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, is_self_test, new_id
@@ -116,7 +116,6 @@ def append_entries(session: Session, entries: Sequence[AuditEntry]) -> None:
 
 
 def _append(session: Session, chain_id: bytes, entries: Sequence[AuditEntry]) -> None:
-    connection = session.connection()
     if (end := _lock_chain(session, chain_id)) is None:
         return
     number, previous = end
@@ -127,8 +126,8 @@ def _append(session: Session, chain_id: bytes, entries: Sequence[AuditEntry]) ->
         row = _build_row(chain_id, number, previous, now, entry)
         previous = row["entry_hash"]
         rows.append(row)
-    connection.execute(_APPEND, rows)
-    connection.execute(
+    session.execute(_APPEND, rows)
+    session.execute(
         _UPDATE_CHAIN, {"chain": chain_id, "last_number": number, "last_hash": previous}
     )
 
@@ -138,14 +137,13 @@ def _lock_chain(session: Session, chain_id: bytes) -> tuple[int, bytes] | None:
 
     Returns None if the tenant has just been deleted, because its log must not start again.
     """
-    connection = session.connection()
-    row = connection.execute(_LOCK_CHAIN, {"chain": chain_id}).one_or_none()
+    row = session.execute(_LOCK_CHAIN, {"chain": chain_id}).one_or_none()
     if row is not None:
         return row.last_number, row.last_hash
     if _was_deleted(session, chain_id):
         return None
     with retry_on_duplicate():
-        connection.execute(
+        session.execute(
             insert(audit_chain).values(chain_id=chain_id, last_number=0, last_hash=GENESIS_HASH)
         )
     return 0, GENESIS_HASH
@@ -158,7 +156,7 @@ def _was_deleted(session: Session, tenant_id: bytes) -> bool:
         audit_entry.c.target == encode_id(Prefix.TENANT, tenant_id),
         audit_entry.c.action == Action.TENANT_DELETE.value,
     )
-    return session.connection().execute(query.limit(1)).first() is not None
+    return session.execute(query.limit(1)).first() is not None
 
 
 def _build_row(

@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from sqlalchemy import and_, false, select
-from sqlalchemy.orm import Session
 
 from restante.audit.chain import PLATFORM_CHAIN_ID, entry_hash
 from restante.audit.entries import Action
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.loading import RowLoader, as_public_id, fetch_one
 from restante.storage.pagination import Page, fetch_page
@@ -108,16 +108,12 @@ def read_entry(session: Session, tenant_id: bytes | None, public_id: str) -> Cha
     is_entry = and_(audit_entry.c.entry_id == raw, audit_entry.c.chain_id == chain_id)
     row = fetch_one(session, query.where(is_entry))
     intact = entry_hash(row._asdict() | {"entry_id": raw}) == row.entry_hash
-    neighbors = (
-        session.connection()
-        .execute(
-            select(audit_entry.c.number, audit_entry.c.entry_id).where(
-                audit_entry.c.chain_id == row.chain_id,
-                audit_entry.c.number.in_((row.number - 1, row.number + 1)),
-            )
+    neighbors = session.execute(
+        select(audit_entry.c.number, audit_entry.c.entry_id).where(
+            audit_entry.c.chain_id == row.chain_id,
+            audit_entry.c.number.in_((row.number - 1, row.number + 1)),
         )
-        .all()
-    )
+    ).all()
     ids = {
         neighbor.number - row.number: encode_id(Prefix.AUDIT, neighbor.entry_id)
         for neighbor in neighbors
@@ -141,5 +137,5 @@ def _first_number_since(session: Session, chain_id: bytes, at: datetime) -> int 
         .order_by(audit_entry.c.at, audit_entry.c.number)
         .limit(1)
     )
-    number: int | None = session.connection().execute(query).scalar_one_or_none()
+    number: int | None = session.execute(query).scalar_one_or_none()
     return number

@@ -6,9 +6,9 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from sqlalchemy import Column, ColumnElement, Exists, RowMapping, func, literal, or_, select
-from sqlalchemy.orm import Session
 
 from restante.audit.chain import GENESIS_HASH, PLATFORM_CHAIN_ID, entry_hash
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id, not_self_test
 from restante.storage.tables.accounts import principal, project, tenant
 from restante.storage.tables.audit import audit_chain, audit_entry
@@ -92,7 +92,7 @@ def _is_deleted(session: Session, chain_id: bytes) -> bool:
     if status is not None:
         return status is TenantStatus.DELETING
     has_entries = select(literal(1)).where(audit_entry.c.chain_id == chain_id).exists()
-    return not session.connection().scalar(select(has_entries | _has_chain(literal(chain_id, Id))))
+    return not session.scalar(select(has_entries | _has_chain(literal(chain_id, Id))))
 
 
 def _verify_batch(
@@ -112,7 +112,7 @@ def _verify_batch(
         .order_by(audit_entry.c.number)
         .limit(batch)
     )
-    rows = session.connection().execute(query).mappings().all()
+    rows = session.execute(query).mappings().all()
     for row in rows:
         chain_break = _check_entry(row, progress)
         if chain_break is not None:
@@ -141,13 +141,12 @@ def _check_entry(row: RowMapping, progress: VerificationProgress) -> ChainBreak 
 
 def _check_chain_end(session: Session, progress: VerificationProgress) -> VerificationProgress:
     """Lock the chain's row and compare its recorded end with the last verified entry."""
-    connection = session.connection()
-    end = connection.execute(
+    end = session.execute(
         select(audit_chain.c.last_number, audit_chain.c.last_hash)
         .where(audit_chain.c.chain_id == progress.chain_id)
         .with_for_update()
     ).one_or_none()
-    newest = connection.execute(
+    newest = session.execute(
         select(func.max(audit_entry.c.number)).where(audit_entry.c.chain_id == progress.chain_id)
     ).scalar_one()
     last = 0 if end is None else end.last_number
@@ -183,10 +182,9 @@ def _find_missing_chain(session: Session) -> ChainBreak | None:
         or_(*has_contents), ~_has_chain(tenant.c.tenant_id).correlate(tenant)
     )
     missing_platform_chain = tenants.where(~_has_chain(literal(PLATFORM_CHAIN_ID, Id)))
-    connection = session.connection()
-    if connection.execute(missing_platform_chain.limit(1)).scalar() is not None:
+    if session.execute(missing_platform_chain.limit(1)).scalar() is not None:
         return ChainBreak(PLATFORM_CHAIN_ID, 1, "the whole audit log is missing")
-    lost = connection.execute(missing_own_chain.order_by(tenant.c.tenant_id).limit(1)).scalar()
+    lost = session.execute(missing_own_chain.order_by(tenant.c.tenant_id).limit(1)).scalar()
     return None if lost is None else ChainBreak(lost, 1, "the whole audit log is missing")
 
 
@@ -198,9 +196,7 @@ def _next_chain(session: Session, after: bytes) -> bytes | None:
     """Return the next chain id that has a chain row or an entry, or None."""
     ids: tuple[Column[Any], ...] = (audit_chain.c.chain_id, audit_entry.c.chain_id)
     found = [
-        session.connection()
-        .execute(select(column).where(column > after).order_by(column).limit(1))
-        .scalar()
+        session.execute(select(column).where(column > after).order_by(column).limit(1)).scalar()
         for column in ids
     ]
     return min((chain_id for chain_id in found if chain_id is not None), default=None)

@@ -20,7 +20,6 @@ from typing import NamedTuple
 
 from joserfc.jwk import OKPKey
 from sqlalchemy import bindparam, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import DEVICE
 from restante.accounts.projects import load_projects
@@ -59,6 +58,7 @@ from restante.permissions.protocols import parse_protocols
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.quotas.limits import Quota, QuotaLimits, decode_limits
 from restante.quotas.volume import build_claim_error
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import project

@@ -14,7 +14,6 @@ from datetime import datetime
 from typing import Any
 
 from sqlalchemy import Select, func, insert, or_, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, find_client, lock_live_client
 from restante.accounts.enrollment import CLIENT_SECRET, IS_UNREVOKED, add_client_secret
@@ -31,6 +30,7 @@ from restante.auth.signatures.jwk import (
 from restante.errors import TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader, count_rows, fetch_one
@@ -51,7 +51,7 @@ def add_client_key(session: Session, principal_id: bytes, jwk: Mapping[str, Any]
     """
     stored = normalize_public_key(jwk)
     credential_id = new_id()
-    session.connection().execute(
+    session.execute(
         insert(credential).values(
             credential_id=credential_id,
             principal_id=principal_id,
@@ -245,7 +245,7 @@ def revoke_credential(
         revoked_at: datetime = row.revoked_at
         return revoked_at
     now = database_now(session)
-    session.connection().execute(update(credential).where(*conditions).values(revoked_at=now))
+    session.execute(update(credential).where(*conditions).values(revoked_at=now))
     reason = f"{row.kind} {credential_id}"
     admin.record(session, Action.CREDENTIAL_REVOKE, client.public_id, reason=reason)
     return now

@@ -13,7 +13,6 @@ import logging
 from dataclasses import dataclass
 
 from sqlalchemy.exc import DBAPIError
-from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import parse_client_id
 from restante.accounts.names import find_client_tenant_id
@@ -23,6 +22,7 @@ from restante.audit.repeats import RepeatSummarizer
 from restante.auth.rate_limits import get_network, limit_attempts
 from restante.cache import LRUCache
 from restante.errors import RestanteError
+from restante.session import Session
 from restante.storage.transaction import Database
 
 log = logging.getLogger("restante.identity")

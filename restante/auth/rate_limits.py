@@ -19,9 +19,9 @@ from typing import NamedTuple
 
 from cachetools import LRUCache
 from sqlalchemy import bindparam, case, delete, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.errors import RateLimited
+from restante.session import Session
 from restante.storage.clock import clock_offset, database_now, utc_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import failed_attempt
@@ -131,7 +131,7 @@ def count_failure(session: Session, subjects: Iterable[str]) -> None:
 
 def _increment_counter(session: Session, subject_hash: bytes, now: datetime) -> bool:
     in_window = failed_attempt.c.window_started_at > now - WINDOW
-    result = session.connection().execute(
+    result = session.execute(
         update(failed_attempt)
         .where(failed_attempt.c.subject_hash == subject_hash)
         # The order matters: in MySQL, a later assignment sees the result of an earlier one.
@@ -147,12 +147,11 @@ def _increment_counter(session: Session, subject_hash: bytes, now: datetime) -> 
 
 
 def _insert_counter(session: Session, subject_hash: bytes, now: datetime) -> None:
-    connection = session.connection()
-    connection.execute(
+    session.execute(
         delete(failed_attempt).where(failed_attempt.c.window_started_at <= now - WINDOW)
     )
     with retry_on_duplicate():
-        connection.execute(
+        session.execute(
             insert(failed_attempt).values(
                 subject_hash=subject_hash, failures=1, window_started_at=now
             )

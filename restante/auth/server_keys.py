@@ -19,7 +19,6 @@ from typing import Any, NamedTuple
 
 from joserfc.jwk import OKPKey
 from sqlalchemy import ColumnElement, bindparam, delete, insert, or_, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.audit.chain import record
@@ -30,6 +29,7 @@ from restante.context import KeySchedule
 from restante.crypto import Encryptor
 from restante.errors import NotFound
 from restante.permissions.scopes import Scope
+from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import server_key
@@ -114,7 +114,7 @@ class ServerKeys:
         kid = key.thumbprint()
         common = {"kid": kid, "alg": ALGORITHM, "use": "sig"}
         private = json.dumps({**key.as_dict(private=True), **common}).encode()
-        session.connection().execute(
+        session.execute(
             insert(server_key).values(
                 kid=kid,
                 purpose=self.purpose.value,
@@ -133,7 +133,7 @@ class ServerKeys:
         `VERIFY_GRACE` after that.
         """
         signs_until = now + PUBLICATION_DELAY
-        session.connection().execute(
+        session.execute(
             update(server_key)
             .where(server_key.c.kid.in_(sorted(kids)))
             .values(signs_until=signs_until, verifies_until=signs_until + VERIFY_GRACE)
@@ -150,14 +150,14 @@ def encryption_purpose(purpose: str) -> str:
 
 def lock_keys(session: Session) -> None:
     """Take the lock that serialises changes to server keys, until the transaction ends."""
-    session.connection().execute(select(incarnation.c.incarnation_id).with_for_update())
+    session.execute(select(incarnation.c.incarnation_id).with_for_update())
 
 
 def list_server_keys(
     session: Session, now: datetime, purposes: Collection[KeyPurpose] = tuple(KeyPurpose)
 ) -> list[ServerKey]:
     """Return the unexpired keys for the given purposes, oldest first."""
-    rows = session.connection().execute(
+    rows = session.execute(
         select(*(server_key.c[name] for name in ServerKey.__dataclass_fields__))
         .where(
             server_key.c.purpose.in_([purpose.value for purpose in purposes]),
@@ -248,7 +248,7 @@ def remove_server_key(
             f"No active key has the ID {kid}. Active keys: "
             f"{', '.join(k.kid for k in keys) or 'none'}."
         )
-    session.connection().execute(delete(server_key).where(server_key.c.kid == kid))
+    session.execute(delete(server_key).where(server_key.c.kid == kid))
     record(session, None, audit, Action.KEYS_REMOVE, kid, reason=f"{removed.purpose} key")
     remaining = [
         k for k in keys if k.purpose is removed.purpose and k.kid != kid and k.may_sign(now)

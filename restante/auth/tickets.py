@@ -11,11 +11,11 @@ from __future__ import annotations
 from datetime import timedelta
 
 from sqlalchemy import delete, insert, select
-from sqlalchemy.orm import Session
 
 from restante.auth.access_tokens import Claims
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import parse_scopes
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.notifications import subscribe_ticket
 from restante.tokens import hash_secret, new_secret
@@ -27,7 +27,7 @@ _TICKET_PREFIX = "rstt_"
 def issue_ticket(session: Session, claims: Claims) -> str:
     """Create a ticket for one stream of the token's agent. Only its hash is stored."""
     ticket = new_secret(_TICKET_PREFIX)
-    session.connection().execute(
+    session.execute(
         insert(subscribe_ticket).values(
             ticket_hash=hash_secret(ticket),
             recipient_id=claims.principal_id,
@@ -48,16 +48,12 @@ def find_ticket(session: Session, recipient_id: bytes | None, ticket: str) -> Cl
 
     If `recipient_id` is None, the ticket may belong to any agent.
     """
-    row = (
-        session.connection()
-        .execute(
-            select(subscribe_ticket).where(
-                subscribe_ticket.c.ticket_hash == hash_secret(ticket),
-                subscribe_ticket.c.expires_at > database_now(session),
-            )
+    row = session.execute(
+        select(subscribe_ticket).where(
+            subscribe_ticket.c.ticket_hash == hash_secret(ticket),
+            subscribe_ticket.c.expires_at > database_now(session),
         )
-        .one_or_none()
-    )
+    ).one_or_none()
     if row is None or recipient_id not in (None, row.recipient_id):
         return None
     return Claims(
@@ -76,4 +72,4 @@ def consume_ticket(session: Session, ticket: str) -> bool:
     """Delete a ticket and return whether it was unused. Only one concurrent caller succeeds."""
     ticket_hash = hash_secret(ticket)
     statement = delete(subscribe_ticket).where(subscribe_ticket.c.ticket_hash == ticket_hash)
-    return session.connection().execute(statement).rowcount == 1
+    return session.execute(statement).rowcount == 1

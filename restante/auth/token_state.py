@@ -13,11 +13,11 @@ from enum import IntEnum
 from typing import Any, NamedTuple
 
 from sqlalchemy import Select, bindparam, func, literal_column, null, or_, select, union_all
-from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import IS_UNREVOKED
 from restante.auth.access_tokens import Claims
 from restante.permissions.scopes import ProjectScope, Scope
+from restante.session import Session
 from restante.storage.clock import clock_offset, to_unix_time, utc_now, utc_now_plus
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import (

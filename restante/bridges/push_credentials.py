@@ -6,7 +6,6 @@ from dataclasses import replace
 from datetime import timedelta
 
 from sqlalchemy import func, insert, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import IS_UNREVOKED, require_fresh_token
 from restante.audit.chain import record
@@ -16,6 +15,7 @@ from restante.bridges.a2a_push import PushToken
 from restante.errors import TooManyKeys
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
+from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.lookups import lock_principal
@@ -50,7 +50,6 @@ def create_push_credential(
 
     """
     require_fresh_token(session, claims.issued_at)
-    connection = session.connection()
     # The lock keeps concurrent requests from passing the limit together.
     lock_principal(session, owner.id)
     now = database_now(session)
@@ -60,7 +59,7 @@ def create_push_credential(
         credential.c.expires_at > now,
         IS_UNREVOKED,
     )
-    if connection.execute(live).scalar_one() >= MAX_LIVE:
+    if session.execute(live).scalar_one() >= MAX_LIVE:
         raise TooManyKeys(
             f"The {owner.kind} has reached the limit of {MAX_LIVE} active A2A push tokens. Reuse a "
             "token for several tasks, revoke a token, or choose a shorter expires_in_seconds."
@@ -68,7 +67,7 @@ def create_push_credential(
     credential_id = new_id()
     expires_at = now.replace(microsecond=0) + timedelta(seconds=lifetime_seconds)
     description = f"publishes to {encode_id(Prefix.AGENT, recipient_id)} in {project}"
-    connection.execute(
+    session.execute(
         insert(credential).values(
             credential_id=credential_id,
             principal_id=owner.id,

@@ -15,7 +15,6 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from sqlalchemy import insert, or_, select, update
-from sqlalchemy.orm import Session
 
 from restante.coordination.routing import (
     RoutingPolicy,
@@ -40,6 +39,7 @@ from restante.notifications.notify import notify_outcome
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.quotas.volume import Growth
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.loading import RowLoader
@@ -182,7 +182,7 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
         "ended_at": None if is_routed else now,
         "due_at": _after(now, work.unread_timeout_seconds) if is_routed else None,
     }
-    session.connection().execute(insert(assignment), row)
+    session.execute(insert(assignment), row)
     if chosen is not None and event_id is not None:
         link_event(session, assignment_id, event_id, chosen.agent_id)
         if sticky is not None and is_routed:
@@ -222,7 +222,7 @@ def watch_assignment(
         return recheck
     if not row.awaited:
         # This waits for a transaction that is ending the assignment, and then matches no row.
-        marked = session.connection().execute(
+        marked = session.execute(
             update(assignment)
             .where(assignment.c.assignment_id == assignment_id, assignment.c.state == row.state)
             .values(awaited=True)
@@ -284,7 +284,7 @@ def cancel_unchecked(session: Session, row: Assignment, *, by: str, reason: str)
         values |= build_end_values(session, AssignmentState.CANCELLED)
         notify_outcome(session, row.assignment_id)  # `row.awaited` was read without a lock.
         send_end_report(session, row, AssignmentState.CANCELLED, reason=reason)
-    changed = session.connection().execute(
+    changed = session.execute(
         update(assignment)
         .where(
             assignment.c.assignment_id == row.assignment_id,
@@ -302,7 +302,7 @@ def list_open_assignments(session: Session, agent: Principal, *, limit: int = 10
     """Return the assignments that the agent currently holds, oldest first."""
     projects = [project.id for project in agent.allowed_projects(ScopeAction.READ)]
     return list(
-        session.connection().execute(
+        session.execute(
             select(
                 assignment.c.assignment_id,
                 assignment.c.project_id,
@@ -359,7 +359,7 @@ class _LastEvent(NamedTuple):
 def link_event(session: Session, assignment_id: bytes, event_id: bytes, agent_id: bytes) -> None:
     """Link an event to an assignment, so that the event's outcome updates the assignment."""
     row = {"event_id": event_id, "assignment_id": assignment_id, "agent_id": agent_id}
-    session.connection().execute(insert(assignment_event), row)
+    session.execute(insert(assignment_event), row)
 
 
 def _build_publication(

@@ -17,7 +17,6 @@ from typing import Any, Protocol
 
 import orjson
 from sqlalchemy import bindparam, insert, literal, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.names import has_no_controls
 from restante.errors import (
@@ -37,6 +36,7 @@ from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.quarantine.amend import apply_merge_patch
 from restante.quotas.volume import Growth
+from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.loading import count_rows
 from restante.storage.tables.coordination import agent_memory, memory_entry
@@ -114,17 +114,13 @@ class Precondition:
 def read_entry(session: Session, agent: Principal, slug: str, key: str) -> StoredEntry:
     """Return one key of the agent's memory. Raise InsufficientScope or NotFound."""
     project = agent.require(ScopeAction.READ, slug)
-    row = (
-        session.connection()
-        .execute(
-            select(memory_entry.c.value, memory_entry.c.revision, memory_entry.c.updated_at).where(
-                memory_entry.c.agent_id == agent.id,
-                memory_entry.c.project_id == project.id,
-                memory_entry.c.key_hash == hash_key(key),
-            )
+    row = session.execute(
+        select(memory_entry.c.value, memory_entry.c.revision, memory_entry.c.updated_at).where(
+            memory_entry.c.agent_id == agent.id,
+            memory_entry.c.project_id == project.id,
+            memory_entry.c.key_hash == hash_key(key),
         )
-        .first()
-    )
+    ).first()
     if row is None or row.value is None:
         raise NotFound(_KEY_NOT_FOUND)
     return StoredEntry(slug, key, row.value, row.revision, row.updated_at)
@@ -139,8 +135,7 @@ EntryId = tuple[bytes, bytes]
 
 def lock_memory(session: Session, tenant_id: bytes, agent_id: bytes) -> int:
     """Lock the agent's memory and return its latest revision."""
-    connection = session.connection()
-    found = connection.execute(
+    found = session.execute(
         select(agent_memory.c.memory_revision)
         .where(agent_memory.c.agent_id == agent_id, agent_memory.c.tenant_id == tenant_id)
         .with_for_update()
@@ -148,7 +143,7 @@ def lock_memory(session: Session, tenant_id: bytes, agent_id: bytes) -> int:
     if found is not None:
         return int(found)
     with retry_on_duplicate():  # A concurrent first write may create the row.
-        connection.execute(
+        session.execute(
             insert(agent_memory),
             {"agent_id": agent_id, "tenant_id": tenant_id, "memory_revision": 0},
         )
@@ -169,7 +164,7 @@ def lock_entries(
     if values:
         columns.append(memory_entry.c.value)
     # A locking read sees the latest commit, even in a caller's REPEATABLE READ transaction.
-    found = session.connection().execute(
+    found = session.execute(
         select(*columns)
         .where(
             memory_entry.c.agent_id == agent_id,
@@ -223,12 +218,11 @@ def save_entries(
         else:
             key_columns = {"agent_id": agent_id, "project_id": project_id, "key_hash": key_hash}
             inserts.append(key_columns | {"entry_key": entry.key} | columns)
-    connection = session.connection()
     if inserts:
-        connection.execute(insert(memory_entry), inserts)
+        session.execute(insert(memory_entry), inserts)
     if updates:
-        connection.execute(_UPDATE_ENTRY, updates)
-    connection.execute(
+        session.execute(_UPDATE_ENTRY, updates)
+    session.execute(
         update(agent_memory)
         .where(agent_memory.c.agent_id == agent_id)
         .values(memory_revision=written[-1][1].version)

@@ -14,12 +14,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from sqlalchemy import bindparam, delete, select, update
-from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.coordination.memory import StoredEntry
 from restante.errors import CursorGone
 from restante.permissions.principal import Principal, Project
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.prune import retention_cutoff
 from restante.storage.tables.coordination import agent_memory, memory_entry
@@ -47,7 +47,7 @@ class MemoryChanges:
 
 def get_revision_range(session: Session, agent_id: bytes) -> RevisionRange:
     """Return the agent's revision range. Both ends are 0 if nothing was ever written."""
-    row = session.connection().execute(_REVISION_RANGE, {"agent": agent_id}).first()
+    row = session.execute(_REVISION_RANGE, {"agent": agent_id}).first()
     return RevisionRange(0, 0) if row is None else RevisionRange(*row)
 
 
@@ -92,9 +92,8 @@ def read_memory_page(
     higher revisions than any scanned row.
     """
     slugs = {project.id: project.slug for project in projects}
-    connection = session.connection()
     scan_limit = min(PAGE_EXAMINED, max(MIN_SCAN_ROWS, 2 * limit))
-    rows = connection.execute(
+    rows = session.execute(
         _SCAN, {"agent": agent_id, "after": after, "limit": scan_limit + 1}
     ).all()
     chosen: list[int] = []
@@ -110,7 +109,7 @@ def read_memory_page(
     entries = [
         StoredEntry(slugs[row.project_id], row.entry_key, row.value, row.revision, row.updated_at)
         for row in (
-            connection.execute(_ENTRIES, {"agent": agent_id, "revisions": chosen}) if chosen else ()
+            session.execute(_ENTRIES, {"agent": agent_id, "revisions": chosen}) if chosen else ()
         )
     ]
     return MemoryChanges(
@@ -175,7 +174,7 @@ PRUNE_BATCH_SIZE = 1_000
 
 def agents_with_old_tombstones(session: Session, *, limit: int) -> list[bytes]:
     """Return agents that have tombstones older than the retention period."""
-    rows = session.connection().execute(
+    rows = session.execute(
         select(memory_entry.c.agent_id)
         .where(memory_entry.c.deleted_at < retention_cutoff(session), not_suspended(memory_entry))
         .order_by(memory_entry.c.deleted_at)
@@ -187,7 +186,6 @@ def agents_with_old_tombstones(session: Session, *, limit: int) -> list[bytes]:
 def advance_oldest_revision(session: Session, agent_id: bytes) -> int | None:
     """Raise the oldest revision past a batch of old tombstones. Return their highest, if any."""
     cutoff = retention_cutoff(session)
-    connection = session.connection()
     revisions = _lock(session, agent_id)
     tombstones = (
         select(memory_entry.c.revision)
@@ -195,10 +193,10 @@ def advance_oldest_revision(session: Session, agent_id: bytes) -> int | None:
         .order_by(memory_entry.c.deleted_at)
         .limit(PRUNE_BATCH_SIZE)
     )
-    highest = max(connection.execute(tombstones).scalars(), default=None)
+    highest = max(session.execute(tombstones).scalars(), default=None)
     if highest is None:
         return None
-    connection.execute(
+    session.execute(
         update(agent_memory)
         .where(agent_memory.c.agent_id == agent_id)
         .values(oldest_revision=max(highest, revisions.oldest_revision))
@@ -210,26 +208,18 @@ def delete_tombstones(session: Session, agent_id: bytes) -> int:
     """Delete old tombstones up to the oldest valid revision, and return the count."""
     cutoff = retention_cutoff(session)
     revisions = _lock(session, agent_id)
-    return (
-        session.connection()
-        .execute(
-            delete(memory_entry).where(
-                memory_entry.c.agent_id == agent_id,
-                memory_entry.c.deleted_at < cutoff,
-                memory_entry.c.revision <= revisions.oldest_revision,
-            )
+    return session.execute(
+        delete(memory_entry).where(
+            memory_entry.c.agent_id == agent_id,
+            memory_entry.c.deleted_at < cutoff,
+            memory_entry.c.revision <= revisions.oldest_revision,
         )
-        .rowcount
-    )
+    ).rowcount
 
 
 def _lock(session: Session, agent_id: bytes) -> Any:
-    return (
-        session.connection()
-        .execute(
-            select(agent_memory.c.oldest_revision)
-            .where(agent_memory.c.agent_id == agent_id)
-            .with_for_update()
-        )
-        .one()
-    )
+    return session.execute(
+        select(agent_memory.c.oldest_revision)
+        .where(agent_memory.c.agent_id == agent_id)
+        .with_for_update()
+    ).one()

@@ -11,7 +11,6 @@ from datetime import datetime
 
 import orjson
 from sqlalchemy import insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
@@ -26,6 +25,7 @@ from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
 from restante.quotas.volume import Growth
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader
@@ -151,7 +151,6 @@ def list_posts(
             f"is {after}, but the room's last post is number {target_room.last_number}. Use that "
             "number or a lower one.",
         )
-    connection = session.connection()
     number = room_post.c.number
     later = _POSTS.select().where(room_post.c.room_id == target_room.id, number > after)
     sizes = later.with_only_columns(number, stored_size(room_post.c.content))
@@ -159,9 +158,9 @@ def list_posts(
     last = fitting[-1].number if fitting else after
     posts = _POSTS.all(session, later.where(number <= last).order_by(number))
     following = later.with_only_columns(number).where(number > last).limit(1)
-    has_more = connection.execute(following).first() is not None
+    has_more = session.execute(following).first() is not None
     if reader.kind is PrincipalKind.AGENT and after:
-        connection.execute(
+        session.execute(
             update(room_member)
             .where(
                 room_member.c.room_id == target_room.id,
@@ -190,17 +189,14 @@ def _publish_post(session: Session, author: Principal, message: Publication, siz
 def _insert_post(
     session: Session, target_room: Room, post_id: bytes, author: Principal, content: bytes
 ) -> int:
-    connection = session.connection()
-    last = connection.execute(
+    last = session.execute(
         select(room.c.last_number).where(room.c.room_id == target_room.id).with_for_update()
     ).scalar()
     if last is None:
         raise NotFound  # The room was empty and has just been pruned.
     number = int(last) + 1
-    connection.execute(
-        update(room).where(room.c.room_id == target_room.id).values(last_number=number)
-    )
-    connection.execute(
+    session.execute(update(room).where(room.c.room_id == target_room.id).values(last_number=number))
+    session.execute(
         insert(room_post),
         {
             "room_id": target_room.id,

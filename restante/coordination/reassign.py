@@ -12,8 +12,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from sqlalchemy.orm import Session
-
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
 from restante.coordination.assignments import (
@@ -37,6 +35,7 @@ from restante.inbox.publishing.hops import LOOP_REASON
 from restante.lifecycle import CANCEL_REQUESTED, STATUS_BY_STATE, Status, effective_state
 from restante.permissions.roles import Permission
 from restante.quarantine import redrive
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import RetryTransaction

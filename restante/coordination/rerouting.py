@@ -12,7 +12,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import select, update
-from sqlalchemy.orm import Session
 
 from restante.coordination.assignments import (
     ASSIGNMENTS,
@@ -36,6 +35,7 @@ from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
 from restante.inbox.reports import append_before_commit, build_server_event
 from restante.lifecycle import ENDED_STATES, RECIPIENT_REMOVED, State, Trigger
 from restante.notifications.notify import notify_outcome
+from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.tables.accounts import project
 from restante.storage.tables.coordination import assignment, assignment_event
@@ -53,7 +53,7 @@ def update_assignments(session: Session, changes: Sequence[transitions.Change]) 
     if not ended:
         return
     query = select(assignment_event.c.assignment_id, assignment_event.c.event_id)
-    links = session.connection().execute(query.where(assignment_event.c.event_id.in_(ended)))
+    links = session.execute(query.where(assignment_event.c.event_id.in_(ended)))
     for assignment_id, event_id in sorted(links):
         row = lock_assignment(session, assignment_id)
         # Ignore an event that the assignment has moved on from.
@@ -89,7 +89,7 @@ def due_assignments(
     )
     if skip_tenants:
         query = query.where(assignment.c.tenant_id.not_in(skip_tenants))
-    return {row.assignment_id: row.tenant_id for row in session.connection().execute(query)}
+    return {row.assignment_id: row.tenant_id for row in session.execute(query)}
 
 
 def run_timer(session: Session, assignment_id: bytes) -> bool:
@@ -152,15 +152,11 @@ def choose_next_candidate(
     session: Session, row: Assignment
 ) -> tuple[list[Candidate], Candidate | None, str]:
     """Choose among the agents not yet tried. Return the candidates, the choice and the reason."""
-    tried = (
-        session.connection()
-        .execute(
-            select(assignment_event.c.agent_id).where(
-                assignment_event.c.assignment_id == row.assignment_id
-            )
+    tried = session.execute(
+        select(assignment_event.c.agent_id).where(
+            assignment_event.c.assignment_id == row.assignment_id
         )
-        .scalars()
-    )
+    ).scalars()
     candidates = find_candidates(
         session,
         row.tenant_id,
@@ -179,7 +175,7 @@ def choose_next_candidate(
 def get_project_slug(session: Session, project_id: bytes) -> str:
     """Return a project's slug."""
     query = select(project.c.slug).where(project.c.project_id == project_id)
-    slug: str = session.connection().execute(query).scalar_one()
+    slug: str = session.execute(query).scalar_one()
     return slug
 
 
@@ -234,6 +230,6 @@ def end_assignment(
 
 
 def _update_assignment(session: Session, row: Assignment, **values: Any) -> None:
-    session.connection().execute(
+    session.execute(
         update(assignment).where(assignment.c.assignment_id == row.assignment_id).values(values)
     )

@@ -12,7 +12,6 @@ from datetime import datetime
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, delete, func, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.errors import NotFound, ValidationFailed
 from restante.inbox.publishing.publication import Publication
@@ -21,6 +20,7 @@ from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.quotas.counts import reserve_object
 from restante.quotas.limits import Quota
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.loading import RowLoader, fetch_one
@@ -83,7 +83,7 @@ def create_room(
     _check_members(session, creator, project, agents)
     reserve_object(session, creator.tenant_id, Quota.ROOMS)
     room_id, now = new_id(), database_now(session)
-    session.connection().execute(
+    session.execute(
         insert(room),
         {
             "room_id": room_id,
@@ -97,7 +97,7 @@ def create_room(
     )
     if agents:
         rows = [{"room_id": room_id, "agent_id": agent, "joined_at": now} for agent in agents]
-        session.connection().execute(insert(room_member), rows)
+        session.execute(insert(room_member), rows)
     return room_id
 
 
@@ -153,20 +153,19 @@ def add_member(session: Session, caller: Principal, room_id: bytes | None, agent
     """
     found = find_room(session, caller, room_id, ScopeAction.PUBLISH)
     _check_members(session, caller, found.project.slug, [agent_id])
-    connection = session.connection()
     # Lock the room row, so that concurrent requests cannot exceed the member limit.
     _lock_room(session, found.id)
     if is_member(session, found.id, agent_id):
         return found
     count_query = select(func.count()).where(room_member.c.room_id == found.id)
-    if connection.execute(count_query).scalar_one() >= MAX_MEMBERS:
+    if session.execute(count_query).scalar_one() >= MAX_MEMBERS:
         raise ValidationFailed.at(
             "", f"The room has reached the limit of {MAX_MEMBERS} members. Remove a member first."
         )
     joined = {"room_id": found.id, "agent_id": agent_id, "joined_at": database_now(session)}
     with retry_on_duplicate():
-        connection.execute(insert(room_member), joined)
-    connection.execute(update(room).where(room.c.room_id == found.id).values(empty_since=None))
+        session.execute(insert(room_member), joined)
+    session.execute(update(room).where(room.c.room_id == found.id).values(empty_since=None))
     return found
 
 
@@ -175,16 +174,15 @@ def remove_member(
 ) -> Room:
     """Remove an agent from a room, if it is a member. It receives no further posts."""
     found = find_room(session, caller, room_id, ScopeAction.PUBLISH)
-    connection = session.connection()
     _lock_room(session, found.id)
-    removed = connection.execute(
+    removed = session.execute(
         delete(room_member).where(
             room_member.c.room_id == found.id, room_member.c.agent_id == agent_id
         )
     )
     if removed.rowcount and not member_ids(session, found.id):
         empty = update(room).values(empty_since=database_now(session))
-        connection.execute(empty.where(room.c.room_id == found.id))
+        session.execute(empty.where(room.c.room_id == found.id))
     return found
 
 
@@ -194,11 +192,10 @@ def prune_rooms(session: Session) -> int:
     Returns:
         The number of deleted rooms.
     """
-    connection = session.connection()
     cutoff = retention_cutoff(session)
     posts = select(room_post.c.number).where(room_post.c.room_id == room.c.room_id)
     abandoned = (room.c.empty_since < cutoff, not_suspended(room), ~posts.exists())
-    ids = connection.scalars(
+    ids = session.scalars(
         select(room.c.room_id)
         .where(*abandoned)
         .order_by(room.c.empty_since)
@@ -208,7 +205,7 @@ def prune_rooms(session: Session) -> int:
     if not ids:
         return 0
     # Check again, because a post may have been committed just before the rooms were locked.
-    return connection.execute(delete(room).where(room.c.room_id.in_(ids), *abandoned)).rowcount
+    return session.execute(delete(room).where(room.c.room_id.in_(ids), *abandoned)).rowcount
 
 
 def _lock_room(session: Session, room_id: bytes) -> None:
@@ -220,7 +217,7 @@ def is_member(session: Session, room_id: bytes, agent_id: bytes) -> bool:
     query = select(room_member.c.agent_id).where(
         room_member.c.room_id == room_id, room_member.c.agent_id == agent_id
     )
-    return session.connection().execute(query).first() is not None
+    return session.execute(query).first() is not None
 
 
 def _check_members(

@@ -15,13 +15,13 @@ from enum import StrEnum
 from typing import Any, Protocol, assert_never
 
 from sqlalchemy import delete, func, insert, select
-from sqlalchemy.orm import Session
 
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.capacity import Backlog, BacklogKind, get_inbox_limit, has_room
 from restante.inbox.publishing.reachability import get_reachabilities
 from restante.inbox.reports import count_follow_ups
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import granted_scope, principal
@@ -162,7 +162,7 @@ def _load_agents(
     )
     if named is not None:
         query = query.where(principal.c.principal_id.in_(sorted(set(named))))
-    return {row.principal_id: row for row in session.connection().execute(query)}
+    return {row.principal_id: row for row in session.execute(query)}
 
 
 def _rank_by_last_seen(
@@ -238,12 +238,11 @@ def record_decision(
     reason: str,
 ) -> None:
     """Append a routing decision. The assignment row must be locked or new."""
-    connection = session.connection()
     for_assignment = assignment_routing.c.assignment_id == assignment_id
-    last = connection.execute(
+    last = session.execute(
         select(func.max(assignment_routing.c.number)).where(for_assignment)
     ).scalar()
-    connection.execute(
+    session.execute(
         insert(assignment_routing),
         {
             "assignment_id": assignment_id,
@@ -258,7 +257,7 @@ def record_decision(
 
 def list_decisions(session: Session, assignment_id: bytes) -> list[dict[str, Any]]:
     """Return an assignment's routing decisions as the API represents them, oldest first."""
-    rows = session.connection().execute(
+    rows = session.execute(
         select(assignment_routing)
         .where(assignment_routing.c.assignment_id == assignment_id)
         .order_by(assignment_routing.c.number)
@@ -280,7 +279,7 @@ def get_sticky_agent(session: Session, project_id: bytes, sticky_hash: bytes) ->
         assignment_sticky.c.project_id == project_id,
         assignment_sticky.c.sticky_hash == sticky_hash,
     )
-    found: bytes | None = session.connection().execute(query).scalar()
+    found: bytes | None = session.execute(query).scalar()
     return found
 
 
@@ -288,8 +287,7 @@ def set_sticky_agent(
     session: Session, project_id: bytes, sticky_hash: bytes, agent_id: bytes
 ) -> None:
     """Record the agent that now has the work with this sticky key."""
-    connection = session.connection()
-    connection.execute(
+    session.execute(
         delete(assignment_sticky).where(
             assignment_sticky.c.project_id == project_id,
             assignment_sticky.c.sticky_hash == sticky_hash,
@@ -302,4 +300,4 @@ def set_sticky_agent(
         "last_used_at": database_now(session),
     }
     with retry_on_duplicate():  # A concurrent assignment may use the same key.
-        connection.execute(insert(assignment_sticky), row)
+        session.execute(insert(assignment_sticky), row)

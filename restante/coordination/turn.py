@@ -15,8 +15,6 @@ from functools import partial
 from itertools import count
 from typing import TypeVar
 
-from sqlalchemy.orm import Session
-
 from restante.coordination.memory import KeyWrite, StoredEntry, write_many
 from restante.errors import (
     InsufficientScope,
@@ -43,6 +41,7 @@ from restante.inbox.publishing.recipients import check_recipients
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.quotas.volume import Growth
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 
 T = TypeVar("T")

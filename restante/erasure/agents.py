@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 
 import orjson
 from sqlalchemy import Column, ColumnElement, delete, func, or_, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus, find_client
 from restante.accounts.operators import Administrator
@@ -30,6 +29,7 @@ from restante.permissions.roles import Permission
 from restante.quarantine.jobs import JobState, TriageAction, insert_job
 from restante.quarantine.runner import ScanProgress
 from restante.schedules.template import load_template
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.a2a import a2a_task
 from restante.storage.tables.accounts import credential, principal
@@ -69,14 +69,14 @@ def start_agent_erasure(
         ValidationFailed: The agent has not been removed.
     """
     administrator.require(Permission.DATA_ERASE)
-    tenant_id, connection = administrator.tenant_id, session.connection()
+    tenant_id = administrator.tenant_id
     agent = find_client(session, tenant_id, PrincipalKind.AGENT, public_id, locked=True)
     if agent.status is not ClientStatus.REMOVED:
         raise ValidationFailed.at(
             "agent_id",
             f"names an agent that is {agent.status}. Remove the agent first, then erase its data.",
         )
-    job_id: bytes | None = connection.scalar(
+    job_id: bytes | None = session.scalar(
         select(triage_job.c.job_id).filter_by(
             tenant_id=tenant_id,
             agent_id=agent.id,
@@ -86,7 +86,7 @@ def start_agent_erasure(
     )
     if job_id is None:
         total = sum(
-            connection.execute(
+            session.execute(
                 select(func.count()).where(table.c.recipient_id == agent.id)
             ).scalar_one()
             for table in (scheduled_event, agent_inbox, archived_event)
@@ -124,7 +124,7 @@ class _Batch:
     def next_keys(self, key: Column[Any], after: str, *where: ColumnElement[bool]) -> Sequence[Any]:
         """Return the next values of a binary column, after the one whose hex digits are `after`."""
         query = select(key).where(key > bytes.fromhex(after), *where).order_by(key)
-        return self.session.connection().scalars(query.limit(self.limit)).all()
+        return self.session.scalars(query.limit(self.limit)).all()
 
 
 _Step = Callable[[_Batch, str], str | None]
@@ -175,7 +175,7 @@ def _list_events(
         )
         events += [
             (f"{index} {row.position if is_number else row.position.hex()}", row.event_id)
-            for row in session.connection().execute(query.order_by(key).limit(limit - len(events)))
+            for row in session.execute(query.order_by(key).limit(limit - len(events)))
         ]
         if len(events) == limit:
             break
@@ -195,7 +195,7 @@ def _erase_received_events(batch: _Batch, after: str) -> str | None:
     erase(batch.session, batch.tenant_id, batch.actor, event_ids=event_ids)
     for event_id in event_ids:  # A later step deletes all of this inbox's ordering keys.
         statement = update(agent_inbox).filter_by(event_id=event_id)
-        batch.session.connection().execute(statement.values(key_hash=None))
+        batch.session.execute(statement.values(key_hash=None))
     batch.erased = len(events)
     return events[-1][0] if events else None
 
@@ -262,13 +262,12 @@ def _erase_tasks(batch: _Batch, after: str) -> str | None:
 
 def _delete_schedules(batch: _Batch, after: str) -> str | None:
     """Delete the schedules that the agent created, or that publish to no other agent."""
-    connection = batch.session.connection()
     ids = batch.next_keys(schedule.c.schedule_id, after, schedule.c.tenant_id == batch.tenant_id)
-    for row in connection.execute(select(schedule).where(schedule.c.schedule_id.in_(ids))).all():
+    for row in batch.session.execute(select(schedule).where(schedule.c.schedule_id.in_(ids))).all():
         if row.created_by == batch.public_id or {*load_template(row).recipients} == {
             batch.agent_id
         }:
-            connection.execute(delete(schedule).filter_by(schedule_id=row.schedule_id))
+            batch.session.execute(delete(schedule).filter_by(schedule_id=row.schedule_id))
     return _last_key(ids)
 
 
@@ -280,8 +279,7 @@ def _delete_posts(batch: _Batch, after: str) -> str | None:
         if not room_ids:
             return None
         room_hex = room_ids[0].hex()
-    connection = batch.session.connection()
-    posts = connection.execute(
+    posts = batch.session.execute(
         select(room_post.c.number, room_post.c.post_id, room_post.c.author)
         .where(
             room_post.c.room_id == bytes.fromhex(room_hex), room_post.c.number > int(number or 0)
@@ -291,7 +289,7 @@ def _delete_posts(batch: _Batch, after: str) -> str | None:
     ).all()
     own = [post for post in posts if post.author == batch.public_id][: batch.limit]
     for post in own:
-        connection.execute(delete(room_post).filter_by(post_id=post.post_id))
+        batch.session.execute(delete(room_post).filter_by(post_id=post.post_id))
     if len(own) == batch.limit:
         return f"{room_hex} {own[-1].number}"
     return f"{room_hex} {posts[-1].number}" if len(posts) == SCAN_SIZE else room_hex
@@ -299,20 +297,18 @@ def _delete_posts(batch: _Batch, after: str) -> str | None:
 
 def _delete_rows(owner: Column[Any], batch: _Batch, after: str) -> str | None:
     """Delete some of the rows whose column `owner` is the agent. The position counts the batches."""
-    connection, table = batch.session.connection(), owner.table
+    table = owner.table
     query = select(*table.primary_key).where(owner == batch.agent_id)
-    keys = connection.execute(query.limit(batch.limit)).all()
+    keys = batch.session.execute(query.limit(batch.limit)).all()
     for key in keys:
-        connection.execute(delete(table).filter_by(**key._asdict()))
+        batch.session.execute(delete(table).filter_by(**key._asdict()))
     return str(int(after or 0) + 1) if keys else None
 
 
 def _delete_memory(batch: _Batch, after: str) -> str | None:
     """Delete some of the agent's memory. The new revision makes the usage job measure it again."""
     statement = update(agent_memory).filter_by(agent_id=batch.agent_id)
-    batch.session.connection().execute(
-        statement.values(memory_revision=agent_memory.c.memory_revision + 1)
-    )
+    batch.session.execute(statement.values(memory_revision=agent_memory.c.memory_revision + 1))
     return _delete_rows(memory_entry.c.agent_id, batch, after)
 
 
@@ -320,7 +316,7 @@ def _erase_saved_responses(batch: _Batch, after: str) -> str | None:
     """Erase the responses that were saved for the agent's retries. They can name memory keys."""
     is_own = idempotency_key.c.principal_id == batch.agent_id
     hashes = batch.next_keys(idempotency_key.c.key_hash, after, is_own)
-    batch.session.connection().execute(
+    batch.session.execute(
         update(idempotency_key)
         .where(is_own, idempotency_key.c.key_hash.in_(hashes))
         .values(result_ids=b"null")
@@ -330,7 +326,7 @@ def _erase_saved_responses(batch: _Batch, after: str) -> str | None:
 
 def _erase_profile(batch: _Batch, _: str) -> None:
     """Erase the agent's description, its webhook addresses and the details of its logins."""
-    connection, agent_id = batch.session.connection(), batch.agent_id
+    agent_id = batch.agent_id
     for table, names in (
         (principal, ("description", "capabilities")),
         (credential, ("description",)),
@@ -338,19 +334,21 @@ def _erase_profile(batch: _Batch, _: str) -> None:
         (device_authorization, ("host", "user_agent", "address")),
     ):
         statement = update(table).filter_by(principal_id=agent_id)
-        connection.execute(statement.values(dict.fromkeys(names)))
+        batch.session.execute(statement.values(dict.fromkeys(names)))
     cleared = dict.fromkeys(
         ("status_reason", "challenge_certificate_names", "challenge_due_at", "due_at")
     )
-    connection.execute(
+    batch.session.execute(
         update(callback)
         .filter_by(agent_id=agent_id)
         .values(url=ERASED_URL, status="removed", **cleared)
     )
-    callback_ids = connection.scalars(select(callback.c.callback_id).filter_by(agent_id=agent_id))
+    callback_ids = batch.session.scalars(
+        select(callback.c.callback_id).filter_by(agent_id=agent_id)
+    )
     for callback_id in callback_ids.all():
         for table in (callback_secret, callback_response):
-            connection.execute(delete(table).filter_by(callback_id=callback_id))
+            batch.session.execute(delete(table).filter_by(callback_id=callback_id))
 
 
 def _last_key(keys: Sequence[bytes]) -> str | None:

@@ -9,7 +9,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import Column, select
-from sqlalchemy.orm import Session
 
 from restante.a2a.tasks import lock_events
 from restante.errors import NotFound
@@ -17,6 +16,7 @@ from restante.inbox import ordering, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.reports import SERVER_PRODUCER, read_recipient
+from restante.session import Session
 from restante.storage.tables.a2a import a2a_message, a2a_task
 from restante.storage.tables.coordination import assignment, assignment_event
 from restante.storage.tables.inbox import (
@@ -74,8 +74,7 @@ def find_orphaned_notices(
 
     Only a notice's payload still says who received the event. `recipient` is a public id.
     """
-    connection = session.connection()
-    links = connection.execute(select(event_copy).where(event_copy.c.event_id.in_(event_ids))).all()
+    links = session.execute(select(event_copy).where(event_copy.c.event_id.in_(event_ids))).all()
     existing = {
         row.event_id for row in rows.iter_envelopes(session, [r.original_id for r in links])
     }
@@ -85,7 +84,7 @@ def find_orphaned_notices(
     found = {}
     for event_id, original_id in orphans.items():
         with suppress(NotFound):
-            payload = rows.find_event(session, event_id).row.payload or connection.scalar(
+            payload = rows.find_event(session, event_id).row.payload or session.scalar(
                 select(kept_payload.c.payload).filter_by(event_id=event_id)
             )
             if payload and read_recipient(payload) == recipient:
@@ -146,7 +145,7 @@ def _follow(
 ) -> set[bytes]:
     if not ids:
         return set()
-    return set(session.connection().scalars(select(target).where(source.in_(sorted(ids)))))
+    return set(session.scalars(select(target).where(source.in_(sorted(ids)))))
 
 
 def _load(session: Session, event_ids: Collection[bytes]) -> dict[bytes, rows.LocatedEvent]:
@@ -180,4 +179,4 @@ def _lock(session: Session, copies: Copies) -> None:
     ):
         # With a list of ids, the database may scan a small table and wait for other rows.
         for row_id in sorted(ids):
-            session.connection().execute(select(key).where(key == row_id).with_for_update()).all()
+            session.execute(select(key).where(key == row_id).with_for_update()).all()

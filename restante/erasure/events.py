@@ -13,7 +13,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import delete, func, or_, select, update
-from sqlalchemy.orm import Session
 
 from restante.a2a.errors import TaskNotFound
 from restante.a2a.models import TaskState
@@ -41,6 +40,7 @@ from restante.inbox.publishing.publication import hash_key
 from restante.inbox.timeline import TimelineEntry, TimelineKind
 from restante.lifecycle import FINAL_STATES, STATUS_BY_STATE, Status, Trigger, effective_state
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
@@ -128,7 +128,7 @@ def erase(
     _erase_ordering_keys(session, copies.events.values())
     for recipient_id in {e.recipient_id for e in (copies.events | copies.notices).values()}:
         statement = update(inbox).filter_by(recipient_id=recipient_id)
-        session.connection().execute(statement.values(erasures=inbox.c.erasures + 1))
+        session.execute(statement.values(erasures=inbox.c.erasures + 1))
     return erased
 
 
@@ -151,22 +151,22 @@ def _erase_ordering_keys(session: Session, erased: Iterable[rows.LocatedEvent]) 
             key = None
         for row in key_rows:
             if key is None or row.ordering_sequence != key.ordering_sequence:
-                session.connection().execute(detach, rows.primary_key(row))
+                session.execute(detach, rows.primary_key(row))
 
 
 def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, actor: str) -> None:
-    connection, event_id = session.connection(), event.event_id
+    event_id = event.event_id
     _erase_content(session, event, payload=None)
-    connection.execute(delete(answer).filter_by(event_id=event_id))
+    session.execute(delete(answer).filter_by(event_id=event_id))
     if event.state not in FINAL_STATES:
         locked = locks.lock_by_id(session, [event_id])
         transitions.apply_trigger(session, locked, Trigger.ERASE, note=ERASED, actor=actor)
     if event.table == "agent_inbox":
-        connection.execute(
+        session.execute(
             rows.update_by_pk().where(*rows.WHERE_PK).values(payload_bytes=0),
             rows.primary_key(event.row),
         )
-    if connection.execute(delete(event_failure).filter_by(event_id=event_id)).rowcount:
+    if session.execute(delete(event_failure).filter_by(event_id=event_id)).rowcount:
         _erase_amendments(session, tenant_id, event_id)
     if not timeline.is_erased(session, event_id):
         generation = getattr(event.row, "claim_generation", 0)
@@ -182,7 +182,7 @@ def _erase_from_notice(session: Session, notice: rows.LocatedEvent) -> None:
         payload = reports.without_outcome(payload, reason=ERASED)
     _erase_content(session, notice, payload=payload)
     signature = failures.compute_signature(envelope["type"], _ERASED_FAILURE)
-    session.connection().execute(
+    session.execute(
         update(event_failure)
         .filter_by(event_id=notice.event_id)
         .values(code=ERASED, message=_ERASED_FAILURE.message, failure_signature=signature)
@@ -194,7 +194,7 @@ _ERASED_FAILURE = Failure(ERASED, "The error message was erased.")
 
 def _erase_content(session: Session, event: rows.LocatedEvent, *, payload: bytes | None) -> None:
     """Replace an event's payload, and delete the other text that clients have stored with it."""
-    connection, event_id = session.connection(), event.event_id
+    event_id = event.event_id
     values: dict[str, Any] = {"envelope": _erase_envelope(event.row.envelope), "payload": payload}
     if event.table == "scheduled_event":
         values |= {"payload": b"null", "payload_bytes": 0, "key_hash": None}
@@ -208,13 +208,13 @@ def _erase_content(session: Session, event: rows.LocatedEvent, *, payload: bytes
                 recipient_id=event.recipient_id, sequence_number=event.sequence_number
             )
         )
-    connection.execute(statement.values(values))
+    session.execute(statement.values(values))
     if event.table == "agent_inbox":
         search_index.erase_keys(session, event.recipient_id, event_id)
-    connection.execute(delete(kept_payload).filter_by(event_id=event_id))
-    connection.execute(delete(callback_response).filter_by(event_id=event_id))
-    connection.execute(delete(event_correlation).filter_by(event_id=event_id))
-    connection.execute(
+    session.execute(delete(kept_payload).filter_by(event_id=event_id))
+    session.execute(delete(callback_response).filter_by(event_id=event_id))
+    session.execute(delete(event_correlation).filter_by(event_id=event_id))
+    session.execute(
         update(event_history)
         .where(
             event_history.c.event_id == event_id,
@@ -234,7 +234,6 @@ def _erase_envelope(stored: bytes) -> bytes:
 
 def _erase_amendments(session: Session, tenant_id: bytes, event_id: bytes) -> None:
     """Delete the edited payloads of a failed event from unfinished jobs and console forms."""
-    connection = session.connection()
     in_job = select(triage_item.c.job_id).where(
         triage_item.c.job_id == triage_job.c.job_id, triage_item.c.event_id == event_id
     )
@@ -244,8 +243,8 @@ def _erase_amendments(session: Session, tenant_id: bytes, event_id: bytes) -> No
         # An amend job has one event. Once that is processed, the job needs no payload.
         or_(in_job.exists(), triage_job.c.done + triage_job.c.skipped > 0),
     )
-    for job_id in connection.scalars(jobs).all():
-        connection.execute(update(triage_job).filter_by(job_id=job_id).values(amended_payload=None))
+    for job_id in session.scalars(jobs).all():
+        session.execute(update(triage_job).filter_by(job_id=job_id).values(amended_payload=None))
     public_id = encode_id(Prefix.EVENT, event_id)
     drafts = select(form_draft.c.draft_id).where(
         or_(
@@ -253,8 +252,8 @@ def _erase_amendments(session: Session, tenant_id: bytes, event_id: bytes) -> No
             func.instr(form_draft.c.fields, public_id.encode()) > 0,
         )
     )
-    for draft_id in connection.scalars(drafts).all():
-        connection.execute(delete(form_draft).filter_by(draft_id=draft_id))
+    for draft_id in session.scalars(drafts).all():
+        session.execute(delete(form_draft).filter_by(draft_id=draft_id))
 
 
 def _erase_assignment(session: Session, assignment_id: bytes) -> None:
@@ -262,7 +261,7 @@ def _erase_assignment(session: Session, assignment_id: bytes) -> None:
     row = lock_assignment(session, assignment_id)
     if row is None:
         return
-    session.connection().execute(
+    session.execute(
         update(assignment)
         .filter_by(assignment_id=assignment_id)
         .values(
@@ -286,12 +285,12 @@ def _erase_task(session: Session, task_id: bytes) -> None:
     if not writer.task.is_terminal:
         writer.set_status(TaskState.CANCELED)
         writer.save()
-    connection, context_id = session.connection(), encode_id(Prefix.CONTEXT, task_id)
-    connection.execute(update(a2a_message).filter_by(task_id=task_id).values(is_open=False))
+    context_id = encode_id(Prefix.CONTEXT, task_id)
+    session.execute(update(a2a_message).filter_by(task_id=task_id).values(is_open=False))
     in_task = a2a_entry.c.task_id == task_id
-    connection.execute(delete(a2a_entry).where(in_task, a2a_entry.c.kind != EntryKind.STATUS.value))
-    connection.execute(update(a2a_entry).where(in_task).values(body=None))
-    connection.execute(
+    session.execute(delete(a2a_entry).where(in_task, a2a_entry.c.kind != EntryKind.STATUS.value))
+    session.execute(update(a2a_entry).where(in_task).values(body=None))
+    session.execute(
         update(a2a_task)
         .filter_by(task_id=task_id)
         .values(context_id=context_id.encode(), context_hash=hash_key(context_id), stored_bytes=0)

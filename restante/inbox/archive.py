@@ -10,13 +10,13 @@ from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 
 from sqlalchemy import delete, select, update
-from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.inbox import ordering
 from restante.inbox.ordering import OrderingKeyId
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.rows import select_by_pk
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.inbox import (
     agent_inbox,
@@ -37,8 +37,7 @@ SIDE_TABLES = (event_failure, event_history, event_correlation, event_copy, kept
 
 def prune_archive(session: Session, recipient_ids: Sequence[bytes]) -> int:
     """Delete one batch of old archived events of these inboxes, and return how many."""
-    connection = session.connection()
-    event_ids = connection.scalars(
+    event_ids = session.scalars(
         select(archived_event.c.event_id)
         .where(
             archived_event.c.recipient_id.in_(recipient_ids),
@@ -50,7 +49,7 @@ def prune_archive(session: Session, recipient_ids: Sequence[bytes]) -> int:
     if event_ids:
         # The event goes first. That waits for a transaction that is adding to its side tables.
         for table in (archived_event, *SIDE_TABLES):
-            connection.execute(delete(table).where(table.c.event_id.in_(sorted(event_ids))))
+            session.execute(delete(table).where(table.c.event_id.in_(sorted(event_ids))))
     return len(event_ids)
 
 
@@ -58,7 +57,7 @@ def find_idle_keys(
     session: Session, recipient_ids: Sequence[bytes]
 ) -> dict[bytes, list[OrderingKeyId]]:
     """Return one batch of the ordering keys that may be old enough to delete, by recipient id."""
-    rows = session.connection().execute(
+    rows = session.execute(
         select(*ordering_key.primary_key)
         .where(
             ordering_key.c.recipient_id.in_(recipient_ids),
@@ -79,12 +78,12 @@ def prune_keys(session: Session, recipient_id: bytes, key_ids: Collection[Orderi
     The inbox keeps the highest fence of its deleted keys, so a key that is used again never repeats
     a fence. Publishers create keys under the inbox's lock, which orders them with this function.
     """
-    connection, now = session.connection(), database_now(session)
+    now = database_now(session)
     # Read this before locking. A key can gain an event only by a publish, which shows in its row.
     in_use = _find_keys_below_cursor(session, recipient_id, key_ids)
     lock_inboxes(session, [recipient_id])
     locked = ordering.lock_keys(session, key_ids, skip_locked=True)
-    marks = connection.execute(
+    marks = session.execute(
         select(*ordering_key.primary_key, ordering_key.c.idle_sequence).where(
             ordering_key.c.recipient_id == recipient_id,
             ordering_key.c.project_id.in_({key.project_id for key in locked.values()}),
@@ -116,7 +115,7 @@ def retire_keys(
     if not keys:
         return
     floor = max(key.fence for key in keys)
-    session.connection().execute(
+    session.execute(
         update(inbox)
         .where(inbox.c.recipient_id == recipient_id, inbox.c.fence_floor < floor)
         .values(fence_floor=floor)
@@ -128,11 +127,10 @@ def _find_keys_below_cursor(
     session: Session, recipient_id: bytes, key_ids: Collection[OrderingKeyId]
 ) -> set[OrderingKeyId]:
     """Return the keys of the events that retention has passed over, such as quarantined ones."""
-    connection = session.connection()
-    oldest_cursor = connection.scalar(
+    oldest_cursor = session.scalar(
         select(inbox.c.oldest_cursor).where(inbox.c.recipient_id == recipient_id)
     )
-    rows = connection.execute(
+    rows = session.execute(
         select_by_pk(agent_inbox.c.project_id, agent_inbox.c.key_hash)
         .distinct()
         .where(

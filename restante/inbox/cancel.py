@@ -15,7 +15,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import Select, or_, select, union_all
-from sqlalchemy.orm import Session
 
 from restante import lifecycle
 from restante.accounts.operators import Administrator
@@ -28,6 +27,7 @@ from restante.lifecycle import CANCEL_REQUESTED, STATUS_BY_STATE, State, Status,
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inbox import (
@@ -78,7 +78,7 @@ def withdraw(session: Session, event_id: bytes, *, actor: str, reason: str) -> s
     row = locked.rows.get(event_id) or rows.find_event(session, event_id).row
     if (state := lifecycle.effective_state(row, locked.now)) is not State.CLAIMED:
         raise EventFinal.with_status(STATUS_BY_STATE[state])
-    session.connection().execute(_REQUEST_CANCEL, rows.primary_key(row))
+    session.execute(_REQUEST_CANCEL, rows.primary_key(row))
     kind = TimelineKind.CANCEL_REQUESTED
     entry = TimelineEntry(event_id, kind, row.claim_generation, reason=reason, actor=actor)
     timeline.add_entries(session, [entry], locked.now)
@@ -129,7 +129,7 @@ def cancel_for_removal(
     # A single statement does not miss an event that moves between the three tables.
     queries = select_unsettled(recipient_id, database_now(session))
     found = union_all(*(query.limit(limit).subquery().select() for query in queries))
-    if not (event_ids := session.connection().scalars(found.limit(limit)).all()):
+    if not (event_ids := session.scalars(found.limit(limit)).all()):
         return None
     locked, note = locks.lock_by_id(session, event_ids), lifecycle.RECIPIENT_REMOVED
     return len(transitions.apply_trigger(session, locked, Trigger.REMOVE, note=note, actor=actor))
@@ -148,7 +148,7 @@ def check_visible(
     The actor needs the scope `tenant_wide`. Otherwise it must have published the event itself, in a
     project for which it has one of the given scope actions.
     """
-    tenant_id = session.connection().execute(
+    tenant_id = session.execute(
         select(inbox.c.tenant_id).where(inbox.c.recipient_id == event.recipient_id)
     )
     if tenant_id.scalar() != actor.tenant_id:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from sqlalchemy import select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
@@ -13,6 +12,7 @@ from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.timeline import TimelineEntry, TimelineKind
 from restante.lifecycle import State, Trigger, effective_state
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inbox import scheduled_event
@@ -57,13 +57,13 @@ def deliver_now(
 
 def _append_scheduled(session: Session, event: rows.LocatedEvent) -> bool:
     """Lock the inbox and then the scheduled event, as the timers do, and make the event due."""
-    connection, is_event = session.connection(), scheduled_event.c.event_id == event.event_id
+    is_event = scheduled_event.c.event_id == event.event_id
     lock_inboxes(session, [event.recipient_id])
-    due_at = connection.scalar(select(scheduled_event.c.due_at).where(is_event).with_for_update())
+    due_at = session.scalar(select(scheduled_event.c.due_at).where(is_event).with_for_update())
     now = database_now(session)
     if due_at is None or due_at <= now:
         return False
-    connection.execute(update(scheduled_event).where(is_event).values(available_at=now, due_at=now))
+    session.execute(update(scheduled_event).where(is_event).values(available_at=now, due_at=now))
     timers.run_due(session, event.recipient_id)
     return True
 

@@ -17,7 +17,6 @@ from typing import Any, Protocol
 
 import orjson
 from sqlalchemy import Select, bindparam, func, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.projects import EscalationPolicy, can_receive
 from restante.inbox.publishing.append import append, lock_inboxes
@@ -25,6 +24,7 @@ from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.read_marks import BUFFERED_FOR, may_have_buffered_marks, read_times
 from restante.inbox.reports import build_server_event, server_envelope
 from restante.lifecycle import PENDING_STATES, effective_state
+from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id, new_ids
 from restante.storage.tables.inbox import (
@@ -62,7 +62,7 @@ def inboxes_due_for_escalation(
     session: Session, policy: EscalationPolicy, *, limit: int, after: bytes = b""
 ) -> list[bytes]:
     """Return the ids of inboxes with unexamined events that are old enough, after `after`."""
-    rows = session.connection().execute(
+    rows = session.execute(
         _DUE_INBOXES,
         {
             "tenant": policy.tenant_id,
@@ -81,7 +81,6 @@ def escalate(session: Session, policy: EscalationPolicy, recipient_id: bytes) ->
     Escalations go to the policy's agent. They go to the operators instead if the events are in that
     agent's own inbox, or if the agent was removed or has lost access to the project.
     """
-    connection = session.connection()
     target_id = policy.agent_id
     if target_id == recipient_id or (
         target_id is not None and not can_receive(session, policy.tenant_id, target_id, policy.slug)
@@ -91,8 +90,8 @@ def escalate(session: Session, policy: EscalationPolicy, recipient_id: bytes) ->
     checkpoint = _lock_checkpoint(session, policy, recipient_id)
     now = database_now(session)
     # Read the head first. If no event follows the checkpoint, there is then none up to the head.
-    examined = connection.scalar(select(inbox.c.head).where(inbox.c.recipient_id == recipient_id))
-    rows = connection.execute(_NEXT_EVENTS, {"recipient": recipient_id, "mark": checkpoint}).all()
+    examined = session.scalar(select(inbox.c.head).where(inbox.c.recipient_id == recipient_id))
+    rows = session.execute(_NEXT_EVENTS, {"recipient": recipient_id, "mark": checkpoint}).all()
     cutoff = now - policy.after
     if may_have_buffered_marks(session, recipient_id, now):
         # Wait for the marks of reads that happened before an event's deadline.
@@ -104,7 +103,7 @@ def escalate(session: Session, policy: EscalationPolicy, recipient_id: bytes) ->
             break
         examined = row.sequence_number
         overdue.append(row)
-    connection.execute(
+    session.execute(
         update(unread_mark)
         .filter_by(recipient_id=recipient_id, project_id=policy.project_id)
         .values(sequence_number=examined)
@@ -131,17 +130,16 @@ def escalate(session: Session, policy: EscalationPolicy, recipient_id: bytes) ->
 
 def _lock_checkpoint(session: Session, policy: EscalationPolicy, recipient_id: bytes) -> int:
     """Lock the checkpoint, creating it if needed, and return the last sequence number examined."""
-    connection = session.connection()
     where = (
         unread_mark.c.recipient_id == recipient_id,
         unread_mark.c.project_id == policy.project_id,
     )
-    stored = connection.execute(
+    stored = session.execute(
         select(unread_mark.c.sequence_number).where(*where).with_for_update()
     ).scalar()
     if stored is None:
         with retry_on_duplicate():
-            connection.execute(
+            session.execute(
                 insert(unread_mark),
                 {
                     "recipient_id": recipient_id,
@@ -160,7 +158,7 @@ def _record_escalations(
     ids: Sequence[bytes | None],
     now: datetime,
 ) -> None:
-    session.connection().execute(
+    session.execute(
         insert(unread_escalation),
         [
             {
@@ -185,7 +183,7 @@ def _build_events(
     ids: Sequence[bytes | None],
     now: datetime,
 ) -> list[NewEvent]:
-    contents = session.connection().execute(
+    contents = session.execute(
         select(event_content.c.sequence_number, event_content.c.envelope).where(
             event_content.c.recipient_id == unread[0].recipient_id,
             event_content.c.sequence_number.in_([row.sequence_number for row in unread]),

@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 
 import orjson
 from sqlalchemy import bindparam, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.cooperation import cooperative
 from restante.inbox.error_text import clean_error, parse_error, shorten_error
@@ -20,6 +19,7 @@ from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.timeline import TimelineEntry, TimelineKind, add_entries
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.lifecycle import RELEASE_LOOP, LockedEvent
+from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
@@ -106,9 +106,9 @@ def save_failures(session: Session, failed: Sequence[FailedEvent], now: datetime
     """Save the last failures of locked or new events, and count those that enter quarantine."""
     if not failed:
         return
-    connection, inserted, updated = session.connection(), [], []
+    inserted, updated = [], []
     event_ids = [item.event.event_id for item in failed if item.attempt]
-    known = set(connection.scalars(_FIND_FAILURES, {"events": event_ids}) if event_ids else ())
+    known = set(session.scalars(_FIND_FAILURES, {"events": event_ids}) if event_ids else ())
     recipient_ids = list({item.event.recipient_id for item in failed})
     tenant_ids = dict(_TENANTS.rows(session, {"recipients": recipient_ids}))
     for event, failure, attempt, quarantine_reason in cooperative(failed):
@@ -133,9 +133,9 @@ def save_failures(session: Session, failed: Sequence[FailedEvent], now: datetime
             source = MetricSource(event.recipient_id, event.project_id, now)
             record_metric(session, EngineMetric.QUARANTINED, quarantine_reason, source=source)
     if inserted:
-        connection.execute(insert(event_failure), inserted)
+        session.execute(insert(event_failure), inserted)
     if updated:
-        connection.execute(_UPDATE_FAILURE, updated)
+        session.execute(_UPDATE_FAILURE, updated)
 
 
 def record_quarantined(
@@ -152,20 +152,18 @@ def record_quarantined(
 def leave_quarantine(session: Session, event_ids: Iterable[bytes]) -> None:
     """Mark events as no longer quarantined, and keep their failure records."""
     for event_id in event_ids:
-        session.connection().execute(_UPDATE_FAILURE, {"event": event_id, "quarantined_at": None})
+        session.execute(_UPDATE_FAILURE, {"event": event_id, "quarantined_at": None})
 
 
 def mark_superseded(session: Session, event_id: bytes, replacement_id: bytes) -> None:
     """Record the event that replaces a quarantined one."""
-    session.connection().execute(
-        _UPDATE_FAILURE, {"event": event_id, "superseded_by": replacement_id}
-    )
+    session.execute(_UPDATE_FAILURE, {"event": event_id, "superseded_by": replacement_id})
 
 
 def get_superseded_by(session: Session, event_id: bytes) -> bytes | None:
     """Return the id of the event that replaced this one, or None."""
     query = select(event_failure.c.superseded_by).where(event_failure.c.event_id == event_id)
-    replacement_id: bytes | None = session.connection().execute(query).scalar()
+    replacement_id: bytes | None = session.execute(query).scalar()
     return replacement_id
 
 
@@ -180,11 +178,7 @@ class LastFailure:
 
 def load_last_failure(session: Session, event_id: bytes) -> LastFailure:
     """Load an event's last failure. All fields are None if it never failed."""
-    row = (
-        session.connection()
-        .execute(select(event_failure).where(event_failure.c.event_id == event_id))
-        .first()
-    )
+    row = session.execute(select(event_failure).where(event_failure.c.event_id == event_id)).first()
     if row is None:
         return LastFailure()
     error = {

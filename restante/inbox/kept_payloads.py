@@ -11,12 +11,12 @@ from collections.abc import Iterable
 from datetime import datetime, timedelta
 
 from sqlalchemy import bindparam, insert, select
-from sqlalchemy.orm import Session
 
 from restante.inbox.rows import IS_LISTED, join_content, select_by_pk
 from restante.lifecycle import LockedEvent
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.mysql.statements import CompiledStatement, as_range
 from restante.storage.tables.inbox import agent_inbox, event_content, kept_payload
@@ -42,7 +42,7 @@ def load_kept_payload(session: Session, event_id: bytes) -> bytes | None:
     query = select(kept_payload.c.payload).where(
         kept_payload.c.event_id == event_id, kept_payload.c.expires_at > database_now(session)
     )
-    payload: bytes | None = session.connection().scalar(query)
+    payload: bytes | None = session.scalar(query)
     return payload
 
 

@@ -13,10 +13,10 @@ from datetime import datetime
 from typing import Any, NamedTuple, cast
 
 from sqlalchemy import ColumnElement, bindparam, literal, null, select
-from sqlalchemy.orm import Session
 
 from restante.inbox import ordering, rows
 from restante.lifecycle import LockedEvent, State
+from restante.session import Session
 from restante.storage.clock import database_now, utc_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
@@ -58,7 +58,7 @@ def locate_events(session: Session, event_ids: Collection[bytes]) -> Sequence[An
     """Return the `LOCATION_COLUMNS` of those events that are in an inbox."""
     if not event_ids:
         return []
-    return session.connection().execute(_LOCATE, {"events": list(event_ids)}).all()
+    return session.execute(_LOCATE, {"events": list(event_ids)}).all()
 
 
 def lock_events(

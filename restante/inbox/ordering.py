@@ -18,10 +18,10 @@ from functools import cache
 from typing import Any, NamedTuple
 
 from sqlalchemy import Subquery, bindparam, delete, select, union_all, update
-from sqlalchemy.orm import Session
 
 from restante.inbox import indexes
 from restante.lifecycle import LockedEvent, State
+from restante.session import Session
 from restante.storage.mysql.statements import BulkDelete, BulkInsert, CompiledStatement
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import (
@@ -225,7 +225,7 @@ def find_holding_projects(session: Session, project_ids: Collection[bytes]) -> s
     if not project_ids:
         return set()
     query = select(project.c.project_id).filter_by(on_quarantine="hold")
-    return set(session.connection().scalars(query.where(project.c.project_id.in_(project_ids))))
+    return set(session.scalars(query.where(project.c.project_id.in_(project_ids))))
 
 
 def select_open_positions(

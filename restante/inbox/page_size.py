@@ -6,9 +6,9 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, TypeVar
 
 from sqlalchemy import ColumnElement, Select, func, literal
-from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES
+from restante.session import Session
 
 T = TypeVar("T")
 
@@ -60,7 +60,7 @@ def iter_sizes(
     """
     chunk, rest = _FIRST_CHUNK, query
     while limit > 0:
-        rows = session.connection().execute(rest.order_by(key).limit(min(chunk, limit))).all()
+        rows = session.execute(rest.order_by(key).limit(min(chunk, limit))).all()
         yield from rows
         if len(rows) < chunk:
             return

@@ -12,7 +12,6 @@ from typing import Any, Protocol
 
 import orjson
 from sqlalchemy import bindparam, select
-from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.errors import NotFound
@@ -24,6 +23,7 @@ from restante.inbox.summary import check_cursor, refresh_summary
 from restante.lifecycle import FINAL_STATES, State, effective_state
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.tables.inbox import agent_inbox, event_content, inbox
 from restante.storage.transaction import RetryTransaction
@@ -92,7 +92,7 @@ def read_page(session: Session, agent: Principal, request: ReadRequest) -> ReadR
     after = summary.oldest_cursor if request.after_cursor is None else request.after_cursor
     page_rows, cursor, has_more = _scan_page(session, agent.id, request, after, summary.now)
     events = _serialize_page(session, agent.id, page_rows, summary.now)
-    bounds = session.connection().execute(_CURSOR_BOUNDS, {"recipient": agent.id}).one()
+    bounds = session.execute(_CURSOR_BOUNDS, {"recipient": agent.id}).one()
     if request.after_cursor is None and bounds.oldest_cursor > after:
         raise RetryTransaction  # The reader sent no cursor, so start at the new oldest one.
     check_cursor(session, agent.id, bounds, after, request.epoch)
@@ -201,11 +201,9 @@ def _scan_page(
     cursor, examined, size = after, 0, 0
     while True:
         chunk = min(SCAN_BATCH_SIZE, PAGE_EXAMINED - examined, request.limit - len(page_rows) + 1)
-        rows = (
-            session.connection()
-            .execute(_SCAN, {"recipient": recipient_id, "after": cursor, "chunk": chunk})
-            .all()
-        )
+        rows = session.execute(
+            _SCAN, {"recipient": recipient_id, "after": cursor, "chunk": chunk}
+        ).all()
         for row in rows:
             matches = row.project_id in projects and not (
                 request.open_only and effective_state(row, now) in FINAL_STATES
@@ -233,9 +231,7 @@ def _serialize_page(
     numbers = [row.sequence_number for row in rows]
     contents = {
         content.sequence_number: content
-        for content in session.connection().execute(
-            _CONTENT, {"recipient": recipient_id, "numbers": numbers}
-        )
+        for content in session.execute(_CONTENT, {"recipient": recipient_id, "numbers": numbers})
     }
     events = []
     for row in rows:

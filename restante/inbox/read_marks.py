@@ -21,11 +21,11 @@ from typing import Any, NamedTuple
 
 from cachetools import LRUCache
 from sqlalchemy import bindparam, delete, func, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.lifecycle import PENDING_STATES, State
 from restante.notifications.presence import write_presence
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.prune import BATCH_SIZE
@@ -148,7 +148,7 @@ def write_marks(session: Session, marks: Marks) -> None:
             inbox_fields = {"recipient_id": recipient_id, "prune_at": mark.read_at + retention}
             rows.append(asdict(replace(mark, after_sequence=after)) | inbox_fields)
     if rows:
-        session.connection().execute(insert(read_mark), rows)
+        session.execute(insert(read_mark), rows)
 
 
 def may_have_buffered_marks(session: Session, recipient_id: bytes, now: datetime) -> bool:
@@ -159,7 +159,7 @@ def may_have_buffered_marks(session: Session, recipient_id: bytes, now: datetime
     nothing that another process has already stored.
     """
     query = {"recipient": recipient_id, "since": now - BUFFERED_FOR}
-    return session.connection().execute(_ACTIVE_READER, query).first() is not None
+    return session.execute(_ACTIVE_READER, query).first() is not None
 
 
 def read_times(session: Session, events: Sequence[Any]) -> dict[int, datetime]:
@@ -197,7 +197,7 @@ def read_times(session: Session, events: Sequence[Any]) -> dict[int, datetime]:
 def read_positions(session: Session, recipient_id: bytes) -> dict[str, int]:
     """Return the highest sequence number that an agent has read, by project slug."""
     positions: dict[str, int] = {}
-    for row in session.connection().execute(_POSITIONS, {"recipient": recipient_id}):
+    for row in session.execute(_POSITIONS, {"recipient": recipient_id}):
         positions[row.slug] = max(row.position, positions.get(row.slug, 0))
     return positions
 
@@ -208,8 +208,8 @@ def prune_marks(session: Session) -> int:
     The archive has its own copy of `read_at`. A mark over an event that outlives retention, such as
     a quarantined one, is examined again after `RECHECK_INTERVAL`.
     """
-    connection, now = session.connection(), database_now(session)
-    marks = connection.execute(_PRUNABLE_MARKS, {"now": now}).all()
+    now = database_now(session)
+    marks = session.execute(_PRUNABLE_MARKS, {"now": now}).all()
     if not marks:
         return 0
     keys = [
@@ -224,10 +224,10 @@ def prune_marks(session: Session) -> int:
     ]
     found = list(zip(keys, _EVENT_WITHIN.rows_for_each(session, keys), strict=True))
     if unused := [key for key, events in found if not events]:
-        connection.execute(delete(read_mark).where(*_WHERE_MARK), unused)
+        session.execute(delete(read_mark).where(*_WHERE_MARK), unused)
     if needed := [{n: key[n] for n in key if n != "after"} for key, events in found if events]:
         postpone = update(read_mark).where(*_WHERE_MARK).values(prune_at=now + RECHECK_INTERVAL)
-        connection.execute(postpone, needed)
+        session.execute(postpone, needed)
     return len(marks)
 
 

@@ -13,7 +13,6 @@ from datetime import datetime
 from typing import Any, Protocol
 
 import orjson
-from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.inbox.answers import AnsweredBy
@@ -22,6 +21,7 @@ from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent
 from restante.lifecycle import STATUS_BY_STATE, LockedEvent, State, Status
 from restante.notifications.notify import notify_outcome
+from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.transaction import RetryTransaction, TransactionLocal, before_commit

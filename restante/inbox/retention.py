@@ -13,7 +13,6 @@ from functools import cache, partial
 from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, delete, insert, or_, select, update
-from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.inbox import indexes, locks, ordering, search_index, transitions
@@ -28,6 +27,7 @@ from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.read_marks import read_times
 from restante.inbox.rows import StoredEventRow, select_by_pk
 from restante.lifecycle import FINAL_STATES, PENDING_STATES, State, Trigger, effective_state
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.prune import retention_cutoff
@@ -58,7 +58,7 @@ def list_used_inboxes(session: Session, *, after: bytes, limit: int) -> list[byt
 
     The inboxes of suspended tenants are left out.
     """
-    rows = session.connection().execute(
+    rows = session.execute(
         select(inbox.c.recipient_id)
         .where(
             inbox.c.recipient_id > after,
@@ -85,15 +85,14 @@ def advance_oldest_cursor(session: Session, recipient_id: bytes) -> int | None:
     row = lock_inboxes(session, [recipient_id]).get(recipient_id)
     if row is None:
         return None
-    connection = session.connection()
-    oldest_cursor = connection.execute(
+    oldest_cursor = session.execute(
         select(inbox.c.oldest_cursor).where(inbox.c.recipient_id == recipient_id)
     ).scalar_one()
     new_cursor = oldest_cursor
     keeps_pending = cache(
         partial(_keeps_pending_events, session, recipient_id, max(cutoff, now - RESUME_GRACE))
     )
-    for event in connection.execute(_select_oldest_events(recipient_id, oldest_cursor)).all():
+    for event in session.execute(_select_oldest_events(recipient_id, oldest_cursor)).all():
         if event.available_at >= cutoff or event.state == State.CLAIMED:
             break
         if event.state in _PENDING_VALUES and keeps_pending():
@@ -101,7 +100,7 @@ def advance_oldest_cursor(session: Session, recipient_id: bytes) -> int | None:
         new_cursor = event.sequence_number
     if new_cursor == oldest_cursor:
         return None
-    connection.execute(
+    session.execute(
         update(inbox).where(inbox.c.recipient_id == recipient_id).values(oldest_cursor=new_cursor)
     )
     return int(new_cursor)
@@ -114,16 +113,15 @@ def archive(session: Session, recipient_id: bytes) -> int:
     stay in the inbox. Locked rows are left for the next run. After `db restored`, recent events can
     lie below the oldest cursor. They are delivered as usual until they are old.
     """
-    connection = session.connection()
     cutoff = retention_cutoff(session)
     archivable = [agent_inbox.c.state.in_(_FINAL_VALUES)]
     if not context(session).limits.retention_keeps_unsettled:
         # A redriven event lies below the oldest cursor but must still be delivered.
         archivable.append(agent_inbox.c.redriven.is_(False))
-    oldest_cursor = connection.execute(
+    oldest_cursor = session.execute(
         select(inbox.c.oldest_cursor).where(inbox.c.recipient_id == recipient_id)
     ).scalar_one()
-    candidates = connection.execute(
+    candidates = session.execute(
         select(*locks.LOCATION_COLUMNS, agent_inbox.c.state)
         .where(
             agent_inbox.c.recipient_id == recipient_id,
@@ -155,10 +153,9 @@ def archive(session: Session, recipient_id: bytes) -> int:
 
 def prune_scheduled(session: Session, *, limit: int = BATCH_SIZE) -> int:
     """Archive old scheduled events that were cancelled and so never entered an inbox."""
-    connection = session.connection()
     now = database_now(session)
     cutoff = now - timedelta(seconds=context(session).limits.retention_seconds)
-    rows = connection.execute(
+    rows = session.execute(
         without_columns(select(scheduled_event), CONTENT_COLUMNS)
         .where(scheduled_event.c.finished_at < cutoff, not_suspended(scheduled_event))
         .order_by(scheduled_event.c.finished_at)
@@ -166,10 +163,10 @@ def prune_scheduled(session: Session, *, limit: int = BATCH_SIZE) -> int:
         .with_for_update(skip_locked=True)
     ).all()
     if rows:
-        connection.execute(
+        session.execute(
             insert(archived_event), [_build_archive_row(row, None, now) for row in rows]
         )
-        connection.execute(
+        session.execute(
             delete(scheduled_event).where(
                 scheduled_event.c.event_id.in_([row.event_id for row in rows])
             )
@@ -242,7 +239,7 @@ def _keeps_pending_events(session: Session, recipient_id: bytes, resumed_after: 
         .join(inbox, inbox.c.tenant_id == tenant.c.tenant_id)
         .where(inbox.c.recipient_id == recipient_id)
     )
-    changed_at = session.connection().scalar(query)
+    changed_at = session.scalar(query)
     return changed_at is not None and changed_at > resumed_after
 
 
@@ -254,8 +251,7 @@ def _move_to_archive(
     keys: ordering.LockedKeys,
     now: datetime,
 ) -> None:
-    connection = session.connection()
-    rows = connection.execute(
+    rows = session.execute(
         select(
             agent_inbox,
             event_content.c.envelope,
@@ -270,7 +266,7 @@ def _move_to_archive(
         )
     ).all()
     read_at = read_times(session, rows)
-    connection.execute(
+    session.execute(
         insert(archived_event),
         [
             _build_archive_row(
@@ -286,7 +282,7 @@ def _move_to_archive(
     indexes.delete_entries(session, rows)
     search_index.delete_entries(session, recipient_id, [row.event_id for row in rows])
     for table in (event_content, agent_inbox):
-        connection.execute(
+        session.execute(
             delete(table).where(
                 table.c.recipient_id == recipient_id, table.c.sequence_number.in_(numbers)
             )

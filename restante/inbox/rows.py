@@ -16,12 +16,12 @@ from functools import cache
 from typing import Any, Protocol
 
 from sqlalchemy import ColumnElement, Select, Table, Update, bindparam, select, update
-from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
 from restante.inbox import indexes
 from restante.inbox.page_size import without_columns
 from restante.lifecycle import State
+from restante.session import Session
 from restante.storage.tables.inbox import (
     agent_inbox,
     archived_event,
@@ -152,9 +152,8 @@ def find_event(session: Session, event_id: bytes, *, without: tuple[str, ...] = 
 
     `without` names large columns that the caller does not need. Every loop should pass it.
     """
-    connection = session.connection()
     for table, query in _lookups(without):
-        row = connection.execute(query, {"event": event_id}).first()
+        row = session.execute(query, {"event": event_id}).first()
         if row is not None:
             return _to_located_event(table, row, getattr(row, "sequence_number", None))
     raise NotFound
@@ -178,7 +177,7 @@ def find_tenant_event(
     if event_id is None:
         raise NotFound
     event = find_event(session, event_id, without=without)
-    owner = session.connection().execute(_OWNER, {"recipient": event.recipient_id})
+    owner = session.execute(_OWNER, {"recipient": event.recipient_id})
     if owner.scalar() != tenant_id:
         raise NotFound
     return event
@@ -187,9 +186,7 @@ def find_tenant_event(
 def iter_envelopes(session: Session, event_ids: Sequence[bytes]) -> Iterator[ProjectEnvelopeRow]:
     """Yield a row with `event_id`, `project_id` and `envelope` for each of these events that exists."""
     for query in _ENVELOPES:
-        yield from session.connection().execute(
-            query.where(query.selected_columns.event_id.in_(event_ids))
-        )
+        yield from session.execute(query.where(query.selected_columns.event_id.in_(event_ids)))
 
 
 def _to_located_event(table: str, row: StoredEventRow, sequence_number: int | None) -> LocatedEvent:

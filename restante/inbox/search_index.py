@@ -29,12 +29,12 @@ from sqlalchemy import (
     select,
     update,
 )
-from sqlalchemy.orm import Session
 
 from restante.cooperation import cooperative
 from restante.inbox import indexes
 from restante.inbox.rows import join_content, select_by_pk
 from restante.lifecycle import PENDING_STATES, State
+from restante.session import Session
 from restante.storage.ids import not_self_test
 from restante.storage.mysql.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, inbox
@@ -106,7 +106,7 @@ def list_unindexed(session: Session, *, limit: int) -> list[UnindexedRange]:
 
     Index them in this order. A search relies on it to find them without reading every inbox.
     """
-    rows = session.connection().execute(
+    rows = session.execute(
         select_ranges()
         .where(inbox.c.head > _MARK, not_self_test(inbox.c.recipient_id), not_suspended(inbox))
         .order_by(inbox.c.changed_at)
@@ -121,14 +121,14 @@ def index_events(session: Session, unindexed: UnindexedRange, *, limit: int) -> 
     Returns:
         The number of events that were indexed, and whether the range is now complete.
     """
-    connection, recipient_id = session.connection(), unindexed.recipient_id
+    recipient_id = unindexed.recipient_id
     if load_tenant_status(session, unindexed.tenant_id) is not TenantStatus.ACTIVE:
         return 0, True  # The tenant may have been deleted since the range was listed.
     mark, event = _lock_mark(session, recipient_id), agent_inbox.c
     if mark >= unindexed.head:
         return 0, True
     columns = (event.sequence_number, event.event_id, event.project_id, event.available_at)
-    rows = connection.execute(
+    rows = session.execute(
         join_content(select_by_pk(*columns, event.state, event_content.c.envelope))
         .where(
             event.recipient_id == recipient_id,
@@ -150,7 +150,7 @@ def index_events(session: Session, unindexed: UnindexedRange, *, limit: int) -> 
     _add_terms(session, tenant_id, terms)
     # Retention and restores leave gaps, so a short batch also completes the range.
     mark = rows[-1].sequence_number if len(rows) == limit else unindexed.head
-    session.connection().execute(
+    session.execute(
         update(search_mark).filter_by(recipient_id=recipient_id).values(sequence_number=mark)
     )
     return len(rows), mark == unindexed.head
@@ -164,7 +164,7 @@ def refresh_states(
     Returns:
         The number of updated entries, and the cursor of the next call, or None after the last entry.
     """
-    connection, entry = session.connection(), search_entry.c
+    entry = search_entry.c
     states = [state.value for state in OPEN_STATES if after is None or state > after.state]
     ranges: list[ColumnElement[bool]] = [entry.state.in_(states)] if states else []
     if after is not None:  # Separate ranges are index seeks in every database.
@@ -183,7 +183,7 @@ def refresh_states(
     rows: list[Any] = []
     for condition in ranges:
         if len(rows) < limit:
-            rows += connection.execute(query.where(condition).limit(limit - len(rows)))
+            rows += session.execute(query.where(condition).limit(limit - len(rows)))
     changed: dict[tuple[int, int], list[bytes]] = {}
     for row in rows:
         if (state := _indexed_state(row.current)) != row.state:
@@ -194,15 +194,15 @@ def refresh_states(
 
 def _replace_state(session: Session, event_ids: Sequence[bytes], old: int, new: int) -> int:
     """Update the entries that still have the old state. Skip locked ones, to avoid a deadlock."""
-    connection, entry = session.connection(), search_entry.c
-    unchanged = connection.scalars(
+    entry = search_entry.c
+    unchanged = session.scalars(
         select(entry.event_id)
         .with_hint(search_entry, _BY_PK, "mysql")
         .where(entry.event_id.in_(sorted(event_ids)), entry.state == old)
         .with_for_update(skip_locked=True)
     ).all()
     if unchanged:
-        connection.execute(
+        session.execute(
             update(search_entry)
             .with_hint(_BY_PK, dialect_name="mysql")
             .where(entry.event_id.in_(unchanged))
@@ -220,7 +220,7 @@ def store_states(session: Session, event_ids: Mapping[State, list[bytes]]) -> No
 def erase_keys(session: Session, recipient_id: bytes, event_id: bytes) -> None:
     """Remove an event's correlation ID and ordering key. Call this when its envelope is erased."""
     _lock_mark(session, recipient_id)  # Waits for a job that has read the old envelope.
-    session.connection().execute(
+    session.execute(
         update(search_entry)
         .filter_by(event_id=event_id)
         .values(correlation_id=None, ordering_key=None)
@@ -230,9 +230,9 @@ def erase_keys(session: Session, recipient_id: bytes, event_id: bytes) -> None:
 def delete_entries(session: Session, recipient_id: bytes, event_ids: Collection[bytes]) -> None:
     """Delete the entries of events that leave an inbox, and the terms that only they used."""
     _lock_mark(session, recipient_id)  # Waits for a job that has read these events.
-    connection, entry = session.connection(), search_entry.c
+    entry = search_entry.c
     listed = entry.event_id.in_(sorted(event_ids))
-    used = connection.execute(
+    used = session.execute(
         select(entry.tenant_id, entry.type_hash, entry.sender_hash)
         .with_hint(search_entry, _BY_PK, "mysql")
         .where(listed)
@@ -240,23 +240,22 @@ def delete_entries(session: Session, recipient_id: bytes, event_ids: Collection[
     ).all()
     if not used:
         return
-    connection.execute(delete(search_entry).where(listed))
+    session.execute(delete(search_entry).where(listed))
     for kind in TermKind:
         column = entry[f"{kind}_hash"]
         for term_hash in sorted({getattr(row, column.name) for row in used}):
-            if connection.scalar(select(column).where(column == term_hash).limit(1)) is None:
+            if session.scalar(select(column).where(column == term_hash).limit(1)) is None:
                 key = {"tenant_id": used[0].tenant_id, "kind": kind.value, "term_hash": term_hash}
-                connection.execute(delete(search_term).filter_by(**key))
+                session.execute(delete(search_term).filter_by(**key))
 
 
 def _lock_mark(session: Session, recipient_id: bytes) -> int:
     """Lock an inbox's mark, which is created if necessary, and return its sequence number."""
-    connection = session.connection()
     query = select(search_mark.c.sequence_number).filter_by(recipient_id=recipient_id)
-    if connection.scalar(query) is None:
+    if session.scalar(query) is None:
         row = {"recipient_id": recipient_id, "sequence_number": 0}
-        connection.execute(_insert_if_missing(search_mark), row)
-    return int(connection.execute(query.with_for_update()).scalar_one())
+        session.execute(_insert_if_missing(search_mark), row)
+    return int(session.execute(query.with_for_update()).scalar_one())
 
 
 def _extract_fields(
@@ -279,7 +278,7 @@ def _add_terms(
         for (kind, value), term_hash in sorted(terms.items())
     ]
     if rows:
-        session.connection().execute(_insert_if_missing(search_term), rows)
+        session.execute(_insert_if_missing(search_term), rows)
 
 
 def _insert_if_missing(table: Table) -> Insert:

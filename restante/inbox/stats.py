@@ -7,13 +7,13 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, case, func, literal, select, union_all
-from sqlalchemy.orm import Session
 
 from restante.inbox.indexes import SCHEDULED_INDEX_HINT
 from restante.inbox.summary import STREAM_TIMEOUT, refresh_summary
 from restante.lifecycle import PENDING_STATES, ClaimEnd, State
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.numbering import load_numbering
@@ -122,7 +122,7 @@ def load_last_claim(
         columns.sequence_number > load_numbering(session, recipient_id).rewind(COUNT_CAP),
         columns.project_id.in_([project.id for project in projects]),
     )
-    return session.connection().execute(query).scalar()
+    return session.execute(query).scalar()
 
 
 def oldest_pending_at(
@@ -137,16 +137,12 @@ def oldest_pending_at(
     ]
     if not lowest:
         return None
-    return (
-        session.connection()
-        .execute(
-            select(func.min(agent_inbox.c.available_at)).where(
-                agent_inbox.c.recipient_id == recipient_id,
-                agent_inbox.c.sequence_number.in_(lowest),
-            )
+    return session.execute(
+        select(func.min(agent_inbox.c.available_at)).where(
+            agent_inbox.c.recipient_id == recipient_id,
+            agent_inbox.c.sequence_number.in_(lowest),
         )
-        .scalar()
-    )
+    ).scalar()
 
 
 def _count_by_state(
@@ -182,7 +178,7 @@ def _count_by_state(
             )
         )
     counts: dict[State, int] = {}
-    for value, number in session.connection().execute(union_all(*parts)):
+    for value, number in session.execute(union_all(*parts)):
         counts[State(value)] = counts.get(State(value), 0) + number
     return counts
 
@@ -190,14 +186,13 @@ def _count_by_state(
 def _load_presence(
     session: Session, recipient_id: bytes, now: datetime
 ) -> tuple[int, datetime | None]:
-    connection = session.connection()
-    streams = connection.execute(
+    streams = session.execute(
         select(func.count())
         .select_from(open_stream)
         .join(node, node.c.node_id == open_stream.c.node_id)
         .where(open_stream.c.recipient_id == recipient_id, node.c.seen_at > now - STREAM_TIMEOUT)
     ).scalar_one()
-    last_seen_at = connection.execute(
+    last_seen_at = session.execute(
         select(presence.c.last_seen_at).where(presence.c.recipient_id == recipient_id)
     ).scalar()
     return streams, last_seen_at

@@ -15,7 +15,6 @@ from functools import lru_cache
 from typing import Any, NamedTuple, Protocol
 
 from sqlalchemy import BindParameter, ColumnElement, bindparam, case, func, literal, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.throttle import THROTTLE_COLUMNS, Throttle
 from restante.context import context
@@ -24,6 +23,7 @@ from restante.inbox import timers
 from restante.lifecycle import State
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage.clock import clock_offset, utc_now, utc_now_plus
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
@@ -290,7 +290,7 @@ def _count_lost_unsettled(session: Session, recipient_id: bytes, after: int, thr
         .limit(10_000)
         .subquery()
     )
-    return session.connection().execute(select(func.count()).select_from(unsettled)).scalar_one()
+    return session.execute(select(func.count()).select_from(unsettled)).scalar_one()
 
 
 @lru_cache(maxsize=128)

@@ -8,8 +8,8 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, delete, func, select
-from sqlalchemy.orm import Session
 
+from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import new_id
 from restante.storage.mysql.statements import BulkInsert, CompiledStatement
@@ -58,17 +58,15 @@ def add_entries(session: Session, entries: Sequence[TimelineEntry], now: datetim
 
 
 def _trim(session: Session, event_id: bytes) -> None:
-    connection, entry_id = session.connection(), event_history.c.entry_id
+    entry_id = event_history.c.entry_id
     newest = select(entry_id).filter_by(event_id=event_id).order_by(entry_id.desc())
-    too_old = connection.scalar(newest.offset(MAX_TIMELINE_ENTRIES).limit(1))
-    connection.execute(
-        delete(event_history).filter_by(event_id=event_id).where(entry_id <= too_old)
-    )
+    too_old = session.scalar(newest.offset(MAX_TIMELINE_ENTRIES).limit(1))
+    session.execute(delete(event_history).filter_by(event_id=event_id).where(entry_id <= too_old))
 
 
 def load_timeline(session: Session, event_id: bytes) -> list[dict[str, Any]]:
     """Return an event's last timeline entries as JSON objects, oldest first."""
-    rows = session.connection().execute(
+    rows = session.execute(
         select(event_history)
         .where(event_history.c.event_id == event_id)
         .order_by(event_history.c.entry_id.desc())
@@ -90,7 +88,7 @@ def load_timeline(session: Session, event_id: bytes) -> list[dict[str, Any]]:
 def is_erased(session: Session, event_id: bytes) -> bool:
     """Return whether an event was erased. Nothing is added to its timeline after that."""
     query = select(event_history.c.entry_id).filter_by(event_id=event_id, kind=TimelineKind.ERASED)
-    return session.connection().execute(query).first() is not None
+    return session.execute(query).first() is not None
 
 
 def load_cancel_reason(session: Session, event_id: bytes) -> str | None:

@@ -11,13 +11,13 @@ from collections.abc import Collection, Sequence
 from datetime import datetime
 
 from sqlalchemy import ColumnElement, Select, Table, delete, func, select, union_all
-from sqlalchemy.orm import Session
 
 from restante.inbox import failures, indexes, locks, ordering, transitions
 from restante.inbox.page_size import fit_page
 from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent
 from restante.lifecycle import LockedEvent, State, Trigger, has_passed
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.group_commit import RunSeparately
 from restante.storage.tables.inbox import (
@@ -67,7 +67,7 @@ def due_inboxes(
     now = database_now(session)
     leases = _select_due_leases(now).where(lease_entry.c.recipient_id > after)
     leases = leases.where(*_outside_tenants(lease_entry, skip_tenants))
-    rows = session.connection().execute(leases.order_by(lease_entry.c.recipient_id).limit(limit))
+    rows = session.execute(leases.order_by(lease_entry.c.recipient_id).limit(limit))
     found = {row.recipient_id for row in rows}
     for table in (timer_entry, scheduled_event):
         found |= _find_due_inboxes(session, table, now, limit, skip_tenants)
@@ -106,7 +106,7 @@ def _find_due_inboxes(
         due = due.where(*_outside_tenants(table, skip_tenants))
         if found:
             due = due.where(table.c.recipient_id.not_in(sorted(found)))
-        rows = session.connection().execute(due.order_by(table.c.due_at).limit(limit * 10)).all()
+        rows = session.execute(due.order_by(table.c.due_at).limit(limit * 10)).all()
         found.update(row.recipient_id for row in rows)
         if len(rows) < limit * 10 or len(found) >= limit:
             break
@@ -128,7 +128,7 @@ def oldest_due(session: Session) -> datetime | None:
             for table in (timer_entry, scheduled_event)
         ),
     )
-    return min(session.connection().execute(earliest).scalars(), default=None)
+    return min(session.execute(earliest).scalars(), default=None)
 
 
 def _append_scheduled(session: Session, recipient_id: bytes, *, nowait: bool) -> tuple[int, bool]:
@@ -138,7 +138,6 @@ def _append_scheduled(session: Session, recipient_id: bytes, *, nowait: bool) ->
         The number of events appended, and whether others were left because a page of payload was
         full.
     """
-    connection = session.connection()
     now = database_now(session)
     due = (
         select(scheduled_event)
@@ -146,10 +145,7 @@ def _append_scheduled(session: Session, recipient_id: bytes, *, nowait: bool) ->
         .order_by(scheduled_event.c.due_at, scheduled_event.c.event_id)
         .limit(BATCH_SIZE)
     )
-    if (
-        connection.execute(due.with_only_columns(scheduled_event.c.event_id).limit(1)).first()
-        is None
-    ):
+    if session.execute(due.with_only_columns(scheduled_event.c.event_id).limit(1)).first() is None:
         return 0, False
     inboxes = lock_inboxes(session, [recipient_id], skip_locked=nowait)
     if not inboxes:
@@ -157,15 +153,15 @@ def _append_scheduled(session: Session, recipient_id: bytes, *, nowait: bool) ->
     # The inbox lock keeps other timer runs out. A row that a cancellation has locked is skipped for
     # now.
     sizes = due.with_only_columns(scheduled_event.c.event_id, scheduled_event.c.payload_bytes)
-    locked = connection.execute(sizes.with_for_update(skip_locked=True)).all()
+    locked = session.execute(sizes.with_for_update(skip_locked=True)).all()
     if not locked:
         return 0, False
     _leave_group_if_many(session, len(locked))
     fitting = [row.event_id for row in fit_page(locked, lambda row: row.payload_bytes)]
     load = select(scheduled_event).where(scheduled_event.c.event_id.in_(fitting))
-    loaded = {row.event_id: row for row in connection.execute(load)}
+    loaded = {row.event_id: row for row in session.execute(load)}
     rows = [loaded[event_id] for event_id in fitting]
-    connection.execute(delete(scheduled_event).where(scheduled_event.c.event_id.in_(fitting)))
+    session.execute(delete(scheduled_event).where(scheduled_event.c.event_id.in_(fitting)))
     events = [
         NewEvent(
             event_id=row.event_id,
@@ -194,7 +190,6 @@ def _leave_group_if_many(session: Session, due: int) -> None:
 
 def _run_batch(session: Session, recipient_id: bytes) -> int:
     """Run one batch of the due timers of events in the inbox, and return how many ran."""
-    connection = session.connection()
     now = database_now(session)
     due = union_all(
         *(
@@ -208,7 +203,7 @@ def _run_batch(session: Session, recipient_id: bytes) -> int:
             for entries in (lease_entry, timer_entry)
         )
     )
-    candidates = connection.execute(due.limit(BATCH_SIZE)).all()
+    candidates = session.execute(due.limit(BATCH_SIZE)).all()
     if not candidates:
         return 0
     _leave_group_if_many(session, len(candidates))

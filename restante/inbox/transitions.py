@@ -19,7 +19,6 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, func, update
-from sqlalchemy.orm import Session
 
 from restante import lifecycle
 from restante.context import context
@@ -33,6 +32,7 @@ from restante.inbox.timeline import TimelineEntry, TimelineKind
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.lifecycle import ENDED_STATES, FINAL_STATES, ClaimEnd, LockedEvent, State, Trigger
 from restante.notifications.notify import notify
+from restante.session import Session
 from restante.storage.mysql.statements import CompiledStatement, as_range
 from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
 from restante.storage.transaction import TransactionLocal, before_commit

@@ -16,11 +16,11 @@ from datetime import datetime
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, update
-from sqlalchemy.orm import Session
 
 from restante.inbox.envelope import EventOptions
 from restante.inbox.rows import LocatedEvent
 from restante.inbox.timers import run_due
+from restante.session import Session
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import event_content, scheduled_event
 

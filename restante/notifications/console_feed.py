@@ -13,10 +13,10 @@ from enum import StrEnum
 from typing import Any
 
 from sqlalchemy import bindparam, select
-from sqlalchemy.orm import Session
 
 from restante.notifications.notify import Notification, notify
 from restante.notifications.streams import Stream, SubscriberT
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import operator, operator_session
 
@@ -74,7 +74,7 @@ def notify_consoles(session: Session, changes: Collection[tuple[bytes, Topic]]) 
     if not tenants:
         return 0
     values = {"tenants": tenants, "now": database_now(session)}
-    watched = set(session.connection().execute(_TENANTS_WITH_SESSIONS, values).scalars())
+    watched = set(session.execute(_TENANTS_WITH_SESSIONS, values).scalars())
     to_send = sorted((tenant_id, topic) for tenant_id, topic in changes if tenant_id in watched)
     for tenant_id, topic in to_send:
         notify(session, tenant_id, topic.id)

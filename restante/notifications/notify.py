@@ -8,9 +8,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from sqlalchemy.orm import Session
-
 from restante.context import context
+from restante.session import Session
 from restante.storage.mysql.statements import BulkInsert
 from restante.storage.tables.notifications import notification
 from restante.storage.transaction import TransactionLocal, after_commit, before_commit

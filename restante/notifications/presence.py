@@ -9,8 +9,8 @@ from typing import Any
 
 from sqlalchemy import bindparam, case, func, update
 from sqlalchemy.dialects import mysql, sqlite
-from sqlalchemy.orm import Session
 
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import is_self_test
 from restante.storage.lookups import find_tenant_ids
@@ -69,7 +69,7 @@ def write_presence(session: Session, recipient_ids: Collection[bytes]) -> None:
         for recipient_id in sorted(tenants)
     ]
     if rows:
-        session.connection().execute(_upsert(session.connection().dialect.name), rows)
+        session.execute(_upsert(session.connection().dialect.name), rows)
 
 
 def _upsert(dialect: str) -> Any:

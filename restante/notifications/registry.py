@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from sqlalchemy import bindparam, delete, func, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.notifications.streams import MAX_STREAMS_PER_AGENT
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.notifications import node, open_stream
 
@@ -40,10 +40,9 @@ def write_changes(
     """Insert the opened streams and delete the closed ones. A stream in both is skipped."""
     ended = set(closed)
     rows = [stream for stream in opened if stream.stream_id not in ended]
-    connection = session.connection()
     if rows:
         now = database_now(session)
-        connection.execute(
+        session.execute(
             insert(open_stream),
             [
                 {
@@ -57,14 +56,12 @@ def write_changes(
         )
     to_delete = sorted(ended - {stream.stream_id for stream in opened})
     if to_delete:
-        connection.execute(_DELETE, {"streams": to_delete})
+        session.execute(_DELETE, {"streams": to_delete})
 
 
 def delete_excess_streams(session: Session, recipient_ids: Collection[bytes]) -> list[bytes]:
     """Delete the rows of all but each agent's eight newest streams, and return their ids."""
-    rows = (
-        session.connection().execute(_STREAMS_BY_AGENT, {"recipients": sorted(recipient_ids)}).all()
-    )
+    rows = session.execute(_STREAMS_BY_AGENT, {"recipients": sorted(recipient_ids)}).all()
     counts: dict[bytes, int] = {}
     surplus: list[bytes] = []
     for row in rows:
@@ -72,7 +69,7 @@ def delete_excess_streams(session: Session, recipient_ids: Collection[bytes]) ->
         if counts[row.recipient_id] > MAX_STREAMS_PER_AGENT:
             surplus.append(row.stream_id)
     if surplus:
-        session.connection().execute(_DELETE, {"streams": sorted(surplus)})
+        session.execute(_DELETE, {"streams": sorted(surplus)})
     return surplus
 
 
@@ -80,7 +77,7 @@ def replace_streams(
     session: Session, node_id: bytes, streams: Sequence[StreamRegistration]
 ) -> None:
     """Replace all of a node's stream rows."""
-    session.connection().execute(delete(open_stream).where(open_stream.c.node_id == node_id))
+    session.execute(delete(open_stream).where(open_stream.c.node_id == node_id))
     write_changes(session, node_id, streams, ())
 
 
@@ -90,47 +87,42 @@ def record_heartbeat(session: Session, node_id: bytes) -> int | None:
     Returns None if the node is new or had been removed.
     """
     now = database_now(session)
-    connection = session.connection()
-    changed = connection.execute(update(node).where(node.c.node_id == node_id).values(seen_at=now))
+    changed = session.execute(update(node).where(node.c.node_id == node_id).values(seen_at=now))
     if not changed.rowcount:
-        connection.execute(insert(node).values(node_id=node_id, seen_at=now))
+        session.execute(insert(node).values(node_id=node_id, seen_at=now))
         return None
-    return connection.execute(
+    return session.execute(
         select(func.count()).select_from(open_stream).where(open_stream.c.node_id == node_id)
     ).scalar_one()
 
 
 def list_stream_ids(session: Session, node_id: bytes) -> set[bytes]:
     """Return the ids of a node's registered streams."""
-    rows = session.connection().execute(
-        select(open_stream.c.stream_id).where(open_stream.c.node_id == node_id)
-    )
+    rows = session.execute(select(open_stream.c.stream_id).where(open_stream.c.node_id == node_id))
     return set(rows.scalars())
 
 
 def remove_node(session: Session, node_id: bytes) -> None:
     """Delete a node and its streams."""
-    session.connection().execute(delete(open_stream).where(open_stream.c.node_id == node_id))
-    session.connection().execute(delete(node).where(node.c.node_id == node_id))
+    session.execute(delete(open_stream).where(open_stream.c.node_id == node_id))
+    session.execute(delete(node).where(node.c.node_id == node_id))
 
 
 def count_live_nodes(session: Session) -> int:
     """Return the number of server processes that are using this database."""
     is_live = node.c.seen_at > database_now(session) - NODE_TIMEOUT
     query = select(func.count()).select_from(node).where(is_live)
-    return session.connection().execute(query).scalar_one()
+    return session.execute(query).scalar_one()
 
 
 def prune_nodes(session: Session) -> int:
     """Delete up to 100 nodes not seen for a minute, with their streams. Return how many."""
     dead = sorted(
-        session.connection()
-        .execute(
+        session.execute(
             select(node.c.node_id)
             .where(node.c.seen_at < database_now(session) - NODE_RETENTION)
             .limit(100)
-        )
-        .scalars()
+        ).scalars()
     )
     for node_id in dead:
         remove_node(session, node_id)

@@ -18,10 +18,10 @@ from functools import cache
 from typing import NamedTuple
 
 from sqlalchemy import TextClause, bindparam, delete, func, or_, select, text
-from sqlalchemy.orm import Session
 
 from restante.lifecycle import State
 from restante.notifications.notify import Notification, notify
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.notifications import notification
@@ -99,7 +99,7 @@ class Tailer:
 
     def _skip_to(self, session: Session, last: int) -> None:
         """Move to an id. Missing ids just before it become gaps, because they may still commit."""
-        recent = session.connection().execute(
+        recent = session.execute(
             select(notification.c.notification_id).where(
                 notification.c.notification_id > last - MAX_GAPS
             )
@@ -157,8 +157,7 @@ class NotificationPruner:
 
     def run(self, session: Session) -> int:
         """Delete one batch and return the number of rows deleted."""
-        connection = session.connection()
-        lowest, highest = connection.execute(_ID_RANGE).one()
+        lowest, highest = session.execute(_ID_RANGE).one()
         if highest is None:
             return 0
         now = self._clock()
@@ -169,7 +168,7 @@ class NotificationPruner:
         until = min(self._expired_id, lowest + PRUNE_BATCH_SIZE - 1, highest - 1)
         if until < lowest:
             return 0
-        return connection.execute(
+        return session.execute(
             delete(notification).where(notification.c.notification_id <= until)
         ).rowcount
 
@@ -216,7 +215,7 @@ def sweep_inboxes(
         values: dict[str, object] = {"now": now}
         for i, (recipient_id, project_id) in enumerate(chunk):
             values[f"r{i}"], values[f"p{i}"] = recipient_id, project_id
-        rows = session.connection().execute(_build_sweep_query(len(chunk)), values)
+        rows = session.execute(_build_sweep_query(len(chunk)), values)
         for recipient_id, project_id, head, waits in rows:
             found[bytes(recipient_id), bytes(project_id)] = SweepResult(head, bool(waits))
     return found

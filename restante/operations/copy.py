@@ -26,10 +26,10 @@ from sqlalchemy import (
     select,
     update,
 )
-from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError
 from restante.operations.incarnation import COPYING, current
+from restante.session import Session
 from restante.storage.tables import metadata
 from restante.storage.tables.audit import audit_chain
 from restante.storage.tables.inbox import agent_inbox, inbox
@@ -118,13 +118,13 @@ def checksum_activity(session: Session) -> dict[str, TableChecksum]:
 
 def finish(session: Session, incarnation_row: RowMapping) -> None:
     """Give the target the source's incarnation, after which it can be served."""
-    session.connection().execute(update(incarnation).values(dict(incarnation_row)))
+    session.execute(update(incarnation).values(dict(incarnation_row)))
 
 
 def load_incarnation_row(session: Session) -> RowMapping:
     """Return the database's incarnation row."""
     current(session)
-    return session.connection().execute(select(incarnation)).mappings().one()
+    return session.execute(select(incarnation)).mappings().one()
 
 
 def checksum_table(session: Session, table: Table) -> TableChecksum:
@@ -138,17 +138,15 @@ def checksum_table(session: Session, table: Table) -> TableChecksum:
 
 def non_empty_tables(session: Session) -> list[str]:
     """Return the names of the tables that have rows, except the incarnation and its marks."""
-    connection = session.connection()
     tables = (t for t in metadata.sorted_tables if t not in (incarnation, commit_mark))
-    return [t.name for t in tables if connection.execute(select(_has_rows(t))).scalar()]
+    return [t.name for t in tables if session.execute(select(_has_rows(t))).scalar()]
 
 
 def _mark_target(source: Session, session: Session) -> None:
     """Mark the target as a partial copy of this source, or verify an existing mark."""
     old = load_incarnation_row(source)
     mark = COPYING + old["incarnation_id"]
-    connection = session.connection()
-    present = connection.execute(select(incarnation).with_for_update()).one_or_none()
+    present = session.execute(select(incarnation).with_for_update()).one_or_none()
     if present is not None and present.incarnation_id.startswith(COPYING):
         if (present.incarnation_id, present.checkpoint) != (mark, old["checkpoint"]):
             raise CopyError(
@@ -163,8 +161,8 @@ def _mark_target(source: Session, session: Session) -> None:
             f"{', '.join(filled[:5])}{', …' if filled[5:] else ''}. Choose another target, or "
             "empty this database and run `restante db upgrade` on it."
         )
-    connection.execute(delete(incarnation))
-    connection.execute(insert(incarnation), {**old, "incarnation_id": mark})
+    session.execute(delete(incarnation))
+    session.execute(insert(incarnation), {**old, "incarnation_id": mark})
 
 
 def _copy_rows(
@@ -178,7 +176,7 @@ def _copy_rows(
 
 
 def _insert(session: Session, table: Table, rows: list[dict[str, Any]]) -> None:
-    session.connection().execute(insert(table), rows)
+    session.execute(insert(table), rows)
 
 
 def _iter_batches(
@@ -191,7 +189,7 @@ def _iter_batches(
         query = select(table).order_by(*key).limit(limit)
         if after is not None:
             query = query.where(_is_after(key, after))
-        rows = session.connection().execute(query).mappings().all()
+        rows = session.execute(query).mappings().all()
         if rows:
             yield rows
         if len(rows) < limit:
@@ -210,7 +208,7 @@ def _is_after(key: Sequence[Column[Any]], after: Sequence[Any]) -> Any:
 def _last_key(session: Session, table: Table) -> Sequence[Any] | None:
     key = list(table.primary_key)
     newest = select(*key).order_by(*(column.desc() for column in key)).limit(1)
-    return session.connection().execute(newest).one_or_none()
+    return session.execute(newest).one_or_none()
 
 
 def _is_blob(column: Column[Any]) -> bool:

@@ -10,9 +10,9 @@ from urllib.parse import urlsplit
 
 import orjson
 from sqlalchemy import Column, LargeBinary, RowMapping, Table, select
-from sqlalchemy.orm import Session
 
 from restante.lifecycle import State
+from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import principal
@@ -72,9 +72,7 @@ def load_service_ids(session: Session, ids: Sequence[bytes]) -> set[bytes]:
     query = select(principal.c.principal_id, principal.c.kind).where(
         principal.c.principal_id.in_(ids)
     )
-    return {
-        row.principal_id for row in session.connection().execute(query) if row.kind == "service"
-    }
+    return {row.principal_id for row in session.execute(query) if row.kind == "service"}
 
 
 def format_record(kind: str, data: Mapping[str, Any]) -> bytes:

@@ -11,12 +11,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from sqlalchemy import Column, select, update
-from sqlalchemy.orm import Session
 
 from restante.auth import server_keys
 from restante.auth.login import oidc_state
 from restante.auth.signatures import signing_keys
 from restante.crypto import DecryptionFailed, Encryptor
+from restante.session import Session
 from restante.sources import secrets as source_secrets
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -104,9 +104,9 @@ def reencrypt_batch(
     This is safe to run concurrently with itself and with the server. A ciphertext is replaced only
     if it has not changed since it was read.
     """
-    table, connection = target.column.table, session.connection()
+    table = target.column.table
     query = select(table).where(target.column.is_not(None)).order_by(target.key).limit(BATCH_SIZE)
-    rows = connection.execute(query if after is None else query.where(target.key > after)).all()
+    rows = session.execute(query if after is None else query.where(target.key > after)).all()
     encryptors: dict[str, Encryptor] = {}
     reencrypted = already_current = 0
     undecryptable = []
@@ -122,7 +122,7 @@ def reencrypt_batch(
         if newer is None:
             already_current += 1
             continue
-        result = connection.execute(
+        result = session.execute(
             update(table)
             .where(target.key == key, target.column == ciphertext)
             .values({target.column: newer})
@@ -145,6 +145,6 @@ def check_secret_keys(session: Session, secret_keys: Sequence[str]) -> None:
         return
     for target in ENCRYPTED_COLUMNS:
         query = select(target.column.table).where(target.column.is_not(None)).limit(1)
-        for row in session.connection().execute(query).all():
+        for row in session.execute(query).all():
             encryptor = Encryptor(secret_keys, target.purpose(row))
             encryptor.decrypt(getattr(row, target.column.name), target.context(row))

@@ -20,12 +20,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from sqlalchemy import Table, Update, delete, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import DEVICE
 from restante.accounts.revocation import mark_revoked
 from restante.inbox import indexes
 from restante.lifecycle import State
+from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
 from restante.storage.ids import new_id
 from restante.storage.numbering import Numbering, load_numbering
@@ -57,7 +57,7 @@ def restore_inboxes(
     Returns:
         The last inbox id, or None if there were no more, and the number of inboxes.
     """
-    recipients = session.connection().execute(
+    recipients = session.execute(
         select(inbox.c.recipient_id)
         .where(inbox.c.recipient_id > after)
         .order_by(inbox.c.recipient_id)
@@ -73,14 +73,13 @@ def restore_inboxes(
 def delete_stream_records(session: Session) -> None:
     """Delete the backup's stale records of nodes, open streams and notifications."""
     for table in (open_stream, node, notification):
-        session.connection().execute(delete(table))
+        session.execute(delete(table))
 
 
 def _restore_inbox(session: Session, recipient_id: bytes, offset: int) -> None:
-    connection = session.connection()
     numbering = load_numbering(session, recipient_id)
     head = numbering.counter + offset
-    connection.execute(
+    session.execute(
         _update_inbox_rows(inbox, recipient_id).values(
             head=head,
             oldest_cursor=head,
@@ -89,23 +88,23 @@ def _restore_inbox(session: Session, recipient_id: bytes, offset: int) -> None:
             fence_floor=inbox.c.fence_floor + offset,
         )
     )
-    connection.execute(
+    session.execute(
         _update_inbox_rows(ordering_key, recipient_id).values(fence=ordering_key.c.fence + offset)
     )
-    connection.execute(
+    session.execute(
         _update_inbox_rows(agent_inbox, recipient_id)
         .where(agent_inbox.c.state < State.COMPLETED)
         .values(claim_generation=agent_inbox.c.claim_generation + offset)
     )
     first = scheduled_event.c.first_generation + offset
-    connection.execute(
+    session.execute(
         _update_inbox_rows(scheduled_event, recipient_id).values(first_generation=first)
     )
     # The new generation already rejects the holder. Expire the lease so that the timers end it.
     now = database_now(session)
     claimed = (agent_inbox.c.recipient_id == recipient_id) & (agent_inbox.c.state == State.CLAIMED)
-    rows = connection.execute(select(agent_inbox).where(claimed)).all()
-    connection.execute(update(agent_inbox).where(claimed).values(claim_expires_at=now, due_at=now))
+    rows = session.execute(select(agent_inbox).where(claimed)).all()
+    session.execute(update(agent_inbox).where(claimed).values(claim_expires_at=now, due_at=now))
     indexes.move_entries(session, [(row, State.CLAIMED, now) for row in rows])
 
 
@@ -126,13 +125,13 @@ def end_logins(session: Session) -> EndedLogins:
 
     Repeating this is safe. It also ends those that have started since.
     """
-    connection, now = session.connection(), database_now(session)
+    now = database_now(session)
     ended = mark_revoked(session, credential.c.kind == DEVICE, now)
     for table in (refresh_token, sign_in_link):
-        connection.execute(update(table).where(table.c.used_at.is_(None)).values(used_at=now))
-    sessions = connection.execute(delete(operator_session)).rowcount
+        session.execute(update(table).where(table.c.used_at.is_(None)).values(used_at=now))
+    sessions = session.execute(delete(operator_session)).rowcount
     for table in (oidc_transaction, device_authorization, authorization_code, subscribe_ticket):
-        connection.execute(delete(table))
+        session.execute(delete(table))
     return EndedLogins(ended, sessions)
 
 
@@ -146,15 +145,15 @@ def restore_memory(session: Session, after: bytes) -> bytes | None:
     This includes agents without memory, which may have written some after the backup. Repeating
     this is safe: it skips ahead again.
     """
-    connection, minimum = session.connection(), _minimum_from_clock(session)
-    agents = connection.execute(
+    minimum = _minimum_from_clock(session)
+    agents = session.execute(
         select(inbox.c.recipient_id, inbox.c.tenant_id)
         .where(inbox.c.recipient_id > after)
         .order_by(inbox.c.recipient_id)
         .limit(BATCH_SIZE)
     ).all()
     for agent in agents:
-        revision = connection.execute(
+        revision = session.execute(
             select(agent_memory.c.memory_revision)
             .where(agent_memory.c.agent_id == agent.recipient_id)
             .with_for_update()
@@ -162,16 +161,16 @@ def restore_memory(session: Session, after: bytes) -> bytes | None:
         if revision is None:
             row = {"agent_id": agent.recipient_id, "tenant_id": agent.tenant_id}
             revisions = {"memory_revision": minimum, "oldest_revision": minimum}
-            connection.execute(insert(agent_memory), row | revisions)
+            session.execute(insert(agent_memory), row | revisions)
             continue
         # Always move forward, even if the clock was once far ahead.
         offset = minimum - revision if minimum > revision else SKIP_SIZE
-        connection.execute(
+        session.execute(
             update(agent_memory)
             .where(agent_memory.c.agent_id == agent.recipient_id)
             .values(memory_revision=revision + offset, oldest_revision=revision + offset)
         )
-        connection.execute(
+        session.execute(
             update(memory_entry)
             .where(memory_entry.c.agent_id == agent.recipient_id)
             .values(revision=memory_entry.c.revision + offset)
@@ -181,12 +180,12 @@ def restore_memory(session: Session, after: bytes) -> bytes | None:
 
 def restore_rooms(session: Session) -> None:
     """Advance the post numbers of all rooms. Repeating this is safe: it skips ahead again."""
-    connection, minimum = session.connection(), _minimum_from_clock(session)
+    minimum = _minimum_from_clock(session)
     rooms = select(room.c.room_id, room.c.last_number, room.c.skips).with_for_update()
-    for room_id, last_number, skips in connection.execute(rooms).all():
+    for room_id, last_number, skips in session.execute(rooms).all():
         raised = minimum if last_number < minimum else last_number + SKIP_SIZE
         values = {"last_number": raised, "skips": Numbering(last_number, skips).encode_skip(raised)}
-        connection.execute(update(room).where(room.c.room_id == room_id), values)
+        session.execute(update(room).where(room.c.room_id == room_id), values)
 
 
 def _minimum_from_clock(session: Session) -> int:

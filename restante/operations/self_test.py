@@ -9,12 +9,12 @@ from __future__ import annotations
 from datetime import timedelta
 
 from sqlalchemy import delete, insert, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import EnrolledClient, add_client_secret
 from restante.accounts.grants import add_grants
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import expired_self_test, new_id, new_self_test_id
 from restante.storage.tables import metadata
@@ -45,7 +45,7 @@ def create_self_test(session: Session) -> EnrolledClient:
         (principal, {"principal_id": test_id, "kind": "agent", "name": name, "created_at": now}),
         (inbox, {"recipient_id": test_id, "epoch": new_id(), "changed_at": now}),
     ):
-        session.connection().execute(insert(table).values({"tenant_id": test_id, **values}))
+        session.execute(insert(table).values({"tenant_id": test_id, **values}))
     add_grants(session, test_id, SCOPES)
     return EnrolledClient(
         test_id, PrincipalKind.AGENT, add_client_secret(session, test_id, credential_id=test_id)
@@ -54,13 +54,12 @@ def create_self_test(session: Session) -> EnrolledClient:
 
 def delete_self_test(session: Session, test_id: bytes) -> None:
     """Delete the rows of a self-test from every table whose primary key starts with one of its ids."""
-    connection = session.connection()
     # The inbox row comes first in the lock order.
-    connection.execute(delete(inbox).where(inbox.c.recipient_id == test_id))
-    events = connection.scalars(
+    session.execute(delete(inbox).where(inbox.c.recipient_id == test_id))
+    events = session.scalars(
         select(agent_inbox.c.event_id).where(agent_inbox.c.recipient_id == test_id)
     ).all()
-    notifications = connection.scalars(
+    notifications = session.scalars(
         select(notification.c.notification_id).where(notification.c.recipient_id == test_id)
     ).all()
     ids = {"event_id": events, "notification_id": notifications} | {
@@ -69,15 +68,13 @@ def delete_self_test(session: Session, test_id: bytes) -> None:
     for table in metadata.sorted_tables:
         key = next(iter(table.primary_key))
         if ids.get(key.name):
-            connection.execute(delete(table).where(key.in_(ids[key.name])))
+            session.execute(delete(table).where(key.in_(ids[key.name])))
 
 
 def prune_self_tests(session: Session) -> int:
     """Delete up to 20 self-tests that were interrupted and have expired, and return their number."""
     expired = expired_self_test(tenant.c.tenant_id, database_now(session))
-    test_ids = (
-        session.connection().scalars(select(tenant.c.tenant_id).where(expired).limit(20)).all()
-    )
+    test_ids = session.scalars(select(tenant.c.tenant_id).where(expired).limit(20)).all()
     for test_id in test_ids:
         delete_self_test(session, test_id)
     return len(test_ids)

@@ -10,12 +10,12 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from sqlalchemy import Table, func, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Operator
 from restante.inbox.timers import oldest_due
 from restante.notifications.registry import NODE_TIMEOUT
 from restante.permissions.roles import Permission, require
+from restante.session import Session
 from restante.stats.samples import find_last_slot
 from restante.storage.clock import database_now
 from restante.storage.diagnostics import ServerReport, check_connection
@@ -54,8 +54,8 @@ class SystemStatus:
 def load_system_status(session: Session, operator: Operator) -> SystemStatus:
     """Return the current system status, or raise PermissionDenied."""
     require(operator.role, Permission.TENANTS_READ)
-    connection, now = session.connection(), database_now(session)
-    nodes = connection.execute(
+    now = database_now(session)
+    nodes = session.execute(
         select(node.c.node_id, node.c.seen_at, func.count(open_stream.c.stream_id).label("streams"))
         .outerjoin(open_stream, open_stream.c.node_id == node.c.node_id)
         .group_by(node.c.node_id, node.c.seen_at)
@@ -89,5 +89,5 @@ def database_report(session: Session, operator: Operator) -> tuple[ServerReport,
 
 def _oldest_due_at(session: Session, table: Table, now: datetime) -> datetime | None:
     query = select(table.c.due_at).where(table.c.due_at <= now).order_by(table.c.due_at).limit(1)
-    due_at: datetime | None = session.connection().execute(query).scalar()
+    due_at: datetime | None = session.execute(query).scalar()
     return due_at

@@ -12,7 +12,6 @@ from functools import cache, partial
 from typing import Any
 
 from sqlalchemy import RowMapping, Table, bindparam, delete, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.suspension import lock_tenant, save_status
 from restante.accounts.tenants import Tenant
@@ -20,6 +19,7 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import RestanteError
 from restante.operations.tenant_rows import Link, list_paths, run_batch, scan, walk
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import tenant
@@ -104,14 +104,13 @@ def _delete_rows(session: Session, table: Table, rows: Sequence[RowMapping]) -> 
 
 def _delete_tenant_row(session: Session, tenant_id: bytes, audit: AuditContext) -> bool:
     """Delete the tenant's row and the end of its audit log. Return False if it is already gone."""
-    connection = session.connection()
-    if not connection.execute(delete(tenant).where(tenant.c.tenant_id == tenant_id)).rowcount:
+    if not session.execute(delete(tenant).where(tenant.c.tenant_id == tenant_id)).rowcount:
         return False
     # A writer that gets this lock next finds neither the chain nor the tenant, and writes nothing.
     is_chain = audit_chain.c.chain_id == tenant_id
-    connection.execute(select(audit_chain.c.chain_id).where(is_chain).with_for_update())
-    connection.execute(delete(audit_entry).where(audit_entry.c.chain_id == tenant_id))
-    connection.execute(delete(audit_chain).where(is_chain))
+    session.execute(select(audit_chain.c.chain_id).where(is_chain).with_for_update())
+    session.execute(delete(audit_entry).where(audit_entry.c.chain_id == tenant_id))
+    session.execute(delete(audit_chain).where(is_chain))
     _record_deletion(session, tenant_id, audit, "finished")
     return True
 

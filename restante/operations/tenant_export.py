@@ -14,7 +14,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import RowMapping, Table, select
-from sqlalchemy.orm import Session
 
 from restante import __version__
 from restante.accounts.suspension import record_tenant_action
@@ -37,6 +36,7 @@ from restante.operations.export_records import (
     record_type,
 )
 from restante.operations.tenant_rows import Cursor, Position, list_paths, walk
+from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import tenant
@@ -182,11 +182,11 @@ def _is_current(session: Session, tenant_id: bytes, header: Mapping[str, Any]) -
         audit_entry.c.outcome == AuditOutcome.DONE.value,
         audit_entry.c.action.not_in([Action.TENANT_SUSPEND.value, Action.TENANT_EXPORT.value]),
     )
-    return session.connection().scalar(changes.limit(1)) is None
+    return session.scalar(changes.limit(1)) is None
 
 
 def _load_suspended_since(session: Session, tenant_id: bytes) -> str | None:
-    since = session.connection().scalar(
+    since = session.scalar(
         select(tenant.c.status_changed_at).where(
             tenant.c.tenant_id == tenant_id, tenant.c.status == TenantStatus.SUSPENDED.value
         )

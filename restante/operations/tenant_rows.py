@@ -25,9 +25,9 @@ from sqlalchemy import (
     literal,
     select,
 )
-from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES
+from restante.session import Session
 from restante.storage.ids import encode_id
 from restante.storage.tables.accounts import tenant
 from restante.storage.tables.policies import POLICIES, Owner
@@ -184,7 +184,7 @@ def _read(
         elif after:
             conditions.append(_follows(key[level], after[level]))
         statement = query.where(*conditions).order_by(*key[level:]).limit(limit - len(rows))
-        rows += session.connection().execute(statement).mappings()
+        rows += session.execute(statement).mappings()
         if len(rows) == limit:
             break
     return rows

@@ -20,7 +20,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import insert, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.redaction import find_patched_rule
@@ -38,6 +37,7 @@ from restante.inbox.publishing.publication import NewEvent, hash_key
 from restante.lifecycle import Trigger
 from restante.permissions.roles import Permission, PermissionDenied, permission_error
 from restante.quarantine import redrive
+from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.tables.accounts import principal
@@ -174,7 +174,7 @@ def publish_correction(
         ordering_sequence=position,
     )
     if envelope["correlation_id"] is not None:
-        session.connection().execute(
+        session.execute(
             insert(event_correlation),
             {
                 "tenant_id": tenant_id,
@@ -192,7 +192,7 @@ def _build_producer(session: Session, by: Actor) -> dict[str, Any]:
         query = select(principal.c.name).where(
             principal.c.principal_id == decode_id(Prefix.SERVICE, by.id or "")
         )
-        name = session.connection().execute(query).scalar()
+        name = session.execute(query).scalar()
     return {"kind": by.kind, "id": by.id, "name": name or by.id, "signed": False}
 
 
@@ -317,9 +317,9 @@ def preview_patch(session: Session, events: Sequence[bytes], patch: bytes) -> Pa
     size_query = select(agent_inbox.c.event_id, agent_inbox.c.payload_bytes).where(
         agent_inbox.c.event_id.in_(events[:PREVIEW_LIMIT])
     )
-    sizes = {row.event_id: row.payload_bytes for row in session.connection().execute(size_query)}
+    sizes = {row.event_id: row.payload_bytes for row in session.execute(size_query)}
     event_ids = fit_page(events[:PREVIEW_LIMIT], lambda event_id: sizes.get(event_id, 0))
-    rows = session.connection().execute(
+    rows = session.execute(
         select(agent_inbox.c.event_id, event_content.c.payload)
         .join(event_content, indexes.is_event_of(event_content))
         .where(agent_inbox.c.event_id.in_(event_ids))

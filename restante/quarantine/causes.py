@@ -14,13 +14,13 @@ from typing import Any, Protocol
 
 import orjson
 from sqlalchemy import ColumnElement, Select, String, bindparam, cast, func, literal, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.inbox import indexes
 from restante.permissions.roles import Permission
 from restante.quarantine.listing import CAUSE_COUNT_CACHE, COUNT_CAP, select_failures
 from restante.quarantine.selection import FailureFilter
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inbox import agent_inbox, event_content
@@ -78,11 +78,10 @@ def list_groups(
     than MAX_GROUPS causes, only the latest SCAN_LIMIT events are counted.
     """
     administrator.require(Permission.QUARANTINE_READ)
-    connection = session.connection()
     count_rows = _count_by_signature(session, administrator, filters, cap)
     if count_rows is None:
         latest = select_latest_failures(administrator, filters, SCAN_LIMIT).subquery()
-        count_rows = connection.execute(
+        count_rows = session.execute(
             select(
                 latest.c.failure_signature,
                 func.count().label("events"),
@@ -99,7 +98,7 @@ def list_groups(
         cached = CAUSE_COUNT_CACHE.setdefault(session, {})
         cached.update((row.failure_signature, row.events) for row in top_rows)
     ids = [row.sample_id for row in top_rows]
-    samples = {row.event_id: row for row in connection.execute(_SAMPLES, {"events": ids})}
+    samples = {row.event_id: row for row in session.execute(_SAMPLES, {"events": ids})}
     # A missing sample event has left the quarantine since it was counted.
     return [
         FailureCause(
@@ -130,7 +129,7 @@ def mark_variants(
     def has_variants(cause: FailureCause) -> bool:
         of_cause = replace(filters, failure_signature=cause.failure_signature)
         latest = select_latest_failures(administrator, of_cause, VARIANT_SCAN_LIMIT)
-        messages = session.connection().scalars(latest.with_only_columns(event_failure.c.message))
+        messages = session.scalars(latest.with_only_columns(event_failure.c.message))
         return len(set(messages)) > 1
 
     return [replace(c, has_variants=c.count > 1 and has_variants(c)) for c in causes]
@@ -151,16 +150,15 @@ def _count_by_signature(
     """Return a row per signature, or None if the filter splits causes or there are too many."""
     if filters.splits_causes:
         return None
-    connection = session.connection()
     values = {"tenant": administrator.tenant_id, "limit": cap + 1}
     values |= {"since": filters.since or _ALL_TIME[0], "until": filters.until or _ALL_TIME[1]}
     signature = filters.failure_signature
     if signature is not None:
-        return connection.execute(_SIGNATURE_SUMMARY, values | {"signature": signature}).all()
+        return session.execute(_SIGNATURE_SUMMARY, values | {"signature": signature}).all()
     rows: list[SignatureSummaryRow] = []
-    signature = connection.execute(_NEXT_SIGNATURE, values | {"signature": ""}).scalar()
+    signature = session.execute(_NEXT_SIGNATURE, values | {"signature": ""}).scalar()
     while signature is not None and len(rows) < MAX_GROUPS:
-        row = connection.execute(_SIGNATURE_SUMMARY, values | {"signature": signature}).one()
+        row = session.execute(_SIGNATURE_SUMMARY, values | {"signature": signature}).one()
         rows.append(row)
         signature = row.next_signature
     return rows if signature is None else None
@@ -262,7 +260,7 @@ def load_trends(
     limit = SCAN_LIMIT // max(1, len(scans))
     result: dict[str, FailureTrend] = {}
     for scan in scans:
-        rows = session.connection().execute(_select_hourly_counts(administrator, scan, limit)).all()
+        rows = session.execute(_select_hourly_counts(administrator, scan, limit)).all()
         truncated = sum(row.events for row in rows) >= limit
         covered_hours = (
             hour_keys[hour_keys.index(min(row.hour for row in rows)) :] if truncated else hour_keys
@@ -330,7 +328,7 @@ def find_spike(
         .having(func.count() >= SPIKE_THRESHOLD)
         .order_by(func.count().desc(), recent.c.failure_signature)
     )
-    if not (signatures := session.connection().scalars(spiking).all()):
+    if not (signatures := session.scalars(spiking).all()):
         return None
     largest = FailureFilter(failure_signature=signatures[0])
     for cause in list_groups(session, administrator, largest, cap=cap):
@@ -351,7 +349,7 @@ def has_kept_spiking(
     for number in range((database_now(session) - since) // SPIKE_WINDOW):
         start = since + number * SPIKE_WINDOW
         window = {"since": start, "until": start + SPIKE_WINDOW}
-        if session.connection().execute(_REACHES_THRESHOLD, values | window).first() is None:
+        if session.execute(_REACHES_THRESHOLD, values | window).first() is None:
             return False
     return True
 

@@ -14,7 +14,6 @@ from enum import StrEnum
 from typing import Any
 
 from sqlalchemy import delete, func, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus
 from restante.accounts.operators import Administrator
@@ -32,6 +31,7 @@ from restante.quarantine.selection import (
 )
 from restante.quarantine.waiting_events import WaitingFilter, select_waiting
 from restante.quotas.volume import Growth
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.loading import RowLoader, converted, fetch_one
@@ -260,13 +260,12 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
         canary=canary,
         **{name: getattr(summary, name) for name in _COUNT_COLUMNS},
     )
-    connection = session.connection()
     items = [
         {"job_id": job_id, "ordinal": n, "event_id": event_id}
         for n, event_id in enumerate(_eligible_ids(request, selection))
     ]
     for offset in range(0, len(items), CHUNK_SIZE):
-        connection.execute(insert(triage_item), items[offset : offset + CHUNK_SIZE])
+        session.execute(insert(triage_item), items[offset : offset + CHUNK_SIZE])
     administrator.record(
         session,
         _AUDIT_ACTIONS[_public_action(request.action)],
@@ -287,7 +286,7 @@ def insert_job(
 ) -> bytes:
     """Insert a job that is due immediately, or already completed if it has no work. Return its id."""
     job_id, now, actor = new_id(), database_now(session), administrator.audit.actor
-    session.connection().execute(
+    session.execute(
         insert(triage_job),
         {
             "job_id": job_id,
@@ -329,8 +328,8 @@ def cancel_job(session: Session, administrator: Administrator, job_id: bytes | N
     # A redrive keeps its items, so that it can be continued (see `remaining`).
     if found.state == JobState.RUNNING and found.action != TriageAction.REDRIVE:
         # Lock order: the job's items, then the job, as in the runner.
-        session.connection().execute(delete(triage_item).filter_by(job_id=found.job_id))
-    ended = session.connection().execute(
+        session.execute(delete(triage_item).filter_by(job_id=found.job_id))
+    ended = session.execute(
         update(triage_job)
         .where(triage_job.c.job_id == found.job_id, triage_job.c.state == JobState.RUNNING)
         .values(build_end_values(JobState.CANCELLED, database_now(session)) | CLEARED_PAYLOADS)
@@ -376,7 +375,7 @@ def _put_online_first(session: Session, selection: TriageSelection) -> TriageSel
         return selection
     presences = get_presences(session, recipient_ids)
     may_claim = select(principal.c.principal_id).filter_by(status=ClientStatus.ACTIVE, paused=False)
-    rows = session.connection().scalars(may_claim.where(principal.c.principal_id.in_(presences)))
+    rows = session.scalars(may_claim.where(principal.c.principal_id.in_(presences)))
     online = {agent_id for agent_id in rows if presences[agent_id]["mode"] != "away"}
     events = sorted(selection.events, key=lambda id_: selection.recipients[id_] not in online)
     return replace(selection, events=events)
@@ -452,4 +451,4 @@ def find_cancelling_actor(
         audit_entry.c.target == job.public_id,
         audit_entry.c.outcome == AuditOutcome.DONE.value,
     )
-    return session.connection().execute(query.limit(1)).scalar()
+    return session.execute(query.limit(1)).scalar()

@@ -8,7 +8,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import Select, and_, literal, or_, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.context import PAGE_BYTES
@@ -20,6 +19,7 @@ from restante.inbox.rows import LocatedEvent, find_event
 from restante.lifecycle import State
 from restante.permissions.roles import Permission
 from restante.quarantine.selection import FailureFilter
+from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, encode_id
@@ -95,7 +95,7 @@ def list_quarantined(
             signature < last_signature, and_(signature == last_signature, id_ < event_id)
         )
         query = query.where(at <= last_at, or_(at < last_at, and_(at == last_at, tie_break)))
-    rows = session.connection().execute(query).all()
+    rows = session.execute(query).all()
     events: list[bytes] = []
     size = 0
     for n, row in enumerate(rows[:limit]):

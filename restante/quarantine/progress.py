@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from sqlalchemy import func, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.permissions.roles import Permission
 from restante.quarantine.jobs import JOBS, QUARANTINE_ACTIONS, TriageJob
 from restante.quarantine.selection import FailureFilter
+from restante.session import Session
 from restante.storage.tables.quarantine import event_failure, triage_item, triage_job
 
 MAX_JOBS = 20
@@ -85,7 +85,6 @@ def list_job_progress(
 def _load_progress(
     session: Session, job: TriageJob, target: FailureFilter | Sequence[bytes | None] | None
 ) -> JobProgress:
-    connection = session.connection()
     next_items = (
         select(triage_item.c.event_id)
         .where(triage_item.c.job_id == job.job_id)
@@ -108,10 +107,10 @@ def _load_progress(
         query = query.where(*target.conditions())
     elif target is not None:
         query = query.where(event_failure.c.event_id.in_([item for item in target if item]))
-    count_rows = connection.execute(query).all()
+    count_rows = session.execute(query).all()
     samples = {
         row.event_id: row
-        for row in connection.execute(
+        for row in session.execute(
             select(event_failure.c.event_id, event_failure.c.code, event_failure.c.message).where(
                 event_failure.c.event_id.in_([row.sample_id for row in count_rows])
             )

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from sqlalchemy import bindparam, func, select, update
-from sqlalchemy.orm import Session
 
 from restante.errors import RestanteError
 from restante.inbox import failures, locks, ordering, rows, transitions
 from restante.inbox.envelope import reset_hops
 from restante.inbox.publishing.append import lock_inboxes
 from restante.lifecycle import State, Trigger
+from restante.session import Session
 from restante.storage.numbering import load_numbering
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import event_content
@@ -72,9 +72,7 @@ def redrive(
         check_safe_to_rerun(session, found, locked.keys)
     transitions.apply_trigger(session, locked, Trigger.REDRIVE, note=reason, actor=actor)
     envelope = reset_hops(locked.rows[event_id].envelope)
-    session.connection().execute(
-        _UPDATE_CONTENT, rows.primary_key(found.row) | {"envelope": envelope}
-    )
+    session.execute(_UPDATE_CONTENT, rows.primary_key(found.row) | {"envelope": envelope})
 
 
 def discard(
@@ -88,7 +86,7 @@ def discard(
 
 def check_recipient_exists(session: Session, recipient_id: bytes) -> None:
     """Raise RecipientGone if the agent was removed."""
-    if session.connection().execute(_AGENT_STATUS, {"agent": recipient_id}).scalar() == "removed":
+    if session.execute(_AGENT_STATUS, {"agent": recipient_id}).scalar() == "removed":
         raise RecipientGone
 
 
@@ -117,7 +115,7 @@ def check_safe_to_rerun(
 def _count_settled_after(session: Session, key: ordering.OrderingKey, position: int) -> int:
     unsettled = ordering.select_open_positions(key.recipient_id, key.project_id, [key.key_hash])
     query = select(func.count()).where(unsettled.c.ordering_sequence > position)
-    return key.ordering_sequence - position - session.connection().execute(query).scalar_one()
+    return key.ordering_sequence - position - session.execute(query).scalar_one()
 
 
 def find_quarantined(session: Session, tenant_id: bytes, event_id: bytes) -> rows.LocatedEvent:

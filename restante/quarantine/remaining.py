@@ -10,7 +10,6 @@ from datetime import timedelta
 from typing import Any
 
 from sqlalchemy import delete, func, insert, literal, select, true, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
@@ -24,6 +23,7 @@ from restante.quarantine.jobs import (
     find_job_row,
     insert_job,
 )
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.prune import prune_by_id
@@ -47,7 +47,7 @@ def skip_canary(session: Session, administrator: Administrator, job_id: bytes | 
     """
     administrator.require(Permission.EVENTS_REDRIVE)
     job, now = find_job_row(session, administrator.tenant_id, job_id), database_now(session)
-    resumed = session.connection().execute(
+    resumed = session.execute(
         update(triage_job)
         .filter_by(job_id=job.job_id, state=JobState.RUNNING, resumed_at=None)
         .where(triage_job.c.canary_id.is_not(None))
@@ -73,7 +73,6 @@ def continue_job(
         PermissionDenied: The job's patch writes a path that is redacted for the caller.
     """
     administrator.require(Permission.EVENTS_REDRIVE)
-    connection = session.connection()
     job = find_job_row(session, administrator.tenant_id, job_id)
     if job.state != JobState.CANCELLED:
         return None
@@ -81,7 +80,7 @@ def continue_job(
         check_may_write(session, administrator, job.merge_patch)
     # Lock order: the job's items, then the job. The first item serves as the lock of the list.
     is_remaining = triage_item.c.job_id == job.job_id
-    first = connection.scalar(
+    first = session.scalar(
         select(triage_item.c.ordinal)
         .where(is_remaining)
         .order_by(triage_item.c.ordinal)
@@ -91,7 +90,7 @@ def continue_job(
     if first is None:
         continued_as: bytes | None = find_job_row(session, job.tenant_id, job_id).continued_as
         return continued_as
-    total = connection.execute(select(func.count()).where(is_remaining)).scalar_one()
+    total = session.execute(select(func.count()).where(is_remaining)).scalar_one()
     new_id = insert_job(
         session,
         administrator,
@@ -105,9 +104,7 @@ def continue_job(
         total=total,
     )
     items = select(literal(new_id, Id), triage_item.c.ordinal - first, triage_item.c.event_id)
-    connection.execute(
-        insert(triage_item).from_select(list(triage_item.c), items.where(is_remaining))
-    )
+    session.execute(insert(triage_item).from_select(list(triage_item.c), items.where(is_remaining)))
     _drop_remaining(session, job.job_id, continued_as=new_id)
     reason = f"Remaining events: {total}. New job: {encode_id(Prefix.JOB, new_id)}"
     _audit(session, administrator, Action.JOB_CONTINUE, job, reason)
@@ -122,7 +119,7 @@ def dismiss_job(session: Session, administrator: Administrator, job_id: bytes | 
     """
     administrator.require(Permission.EVENTS_REDRIVE)
     job = find_job_row(session, administrator.tenant_id, job_id)
-    dismissed = session.connection().execute(
+    dismissed = session.execute(
         update(triage_job)
         .filter_by(job_id=job.job_id, needs_attention=True)
         .values(needs_attention=False)
@@ -143,21 +140,20 @@ def list_stopped_jobs(
 def has_remaining(session: Session, job_id: bytes | None) -> bool:
     """Return whether a job still has a list of events that it has not reached."""
     query = select(triage_item.c.ordinal).where(triage_item.c.job_id == job_id).limit(1)
-    return session.connection().scalar(query) is not None
+    return session.scalar(query) is not None
 
 
 def close_resolved_jobs(session: Session, tenant_id: bytes) -> None:
     """Close the stopped jobs whose remaining events have all left the quarantine in other ways."""
-    connection = session.connection()
     stopped = select(triage_job.c.job_id).where(*_needs_attention(tenant_id))
-    for job_id in connection.scalars(stopped.order_by(triage_job.c.job_id)).all():
+    for job_id in session.scalars(stopped.order_by(triage_job.c.job_id)).all():
         quarantined = (
             select(triage_item.c.ordinal)
             .prefix_with("STRAIGHT_JOIN", dialect="mysql")
             .join(event_failure, event_failure.c.event_id == triage_item.c.event_id)
             .where(triage_item.c.job_id == job_id, event_failure.c.quarantined_at.is_not(None))
         )
-        if connection.scalar(quarantined.limit(1)) is None:
+        if session.scalar(quarantined.limit(1)) is None:
             _drop_remaining(session, job_id)
 
 
@@ -174,9 +170,8 @@ def _needs_attention(tenant_id: bytes) -> tuple[Any, ...]:
 
 
 def _drop_remaining(session: Session, job_id: bytes, **values: Any) -> None:
-    connection = session.connection()
-    connection.execute(delete(triage_item).where(triage_item.c.job_id == job_id))
-    connection.execute(
+    session.execute(delete(triage_item).where(triage_item.c.job_id == job_id))
+    session.execute(
         update(triage_job)
         .filter_by(job_id=job_id)
         .values(needs_attention=False, **CLEARED_PAYLOADS, **values)

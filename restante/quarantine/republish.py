@@ -9,7 +9,6 @@ from dataclasses import dataclass
 
 import orjson
 from sqlalchemy import select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import can_receive
@@ -22,6 +21,7 @@ from restante.lifecycle import STATUS_BY_STATE, Status, effective_state
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import publish_correction
 from restante.quotas.volume import Growth
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.accounts import principal
@@ -78,7 +78,7 @@ def republish(
     publish_correction(
         session, tenant_id, found, found.row.payload, event_id=copy_id, by=actor, head=head, now=now
     )
-    session.connection().execute(
+    session.execute(
         update(archived_event)
         .where(archived_event.c.event_id == found.event_id)
         .values(republished_as=copy_id)
@@ -126,7 +126,7 @@ def _check_eligible(session: Session, tenant_id: bytes, found: rows.LocatedEvent
         agent_status = select(principal.c.status).where(
             principal.c.principal_id == found.recipient_id
         )
-        if session.connection().scalar(agent_status) == "removed":
+        if session.scalar(agent_status) == "removed":
             raise RepublishRefused(
                 "The recipient was removed. Publish the payload to another agent.",
                 reason="recipient_gone",

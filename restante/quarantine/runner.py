@@ -18,7 +18,6 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from sqlalchemy import delete, select, true, update
-from sqlalchemy.orm import Session
 
 from restante.audit.entries import Actor, ActorKind
 from restante.context import context
@@ -37,6 +36,7 @@ from restante.quarantine.amend import (
 )
 from restante.quarantine.jobs import JobState, TriageAction, build_end_values
 from restante.quarantine.remaining import close_resolved_jobs
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.loading import count_rows
 from restante.storage.tables.inbox import agent_inbox
@@ -90,7 +90,7 @@ def _has_failed(session: Session, event: rows.LocatedEvent, *, since: datetime) 
     """Return whether an event that is not completed has failed again or can never complete."""
     if event.state in FINAL_STATES or event.state is State.QUARANTINED:
         return True
-    failed_at = session.connection().scalar(
+    failed_at = session.scalar(
         select(event_failure.c.failed_at).where(event_failure.c.event_id == event.event_id)
     )
     try:
@@ -132,13 +132,13 @@ SKIPPED_ERRORS = (
 def tenants_with_due_jobs(session: Session) -> list[bytes]:
     """Return the ids of the tenants that have a job that is due."""
     due = select(triage_job.c.tenant_id).where(triage_job.c.due_at <= database_now(session))
-    return list(set(session.connection().execute(due).scalars()))
+    return list(set(session.execute(due).scalars()))
 
 
 def lease_job(session: Session, tenant_id: bytes | None = None) -> bytes | None:
     """Lease a due job of one tenant or of any, and return its id, or None if no job is available."""
-    connection, now = session.connection(), database_now(session)
-    job_id: bytes | None = connection.execute(
+    now = database_now(session)
+    job_id: bytes | None = session.execute(
         select(triage_job.c.job_id)
         .where(triage_job.c.due_at <= now, not_suspended(triage_job))
         .where(true() if tenant_id is None else triage_job.c.tenant_id == tenant_id)
@@ -147,7 +147,7 @@ def lease_job(session: Session, tenant_id: bytes | None = None) -> bytes | None:
         .with_for_update(skip_locked=True)
     ).scalar()
     if job_id is not None:
-        connection.execute(
+        session.execute(
             update(triage_job).where(triage_job.c.job_id == job_id).values(due_at=now + JOB_LEASE)
         )
     return job_id
@@ -184,8 +184,7 @@ def run_batch(
     Raises:
         BatchConflict: Another worker processed the same events, or the job was cancelled.
     """
-    connection = session.connection()
-    job = connection.execute(select(triage_job).where(triage_job.c.job_id == job_id)).first()
+    job = session.execute(select(triage_job).where(triage_job.c.job_id == job_id)).first()
     if job is None or job.state != JobState.RUNNING:
         return 0
     if job.action == TriageAction.ERASE:
@@ -198,7 +197,7 @@ def run_batch(
         _update_job(session, job_id, triage_job.c.resumed_at.is_(None), **changes)
         return run_batch(session, job_id, limit=limit) if "resumed_at" in changes else 0
     is_canary = job.canary and not job.done
-    items = connection.execute(
+    items = session.execute(
         select(triage_item.c.ordinal, triage_item.c.event_id)
         .where(triage_item.c.job_id == job_id)
         .order_by(triage_item.c.ordinal)
@@ -223,7 +222,7 @@ def run_batch(
         "unpatched": triage_job.c.unpatched + unpatched,
     }
     canary_values = start_canary(session, processed[0]) if is_canary and processed else {}
-    deleted = connection.execute(
+    deleted = session.execute(
         delete(triage_item).where(
             triage_item.c.job_id == job_id, triage_item.c.ordinal.between(first, last)
         )
@@ -271,20 +270,19 @@ class BatchConflict(RestanteError):
 
 def _lock_eligible(session: Session, job: Any, event_ids: Sequence[bytes]) -> list[bytes]:
     """Lock the inboxes, and return the events that are still candidates for the job's action."""
-    connection = session.connection()
     recipient_query = select(agent_inbox.c.recipient_id).where(
         agent_inbox.c.event_id.in_(event_ids)
     )
     # Lock all inbox rows in ascending order before the first event. This also prevents a concurrent
     # redrive.
-    if recipients := set(connection.execute(recipient_query).scalars()):
+    if recipients := set(session.execute(recipient_query).scalars()):
         lock_inboxes(session, recipients)
     if job.action == TriageAction.CANCEL:
         return list(event_ids)
     query = select(event_failure.c.event_id).where(
         event_failure.c.event_id.in_(event_ids), event_failure.c.quarantined_at <= job.created_at
     )
-    quarantined = set(connection.execute(query).scalars())
+    quarantined = set(session.execute(query).scalars())
     return [event_id for event_id in event_ids if event_id in quarantined]
 
 
@@ -341,7 +339,7 @@ def _apply_action(session: Session, job: Any, event_id: bytes) -> bytes:
 
 def _update_job(session: Session, job_id: bytes, *conditions: Any, **values: Any) -> bool:
     """Update the job if it is still running, and return whether it was."""
-    changed = session.connection().execute(
+    changed = session.execute(
         update(triage_job)
         .where(triage_job.c.job_id == job_id, triage_job.c.state == JobState.RUNNING, *conditions)
         .values(values)

@@ -14,13 +14,13 @@ from datetime import datetime
 from typing import Any, Protocol
 
 from sqlalchemy import ColumnElement, Select, false, select
-from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
 from restante.inbox.envelope import has_field
 from restante.inbox.ordering import select_open_positions
 from restante.lifecycle import State
 from restante.quarantine.redrive import DEDUP_HORIZON
+from restante.session import Session
 from restante.storage.numbering import Numbering
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import (
@@ -189,7 +189,7 @@ def select_by_filter(
     query = _select_quarantined(tenant_id).where(*filters.conditions())
     if to_run:
         query = query.where(event_failure.c.superseded_by.is_(None))
-    rows = session.connection().execute(query.limit(MAX_JOB_EVENTS + 1)).all()
+    rows = session.execute(query.limit(MAX_JOB_EVENTS + 1)).all()
     return _build_selection(
         session, rows[:MAX_JOB_EVENTS], to_run=to_run, capped=len(rows) > MAX_JOB_EVENTS
     )
@@ -208,7 +208,7 @@ def select_by_ids(
     rows: list[SelectedEventRow] = []
     for start in range(0, len(unique_ids), CHUNK_SIZE):
         in_chunk = event_failure.c.event_id.in_(unique_ids[start : start + CHUNK_SIZE])
-        rows += session.connection().execute(_select_quarantined(tenant_id).where(in_chunk))
+        rows += session.execute(_select_quarantined(tenant_id).where(in_chunk))
     problems: dict[bytes | None, str | None] = dict.fromkeys(ids, _ABSENT)
     for row in rows:
         problems[row.event_id] = _SUPERSEDED if to_run and row.superseded_by is not None else None
@@ -288,11 +288,10 @@ def _find_late_events(
     by_key: dict[_OrderingKeyId, list[Any]],
 ) -> set[bytes]:
     """Return the events that have later settled events."""
-    connection = session.connection()
     unsettled: defaultdict[bytes, list[int]] = defaultdict(list)
-    for row in connection.execute(select(select_open_positions(recipient_id, project_id, hashes))):
+    for row in session.execute(select(select_open_positions(recipient_id, project_id, hashes))):
         unsettled[row.key_hash].append(row.ordering_sequence)
-    keys = connection.execute(
+    keys = session.execute(
         select(ordering_key.c.key_hash, ordering_key.c.ordering_sequence).where(
             ordering_key.c.recipient_id == recipient_id,
             ordering_key.c.project_id == project_id,

@@ -8,7 +8,6 @@ from datetime import datetime
 from typing import Any
 
 from sqlalchemy import ColumnElement, Select, func, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import lookup_client
 from restante.accounts.names import derive_unknown_id, resolve_agent_id
@@ -21,6 +20,7 @@ from restante.inbox.rows import select_by_event_id
 from restante.lifecycle import PENDING_STATES, Status
 from restante.permissions.principal import CLIENT_KINDS, PrincipalKind
 from restante.quarantine.selection import MAX_JOB_EVENTS, TriageSelection
+from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import principal
@@ -125,7 +125,7 @@ def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -
             conditions.append(table.c.available_at >= filters.since)
         if filters.until is not None:
             conditions.append(table.c.available_at < filters.until)
-        return list(session.connection().execute(query.where(*conditions).limit(limit)))
+        return list(session.execute(query.where(*conditions).limit(limit)))
 
     # In this order, an event that becomes due meanwhile is found twice instead of being missed.
     limit, found = MAX_JOB_EVENTS + 1, []
@@ -210,9 +210,7 @@ def _resolve_producer(session: Session, tenant_id: bytes, address: str) -> str:
             ),
             (Prefix.SOURCE, select(source.c.source_id)),
         )
-        for row_id in session.connection().scalars(
-            query.filter_by(tenant_id=tenant_id, name=address)
-        )
+        for row_id in session.scalars(query.filter_by(tenant_id=tenant_id, name=address))
     ]
     if len(public_ids) > 1:
         raise ValidationFailed.at(

@@ -12,7 +12,6 @@ from dataclasses import replace
 from typing import Any
 
 from sqlalchemy import delete, func, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.agents import change_agent
 from restante.accounts.clients import Client, ClientStatus, lock_live_client
@@ -34,6 +33,7 @@ from restante.inbox.leasing.settle import Release, settle_many
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, ScopeAction
+from restante.session import Session
 from restante.storage.tables.accounts import operator, principal
 from restante.storage.tables.inbox import agent_inbox, lease_entry
 from restante.storage.tables.questions import answerer
@@ -53,7 +53,7 @@ def list_answerers(session: Session, agent: Client) -> list[str]:
 def is_answerer(session: Session, operator_id: bytes, agent_id: bytes | None) -> bool:
     """Return whether an operator answers an agent's inbox."""
     query = select(answerer).filter_by(agent_id=agent_id, operator_id=operator_id)
-    return session.connection().execute(query).first() is not None
+    return session.execute(query).first() is not None
 
 
 def change_agent_and_answerers(
@@ -92,14 +92,11 @@ def set_answerers(
     added, removed = sorted(after.keys() - before), sorted(before.keys() - after)
     if not added and not removed:
         return agent
-    connection = session.connection()
     for email in removed:
-        connection.execute(
-            delete(answerer).filter_by(agent_id=agent.id, operator_id=before[email].id)
-        )
+        session.execute(delete(answerer).filter_by(agent_id=agent.id, operator_id=before[email].id))
     for email in added:
-        connection.execute(insert(answerer).values(agent_id=agent.id, operator_id=after[email].id))
-    connection.execute(
+        session.execute(insert(answerer).values(agent_id=agent.id, operator_id=after[email].id))
+    session.execute(
         update(principal).filter_by(principal_id=agent.id).values(answered_by_people=bool(after))
     )
     if not before:
@@ -127,7 +124,7 @@ def build_consumer(session: Session, tenant_id: bytes, agent: Client) -> Princip
 
 
 def _load_answerers(session: Session, agent_id: bytes) -> dict[str, Operator]:
-    rows = session.connection().execute(
+    rows = session.execute(
         select_operators()
         .join(answerer, answerer.c.operator_id == operator.c.operator_id)
         .where(answerer.c.agent_id == agent_id)
@@ -170,7 +167,7 @@ def _explain_refusal(session: Session, member: Operator) -> str | None:
     """Return why an operator cannot answer one more inbox, or None."""
     if member.status is OperatorStatus.DISABLED:
         return f"{member.email} is disabled. Enable this member first"
-    count = session.connection().execute(
+    count = session.execute(
         select(func.count())
         .select_from(answerer)
         .join(principal, principal.c.principal_id == answerer.c.agent_id)
@@ -185,7 +182,7 @@ def _explain_refusal(session: Session, member: Operator) -> str | None:
 
 
 def _release_leases(session: Session, consumer: Principal) -> None:
-    held = session.connection().execute(
+    held = session.execute(
         indexes.select_events(
             lease_entry, agent_inbox.c.event_id, agent_inbox.c.claim_generation
         ).where(lease_entry.c.recipient_id == consumer.id)

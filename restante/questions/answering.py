@@ -16,7 +16,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import insert, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, ClientStatus, find_client
 from restante.accounts.operators import Operator
@@ -39,6 +38,7 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import PermissionDenied
 from restante.questions.answerers import build_consumer, is_answerer
 from restante.questions.payload import QuestionContent, decode_string, parse_question
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.questions import answer
@@ -187,7 +187,7 @@ def read_question(session: Session, person: Operator, event_id: bytes | None) ->
 
 def load_answer(session: Session, event_id: bytes) -> RecordedAnswer | None:
     """Return the answer to an event, or None if no person gave one."""
-    row = session.connection().execute(select(answer).filter_by(event_id=event_id)).first()
+    row = session.execute(select(answer).filter_by(event_id=event_id)).first()
     return None if row is None else RecordedAnswer(*row)
 
 
@@ -215,7 +215,7 @@ def answer_question(
         repeated = select(answer.c.event_id).filter_by(
             event_id=event.event_id, operator_id=person.id, reply_hash=reply.fingerprint
         )
-        if session.connection().execute(repeated).first() is None:
+        if session.execute(repeated).first() is None:
             raise QuestionClosed
         return
     content = parse_question(rows.find_event(session, row.event_id).row.payload)
@@ -228,7 +228,7 @@ def answer_question(
     generation = row.claim_generation + 1
     ack = Ack(row.event_id, generation, result, build_answered_by(person.id, person.email))
     settle_one(session, build_consumer(session, tenant_id, agent), ack)
-    session.connection().execute(
+    session.execute(
         insert(answer).values(
             event_id=row.event_id,
             recipient_id=agent.id,

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from sqlalchemy import delete
-from sqlalchemy.orm import Session
 
 from restante.accounts.agents import add_agent
 from restante.accounts.clients import Client
@@ -14,6 +13,7 @@ from restante.accounts.projects import load_projects
 from restante.errors import ValidationFailed
 from restante.permissions.roles import Permission
 from restante.questions.answerers import check_emails, set_answerers
+from restante.session import Session
 from restante.storage.tables.accounts import credential
 
 
@@ -43,5 +43,5 @@ def create_question_inbox(
     # An agent receives events only in the projects in which it may read or claim.
     grants = [f"agent:{project or '*'}:claim"]
     agent = add_agent(session, admin, name=name, description=description, grants=grants)
-    session.connection().execute(delete(credential).filter_by(principal_id=agent.id))
+    session.execute(delete(credential).filter_by(principal_id=agent.id))
     return set_answerers(session, admin, agent.public_id, emails)

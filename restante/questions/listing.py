@@ -9,7 +9,6 @@ from typing import Any, NamedTuple
 
 import orjson
 from sqlalchemy import Select, and_, func, or_, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import CLIENTS, Client, ClientStatus, select_clients
 from restante.accounts.operators import Operator
@@ -20,6 +19,7 @@ from restante.inbox.summary import SummaryQuery, refresh_summaries
 from restante.lifecycle import State
 from restante.questions.answering import RecordedAnswer
 from restante.questions.payload import parse_question
+from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -68,7 +68,7 @@ class OpenQuestion:
 
 def list_inboxes(session: Session, person: Operator) -> list[Client]:
     """Return the inboxes that an operator answers, by name. Removed agents are left out."""
-    found = session.connection().execute(
+    found = session.execute(
         select_clients()
         .join(answerer, answerer.c.agent_id == principal.c.principal_id)
         .where(answerer.c.operator_id == person.id, principal.c.status != ClientStatus.REMOVED)
@@ -92,7 +92,7 @@ def find_queue(
     return sorted(
         QueuedQuestion(*row)
         for agent in inboxes
-        for row in session.connection().execute(query.where(answerer.c.agent_id == agent.id))
+        for row in session.execute(query.where(answerer.c.agent_id == agent.id))
     )
 
 
@@ -140,9 +140,7 @@ def list_answered(
     found = [
         RecordedAnswer(*row)
         for agent in inboxes
-        for row in session.connection().execute(
-            query.filter_by(recipient_id=agent.id).limit(limit + 1)
-        )
+        for row in session.execute(query.filter_by(recipient_id=agent.id).limit(limit + 1))
     ]
     found.sort(key=lambda item: (item.answered_at, item.event_id), reverse=True)
     return pagination.paginate(
@@ -170,7 +168,7 @@ def audit_reads(
     tenant_id, targets = not_null(person.tenant_id), set(event_ids)
     if once and targets:
         targets -= set(
-            session.connection().scalars(
+            session.scalars(
                 select(audit_entry.c.target)
                 .with_hint(audit_entry, _TARGET_INDEX_HINT, "mysql")
                 .where(

@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from sqlalchemy import ColumnElement, Row, Select, Table, bindparam, func, select, update
-from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
 from restante.quotas.limits import (
@@ -22,6 +21,7 @@ from restante.quotas.limits import (
     decode_limits,
     encode_amounts,
 )
+from restante.session import Session
 from restante.storage.tables.accounts import principal, project, tenant
 from restante.storage.tables.coordination import room
 from restante.storage.tables.schedules import schedule
@@ -37,7 +37,7 @@ def lock_tenant(session: Session, tenant_id: bytes) -> Row[str | None, str | Non
     query = select(tenant.c.quota_limits, tenant.c.quota_bounds).where(
         tenant.c.tenant_id == tenant_id
     )
-    row = session.connection().execute(query.with_for_update()).first()
+    row = session.execute(query.with_for_update()).first()
     if row is None:
         raise NotFound("The tenant does not exist.")
     return row
@@ -58,7 +58,7 @@ def reserve_object(session: Session, tenant_id: bytes, quota: Quota) -> None:
     if limit is not None and used >= limit:
         raise build_error(quota, limit)
     bounds[quota] = used + 1
-    session.connection().execute(
+    session.execute(
         update(tenant)
         .where(tenant.c.tenant_id == tenant_id)
         .values(quota_bounds=encode_amounts(bounds))
@@ -69,7 +69,7 @@ def count_objects(
     session: Session, quota: Quota, tenant_ids: Collection[bytes]
 ) -> dict[bytes, int]:
     """Return the number of objects by tenant id. Tenants that have none are left out."""
-    rows = session.connection().execute(_COUNTS[quota], {"tenants": list(tenant_ids)})
+    rows = session.execute(_COUNTS[quota], {"tenants": list(tenant_ids)})
     return dict(rows.all())
 
 

@@ -16,7 +16,6 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, select
-from sqlalchemy.orm import Session
 
 from restante.errors import QuotaExceeded
 from restante.quotas.limits import (
@@ -27,6 +26,7 @@ from restante.quotas.limits import (
     decode_limits,
     format_limit,
 )
+from restante.session import Session
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import tenant
 

@@ -15,7 +15,6 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, func, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import CLIENTS, Client, ClientStatus, find_client
 from restante.accounts.operators import Administrator
@@ -42,6 +41,7 @@ from restante.reporting.inboxes import (
 )
 from restante.reporting.sources import RefusingSource, list_refusing_sources
 from restante.schedules.manage import Schedule, list_self_paused
+from restante.session import Session
 from restante.stats.depths import Depth
 from restante.stats.inbox_history import load_fresh_depths
 from restante.stats.samples import GLOBAL_SCOPE, Measure
@@ -88,7 +88,7 @@ def list_nearly_full_inboxes(
         with_default_limit.order_by(DEPTH.unsettled.desc()),
         with_custom_limit.order_by((DEPTH.unsettled / limit).desc()),
     ):
-        rows = session.connection().execute(
+        rows = session.execute(
             query.add_columns(DEPTH.unsettled, limit.label("limit")).limit(MAX_NEARLY_FULL)
         )
         found += [NearlyFullInbox(CLIENTS.build(row), row.unsettled, row.limit) for row in rows]
@@ -331,7 +331,7 @@ def _find_deepest_inboxes(session: Session, tenant_id: bytes, limit: int) -> lis
         .order_by(inbox_depth.c.pending.desc(), inbox_depth.c.recipient_id.desc())
         .limit(limit)
     )
-    ids = list(session.connection().execute(query).scalars())
+    ids = list(session.execute(query).scalars())
     if len(ids) < limit:
         bound = inbox.c.unsettled_bound + inbox.c.scheduled_total
         others = (
@@ -340,7 +340,7 @@ def _find_deepest_inboxes(session: Session, tenant_id: bytes, limit: int) -> lis
             .order_by(bound.desc())
             .limit(limit - len(ids))
         )
-        ids += session.connection().execute(others).scalars()
+        ids += session.execute(others).scalars()
     return ids
 
 
@@ -353,7 +353,7 @@ def _find_near_expiry(session: Session, recipient_id: bytes, now: datetime) -> d
         .order_by(timer_entry.c.due_at)
         .limit(SCAN_LIMIT)
     )
-    expiries = session.connection().execute(timers).scalars()
+    expiries = session.execute(timers).scalars()
     return min((at for at in expiries if at is not None and at <= until), default=None)
 
 
@@ -377,8 +377,7 @@ def find_growing_inboxes(session: Session, overviews: Sequence[InboxOverview]) -
     deepest 15 minutes ago have a baseline sample, so others are never included.
     """
     baseline_time = database_now(session) - GROWTH_PERIOD
-    connection = session.connection()
-    sampled_at = connection.execute(
+    sampled_at = session.execute(
         select(func.max(sample.c.sampled_at)).where(
             sample.c.sampled_at <= baseline_time,
             sample.c.sampled_at > baseline_time - BASELINE_TOLERANCE,
@@ -389,7 +388,7 @@ def find_growing_inboxes(session: Session, overviews: Sequence[InboxOverview]) -
     if sampled_at is None or not overviews:
         return {}
     ids = [overview.agent.public_id for overview in overviews]
-    rows = connection.execute(
+    rows = session.execute(
         select(sample.c.scope, sample.c.amount).where(
             sample.c.sampled_at == sampled_at,
             sample.c.scope.in_(ids),

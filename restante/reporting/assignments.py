@@ -8,7 +8,6 @@ from datetime import datetime
 from typing import Any
 
 from sqlalchemy import ColumnElement, Row, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_project_slugs
@@ -19,6 +18,7 @@ from restante.inbox import rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.lifecycle import STATUS_BY_STATE, Status, effective_state
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -116,7 +116,7 @@ def list_assignments(
             query = query.where(assignment.c.assignment_id < before)
         before = None
         query = query.order_by(assignment.c.assignment_id.desc()).limit(limit + 1 - len(rows))
-        rows += session.connection().execute(query)
+        rows += session.execute(query)
         if len(rows) > limit:
             break
     page = pagination.paginate(session, list_key, rows, limit, lambda row: [row.state, row.id])
@@ -149,7 +149,7 @@ def read_assignment(
     query = _SELECT.where(assignment.c.tenant_id == administrator.tenant_id)
     row = fetch_one(session, query.where(assignment.c.assignment_id == assignment_id))
     slugs = load_project_slugs(session, administrator.tenant_id)
-    event_rows = session.connection().execute(
+    event_rows = session.execute(
         select(assignment_event.c.event_id, assignment_event.c.agent_id)
         .where(assignment_event.c.assignment_id == row.id)
         .order_by(assignment_event.c.event_id)

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.errors import NotFound
@@ -16,6 +15,7 @@ from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.quarantine.jobs import TriageJob
 from restante.quarantine.runner import CANARY_TIMEOUT
 from restante.reporting.inboxes import InboxOverview, read_inbox
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.quarantine import event_failure
@@ -55,5 +55,5 @@ def load_canary(session: Session, administrator: Administrator, job: TriageJob) 
         inbox=read_inbox(session, administrator, encode_id(Prefix.AGENT, event.recipient_id)),
         is_blocked=state is State.WAITING,
         deadline=event.row.claimed_at + CANARY_TIMEOUT if state is State.CLAIMED else None,
-        error=session.connection().scalar(error),
+        error=session.scalar(error),
     )

@@ -7,13 +7,13 @@ from dataclasses import dataclass
 
 import orjson
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.inbox import indexes
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import select_latest_failures
 from restante.quarantine.selection import FailureFilter
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inbox import agent_inbox, event_content
 
@@ -41,7 +41,7 @@ def load_breakdown(
     """Count the latest SAMPLE_SIZE events that match the filter, by inbox and by producer."""
     administrator.require(Permission.QUARANTINE_READ)
     latest = select_latest_failures(administrator, filters, SAMPLE_SIZE).subquery()
-    rows = session.connection().execute(
+    rows = session.execute(
         select(agent_inbox.c.recipient_id, event_content.c.envelope)
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
         .join_from(latest, agent_inbox, agent_inbox.c.event_id == latest.c.event_id)

@@ -10,7 +10,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, list_clients
 from restante.accounts.operators import Administrator
@@ -18,6 +17,7 @@ from restante.accounts.projects import load_projects
 from restante.lifecycle import State
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.numbering import Numbering
 from restante.storage.tables.accounts import tenant
 from restante.storage.tables.inbox import agent_inbox, inbox
@@ -43,11 +43,11 @@ class Checklist:
 def load_checklist(session: Session, admin: Administrator) -> Checklist | None:
     """Return the tenant's progress, or None if it is set up or has dismissed the checklist."""
     admin.require(Permission.EVENTS_READ)
-    connection, tenant_id = session.connection(), admin.tenant_id
+    tenant_id = admin.tenant_id
     dismissed = select(tenant.c.checklist_dismissed_at).where(tenant.c.tenant_id == tenant_id)
-    if connection.scalar(dismissed) is not None:
+    if session.scalar(dismissed) is not None:
         return None
-    inboxes = connection.execute(
+    inboxes = session.execute(
         select(inbox.c.recipient_id, inbox.c.head, inbox.c.skips)
         .where(inbox.c.tenant_id == tenant_id)
         .limit(MAX_AGENTS + 1)
@@ -56,7 +56,7 @@ def load_checklist(session: Session, admin: Administrator) -> Checklist | None:
     if len(inboxes) > MAX_AGENTS or max(received.values(), default=0) > MAX_EVENTS_PER_INBOX:
         return None
     events = select(agent_inbox.c.state).where(agent_inbox.c.recipient_id.in_(list(received)))
-    states = connection.scalars(events).all()
+    states = session.scalars(events).all()
     if State.COMPLETED in states or len(states) < sum(received.values()):
         return None
     agents = list_clients(session, admin, PrincipalKind.AGENT, limit=MAX_AGENTS).items

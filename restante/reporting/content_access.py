@@ -9,12 +9,11 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
-from sqlalchemy.orm import Session
-
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
 from restante.errors import PageTokenInvalid
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
 

@@ -14,7 +14,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import func, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.tenants import load_redacted_paths
@@ -32,6 +31,7 @@ from restante.reporting.event_detail import (
     load_content,
     summarize_event,
 )
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.inbox import event_correlation

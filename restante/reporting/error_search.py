@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.quarantine.causes import list_groups
 from restante.quarantine.selection import FailureFilter
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.text import contains_text
@@ -62,7 +62,7 @@ def find_errors(
             .subquery()
         )
         matches = contains_text(latest.c.code, text) | contains_text(latest.c.message, text)
-        rows = session.connection().execute(select(latest).where(matches).limit(10 * limit))
+        rows = session.execute(select(latest).where(matches).limit(10 * limit))
         for signature, code, message, event_id in rows:
             public_id = encode_id(Prefix.EVENT, event_id)
             found.setdefault(

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from datetime import datetime
 
 import orjson
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.errors import NotFound
@@ -15,6 +14,7 @@ from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.rows import find_event
 from restante.lifecycle import STATUS_BY_STATE, Status, effective_state
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -87,7 +87,7 @@ def list_escalations(
     query = query.order_by(unread_escalation.c.event_id.desc()).limit(limit)
     now = database_now(session)
     escalations = []
-    for row in session.connection().execute(query).all():
+    for row in session.execute(query).all():
         try:
             found = find_event(session, row.event_id, without=CONTENT_COLUMNS)
         except NotFound:

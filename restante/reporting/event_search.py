@@ -27,7 +27,6 @@ from sqlalchemy import (
     true,
     union_all,
 )
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.cooperation import cooperative
@@ -48,6 +47,7 @@ from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_filter import EventFilter, EventKey
 from restante.reporting.key_scan import KEY_FIELDS, entry_contains, entry_starts_with, limit_to_step
 from restante.reporting.unindexed_events import find_unindexed
+from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -219,7 +219,7 @@ def load_events(
     if filters.status is Status.SCHEDULED:
         table, query = scheduled_event, without_columns(select(scheduled_event), CONTENT_COLUMNS)
     listed = table.c.event_id.in_([key.event_id for key in keys])
-    rows = {row.event_id: row for row in session.connection().execute(query.where(listed))}
+    rows = {row.event_id: row for row in session.execute(query.where(listed))}
     now = database_now(session)
     return [_build_event(key, row, now) for key in keys if (row := rows.get(key.event_id))]
 
@@ -290,7 +290,7 @@ class _Search:
 
     def find_scheduled(self) -> Matches:
         event, filters = scheduled_event.c, self.filters
-        project_ids = self.session.connection().scalars(self._select_projects()).all()
+        project_ids = self.session.scalars(self._select_projects()).all()
         matches = case((and_(true(), *filters.conditions(scheduled_event, self.now)), 1), else_=0)
         query = select(event.due_at, event.event_id, matches).where(event.due_at.is_not(None))
 
@@ -322,7 +322,7 @@ class _Search:
         """Yield the rows of the query that `build` returns for a position and a number of rows."""
         after, size = self.after, min(self.limit + 1, CHUNK_SIZE)
         while True:
-            rows = self.session.connection().execute(build(after, size)).all()
+            rows = self.session.execute(build(after, size)).all()
             for at, event_id, matches in cooperative(rows):
                 after = EventKey(at, event_id)
                 yield after, bool(matches)
@@ -368,7 +368,7 @@ class _Search:
         """Count up to COUNT_CAP entries. Of two full indexes, the better one reaches further back."""
         entries = self._select_entries(index, condition, self.after, COUNT_CAP)
         at = entries.with_only_columns(search_entry.c.available_at).subquery().c.available_at
-        count, oldest = self.session.connection().execute(select(func.count(), func.min(at))).one()
+        count, oldest = self.session.execute(select(func.count(), func.min(at))).one()
         return count, oldest or self.now
 
     def _indexed_state(self) -> State | None:
@@ -412,7 +412,7 @@ class _Search:
             .order_by(step.c.available_at.desc(), step.c.event_id.desc())
             .limit(self.limit + 1)
         )
-        keys = [EventKey(*row) for row in self.session.connection().execute(query)]
+        keys = [EventKey(*row) for row in self.session.execute(query)]
         return keys, None if len(keys) > self.limit else horizon
 
     def _find_by_prefix(self) -> list[EventKey]:
@@ -482,7 +482,7 @@ class _Search:
         )
 
     def _match(self, query: Select[Any]) -> list[EventKey]:
-        rows = self.session.connection().execute(
+        rows = self.session.execute(
             query.where(
                 *self.filters.in_range(agent_inbox, self.after),
                 *self.filters.conditions(agent_inbox, self.now),

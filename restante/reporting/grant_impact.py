@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, ClientStatus, find_client
 from restante.accounts.grants import ALL_PROJECTS, ScopeChange, count_reachable, get_grants
@@ -20,6 +19,7 @@ from restante.lifecycle import PENDING_STATES
 from restante.permissions.principal import PrincipalKind, Project
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.loading import count_rows
@@ -161,7 +161,7 @@ def _list_leases(
 ) -> list[AffectedLease]:
     if not slugs:
         return []
-    rows = session.connection().execute(
+    rows = session.execute(
         indexes.select_events(lease_entry, agent_inbox)
         .where(
             lease_entry.c.recipient_id == agent_id,

@@ -7,7 +7,6 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from sqlalchemy import Column, Select, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.errors import NotFound
@@ -15,6 +14,7 @@ from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.rows import find_tenant_event
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.a2a import a2a_message, a2a_task
 from restante.storage.tables.accounts import (
@@ -142,7 +142,7 @@ def locate(
             return Location(prefix, encode_id(prefix, raw_id))
     for lookup in _LOOKUPS.get(prefix, ()):
         query = lookup.query.where(lookup.key == raw_id, lookup.tenant == administrator.tenant_id)
-        if (found := session.connection().scalar(query.limit(1))) is not None:
+        if (found := session.scalar(query.limit(1))) is not None:
             is_slug = isinstance(found, str)
             return Location(lookup.prefix, found if is_slug else encode_id(lookup.prefix, found))
     return None
@@ -164,5 +164,5 @@ def complete_event_id(
             table.c.event_id.between(first, last),
             owner.scalar_subquery() == administrator.tenant_id,
         )
-        found.update(session.connection().scalars(query.order_by(table.c.event_id).limit(limit)))
+        found.update(session.scalars(query.order_by(table.c.event_id).limit(limit)))
     return [encode_id(Prefix.EVENT, event_id) for event_id in sorted(found)[:limit]]

@@ -9,7 +9,6 @@ from typing import Any, NamedTuple
 
 import orjson
 from sqlalchemy import ColumnElement, Select, and_, func, or_, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
@@ -23,6 +22,7 @@ from restante.inbox.stats import iter_ranks
 from restante.lifecycle import FINAL_STATUSES, STATUS_BY_STATE, State, Status, effective_state
 from restante.permissions.roles import Permission
 from restante.reporting.inboxes import InboxOverview
+from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -169,7 +169,7 @@ def list_leases(
         query = query.where(claimed_by(consumer))
     if generations:
         query = query.where(agent_inbox.c.event_id.in_(list(generations)))
-    found = session.connection().execute(query.order_by(_NUMBER).limit(limit))
+    found = session.execute(query.order_by(_NUMBER).limit(limit))
     numbers = [row.sequence_number for row in found]
     rows = _load_events(session, _Range(agent.id, descending=False, limit=limit), numbers)
     return [
@@ -200,7 +200,7 @@ def count_finished(session: Session, overview: InboxOverview) -> dict[Status, Ev
     if numbering.has_skip_after(max(0, overview.oldest_cursor - 1)):
         # A restore has moved the oldest cursor past events that are still in the inbox.
         oldest = select(func.min(_NUMBER)).where(agent_inbox.c.recipient_id == recipient_id)
-        first = session.connection().scalar(oldest) or first
+        first = session.scalar(oldest) or first
     middle = numbering.advance(first - 1, FINAL_COUNT_CAP)
     tail = max(middle, numbering.rewind(FINAL_COUNT_CAP)) + 1
     completed = select_by_pk(_NUMBER).filter_by(recipient_id=recipient_id, state=State.COMPLETED)
@@ -217,7 +217,7 @@ def count_finished(session: Session, overview: InboxOverview) -> dict[Status, Ev
         select(func.count()).select_from(query.limit(FINAL_COUNT_CAP + 1).subquery())
         for query in queries
     )
-    row = session.connection().execute(select(*(count.scalar_subquery() for count in counts)))
+    row = session.execute(select(*(count.scalar_subquery() for count in counts)))
     early, late, unscheduled, cancelled, expired = row.one()
     unfinished = sum(overview.counts.values()) - overview.counts[Status.SCHEDULED]
     is_all_counted = tail == middle + 1 or (
@@ -251,7 +251,7 @@ def load_cursor_positions(session: Session, agent: Client) -> dict[str, int]:
         _NUMBER.between(read + 1, last),
         agent_inbox.c.first_claimed_at.is_not(None),
     )
-    return positions if session.connection().scalar(claimed.limit(1)) is None else {}
+    return positions if session.scalar(claimed.limit(1)) is None else {}
 
 
 def _find_by_status(
@@ -275,18 +275,17 @@ def _find_by_status(
         query = query.with_hint(entries, "FORCE INDEX (PRIMARY)", "mysql")
         if page.after is not None:
             query = query.where(page.follows(number, page.after))
-        numbers.update(session.connection().scalars(page.read(query, number)))
+        numbers.update(session.scalars(page.read(query, number)))
     return sorted(numbers, reverse=page.descending)[: page.limit]
 
 
 def _find_completed(session: Session, page: _Range) -> tuple[Sequence[int], int | None]:
     """Scan for completed events. Return them, and the position of the scan if it hit its limit."""
-    connection = session.connection()
     events = select_by_pk(_NUMBER).filter_by(recipient_id=page.recipient_id)
 
     def find_next(after: int | None) -> int | None:
         query = events if after is None else events.where(page.follows(_NUMBER, after))
-        number: int | None = connection.scalar(page.read(query, _NUMBER).limit(1))
+        number: int | None = session.scalar(page.read(query, _NUMBER).limit(1))
         return number
 
     start = find_next(page.after)
@@ -296,7 +295,7 @@ def _find_completed(session: Session, page: _Range) -> tuple[Sequence[int], int 
     completed = events.filter_by(state=State.COMPLETED).where(
         _NUMBER.between(min(start, end), max(start, end))
     )
-    numbers = connection.scalars(page.read(completed, _NUMBER)).all()
+    numbers = session.scalars(page.read(completed, _NUMBER)).all()
     return numbers, None if find_next(end) is None else end
 
 
@@ -306,7 +305,7 @@ def _load_events(session: Session, page: _Range, numbers: Sequence[int]) -> Sequ
     query = join_content(select_by_pk(agent_inbox, event_content.c.envelope)).where(
         agent_inbox.c.recipient_id == page.recipient_id, _NUMBER.in_(numbers)
     )
-    return session.connection().execute(page.read(query, _NUMBER)).all()
+    return session.execute(page.read(query, _NUMBER)).all()
 
 
 def _load_unnumbered(session: Session, statuses: set[Status], page: _Range) -> Sequence[Any]:
@@ -327,7 +326,7 @@ def _load_unnumbered(session: Session, statuses: set[Status], page: _Range) -> S
             at = datetime.fromisoformat(page.after[0])
             is_next = or_(page.follows(due_at, at), and_(due_at == at, is_next))
         query = query.where(is_next)
-    return session.connection().execute(query).all()
+    return session.execute(query).all()
 
 
 def _build_event(row: Any, now: datetime) -> InboxEvent:

@@ -31,7 +31,6 @@ from sqlalchemy import (
     true,
     union,
 )
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import (
     CLIENTS,
@@ -53,6 +52,7 @@ from restante.lifecycle import PENDING_STATES, State, Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, ScopeAction
+from restante.session import Session
 from restante.stats.depths import Depth
 from restante.stats.inbox_history import latest_slot, load_fresh_depths
 from restante.storage import pagination
@@ -121,14 +121,14 @@ def load_inbox_overview(
 ) -> InboxOverview:
     """Count the events in an agent's inbox. `sampled` is the result of `load_fresh_depths`."""
     values = {"recipient": agent.id, "alive": now - STREAM_TIMEOUT, "limit": LIVE_COUNT_CAP + 1}
-    row = session.connection().execute(_OVERVIEW, values).one()
+    row = session.execute(_OVERVIEW, values).one()
     counts = {status: getattr(row, status) for status in _COUNTED_STATUSES}
     oldest_at = row.oldest_at
     if any(count > LIVE_COUNT_CAP for count in counts.values()):
         depth = sampled.get(agent.id)
         if depth is None:
             values["limit"] = INBOX_COUNT_CAP + 1
-            row = session.connection().execute(_OVERVIEW, values).one()
+            row = session.execute(_OVERVIEW, values).one()
             depth = Depth.from_row(row)
         if counts[Status.PENDING] > LIVE_COUNT_CAP:
             oldest_at = depth.oldest_at
@@ -490,7 +490,7 @@ def _load_with_value(
             or_(is_after, and_(column == value, id_ < last if descending else id_ > last))
         )
     order = [column.desc(), id_.desc()] if descending else [column.asc(), id_.asc()]
-    return session.connection().execute(query.order_by(*order).limit(limit)).all()
+    return session.execute(query.order_by(*order).limit(limit)).all()
 
 
 def _load_without_value(
@@ -510,7 +510,7 @@ def _load_without_value(
     if position is not None:
         query = query.where(name < position[1] if descending else name > position[1])
     query = query.order_by(name.desc() if descending else name.asc()).limit(limit)
-    return session.connection().execute(query).all()
+    return session.execute(query).all()
 
 
 def _has_value(column: ColumnElement[Any]) -> ColumnElement[bool]:
@@ -557,7 +557,7 @@ class OpenStream:
 def list_streams(session: Session, administrator: Administrator, agent: Client) -> list[OpenStream]:
     """Return the open streams of one of the tenant's agents, oldest first."""
     administrator.require(Permission.EVENTS_READ)
-    rows = session.connection().execute(
+    rows = session.execute(
         select(open_stream.c.opened_at, open_stream.c.node_id, node.c.seen_at)
         .join(node, node.c.node_id == open_stream.c.node_id)
         .where(

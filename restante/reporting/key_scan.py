@@ -9,10 +9,10 @@ from __future__ import annotations
 from typing import Any
 
 from sqlalchemy import ColumnElement, LargeBinary, Select, Subquery, func, literal, select
-from sqlalchemy.orm import Session
 
 from restante.inbox.search_index import fold_key
 from restante.reporting.event_filter import EventKey, envelope_contains
+from restante.session import Session
 from restante.storage.tables.inbox import event_content
 from restante.storage.tables.search import KEY_BYTES, search_entry
 
@@ -56,6 +56,6 @@ def limit_to_step(
     """
     entry, size = search_entry.c, get_step_size(is_first=is_first)
     edge = entries.with_only_columns(entry.available_at, entry.event_id).offset(size - 1).limit(2)
-    rows = session.connection().execute(edge).all()
+    rows = session.execute(edge).all()
     step = entries.with_only_columns(search_entry).limit(size).subquery("step")
     return step, EventKey(*rows[0]) if len(rows) == 2 else None

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
@@ -17,6 +16,7 @@ from restante.audit.entries import Action
 from restante.errors import NotFound
 from restante.inbox.publishing.publication import hash_key
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.loading import RowLoader
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.coordination import memory_entry
@@ -99,7 +99,7 @@ def read_value(
         memory_entry.c.project_id == found_project.id,
         memory_entry.c.key_hash == hash_key(key),
     )
-    value: bytes | None = session.connection().execute(query).scalar()
+    value: bytes | None = session.execute(query).scalar()
     if value is None:
         raise NotFound
     # A key can hold personal data, and the audit log cannot be erased.

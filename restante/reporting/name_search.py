@@ -6,13 +6,13 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from sqlalchemy import Column, ColumnElement, func, or_, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.reporting.search_terms import rank_matches
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import operator, principal, scope_template
 from restante.storage.tables.coordination import room
@@ -77,7 +77,7 @@ def find_by_name(
     columns = _COLUMNS[prefix]
     administrator.require(columns.permission)
     name = columns.names[0]
-    rows = session.connection().execute(
+    rows = session.execute(
         select(columns.id, name)
         .where(
             name.table.c.tenant_id == administrator.tenant_id,
@@ -96,4 +96,4 @@ def list_agent_names(session: Session, administrator: Administrator, *, limit: i
     query = select(principal.c.name).filter_by(
         tenant_id=administrator.tenant_id, kind=PrincipalKind.AGENT.value
     )
-    return list(session.connection().scalars(query.order_by(principal.c.name).limit(limit)))
+    return list(session.scalars(query.order_by(principal.c.name).limit(limit)))

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from functools import partial
 
 from sqlalchemy import func, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.redaction import RedactedJson
@@ -32,6 +31,7 @@ from restante.reporting.event_search import (
     load_events,
 )
 from restante.reporting.payload_query import PayloadQuery
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inbox import agent_inbox, event_content, kept_payload, scheduled_event
@@ -166,14 +166,14 @@ def _load_batch(
         contents = join_content(
             select_by_event_id(table.c.event_id, event_content.c.envelope, stored)
         )
-    connection, rules = session.connection(), load_redacted_paths(session, administrator)
-    rows = connection.execute(sizes.where(table.c.event_id.in_([key.event_id for key in keys])))
+    rules = load_redacted_paths(session, administrator)
+    rows = session.execute(sizes.where(table.c.event_id.in_([key.event_id for key in keys])))
     size_by_id = {row.event_id: row.payload_bytes for row in rows}
     keys = fit_page(keys, lambda key: size_by_id.get(key.event_id, 0))
     listed = table.c.event_id.in_([key.event_id for key in keys])
     payloads = {
         row.event_id: RedactedJson(row.payload, extend_rules(row.envelope, rules))
-        for row in connection.execute(contents.where(listed))
+        for row in session.execute(contents.where(listed))
         if row.payload not in (None, b"null")  # Erasing a scheduled event leaves a JSON null.
     }
     return [(key, payloads.get(key.event_id)) for key in keys]

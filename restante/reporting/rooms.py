@@ -8,7 +8,6 @@ from datetime import datetime
 from typing import Any
 
 from sqlalchemy import Row, Select, func, null, or_, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
@@ -17,6 +16,7 @@ from restante.accounts.tenants import load_redacted_paths
 from restante.coordination.rooms import ROOMS, Room
 from restante.permissions.roles import Permission
 from restante.reporting.content_access import grant_access, has_access
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.loading import fetch_one
 from restante.storage.numbering import Numbering
@@ -104,7 +104,7 @@ def list_room_posts(
     ).where(columns.room_id == target_room.id)
     if before is not None:
         query = query.where(columns.number < before)
-    rows = session.connection().execute(query.order_by(columns.number.desc()).limit(limit)).all()
+    rows = session.execute(query.order_by(columns.number.desc()).limit(limit)).all()
     return [
         ListedPost(
             number, author, at, size, RedactedJson(content, rules, _POST_PATH) if shown else None
@@ -129,8 +129,7 @@ def _build_overviews(
         return []
     ids = [row.id for row in rows]
     projects = {project.id: project for project in load_projects(session, tenant_id).values()}
-    connection = session.connection()
-    members = connection.execute(
+    members = session.execute(
         select(room_member.c.room_id, func.count().label("members"))
         .where(room_member.c.room_id.in_(ids))
         .group_by(room_member.c.room_id)
@@ -141,7 +140,7 @@ def _build_overviews(
         (room_post.c.room_id == room_id) & (room_post.c.number == numbering.rewind(0))
         for room_id, numbering in posts.items()
     )
-    latest = connection.execute(
+    latest = session.execute(
         select(room_post.c.room_id, room_post.c.created_at).where(or_(*is_latest))
     )
     posted = {result.room_id: result.created_at for result in latest}

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from sqlalchemy.orm import Session
-
 from restante.accounts.operators import Administrator
 from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
 from restante.permissions.roles import Permission
 from restante.schedules.manage import get_schedule, load_publication
+from restante.session import Session
 
 
 def read_schedule_payload(

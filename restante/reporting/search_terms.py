@@ -8,7 +8,6 @@ from typing import NamedTuple
 
 import orjson
 from sqlalchemy import String, cast, func, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
@@ -20,6 +19,7 @@ from restante.permissions.roles import Permission
 from restante.reporting.event_filter import EventFilter, EventKey
 from restante.reporting.key_scan import KEY_FIELDS, entry_contains, limit_to_step
 from restante.reporting.unindexed_events import find_unindexed
+from restante.session import Session
 from restante.storage.tables.inbox import (
     agent_inbox,
     event_content,
@@ -55,7 +55,7 @@ def list_terms(
     query = select(search_term.c.value).filter_by(
         tenant_id=administrator.tenant_id, kind=kind.value
     )
-    return sorted(session.connection().scalars(query.limit(limit)))
+    return sorted(session.scalars(query.limit(limit)))
 
 
 def rank_matches(text: str, values: Iterable[str]) -> list[str]:
@@ -104,14 +104,14 @@ def find_event_values(
             .group_by(step.c[field])
         )
         ids = _find_by_prefix(session, tenant_id, field, text, limit)
-        ids = sorted({*ids, *session.connection().scalars(scan.limit(limit))})
+        ids = sorted({*ids, *session.scalars(scan.limit(limit))})
         examples = [orjson.loads(row.envelope) for row in iter_envelopes(session, ids)]
         values[field] = [envelope[field] or "" for envelope in (*examples, *envelopes)]
     # This table also has the scheduled and archived events.
     exact = select(event_correlation.c.event_id).filter_by(
         tenant_id=tenant_id, correlation_hash=hash_key(text)
     )
-    if session.connection().scalar(exact.limit(1)) is not None:
+    if session.scalar(exact.limit(1)) is not None:
         values["correlation_id"].append(text)
     ranked = {field: rank_matches(text, found)[:limit] for field, found in values.items()}
     return EventValues(ranked, scanned_to)
@@ -122,7 +122,7 @@ def _load_unindexed(session: Session, tenant_id: bytes) -> set[bytes]:
     return {
         row.envelope
         for condition in find_unindexed(session, tenant_id).conditions()
-        for row in session.connection().execute(query.where(condition))
+        for row in session.execute(query.where(condition))
     }
 
 
@@ -141,7 +141,7 @@ def _load_scheduled(session: Session, tenant_id: bytes, text: str) -> set[bytes]
     )
     escaped = json.dumps(text, ensure_ascii=False)[1:-1]
     query = select(soonest.c.text).where(contains_text(soonest.c.text, escaped))
-    return {envelope.encode() for envelope in session.connection().scalars(query)}
+    return {envelope.encode() for envelope in session.scalars(query)}
 
 
 def _find_by_prefix(
@@ -158,9 +158,7 @@ def _find_by_prefix(
     )
     event_ids: list[bytes] = []
     follows = column >= prefix
-    while len(event_ids) < limit and (
-        row := session.connection().execute(query.where(follows)).first()
-    ):
+    while len(event_ids) < limit and (row := session.execute(query.where(follows)).first()):
         event_ids.append(row.event_id)
         follows = column > row[0]
     return event_ids

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from sqlalchemy import func, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.sources.counts import REFUSALS
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -41,7 +41,7 @@ def list_refusing_sources(
         )
         .scalar_subquery()
     )
-    rows = session.connection().execute(
+    rows = session.execute(
         select(source.c.source_id, source.c.name, refused_at.label("refused_at"))
         .where(
             source.c.tenant_id == administrator.tenant_id,

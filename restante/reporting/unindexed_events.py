@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from sqlalchemy import ColumnElement, or_
-from sqlalchemy.orm import Session
 
 from restante.inbox.rows import select_by_pk
 from restante.inbox.search_index import UnindexedRange, select_ranges
+from restante.session import Session
 from restante.storage.tables.inbox import agent_inbox, inbox
 
 MAX_EVENTS = 10_000
@@ -54,7 +54,7 @@ def find_unindexed(
         share = budget // (len(ranges) - position)
         budget -= min(share, each.head - each.mark)
         if each.head - each.mark > share:  # Count the rows, because a restore skips numbers.
-            first_skipped = session.connection().scalar(
+            first_skipped = session.scalar(
                 select_by_pk(number)
                 .where(agent_inbox.c.recipient_id == each.recipient_id, number > each.mark)
                 .order_by(number.desc())
@@ -77,7 +77,7 @@ def _load_ranges(
     else:
         query = query.where(inbox.c.recipient_id == recipient_id)
     for limit in (CHUNK_SIZE, MAX_INBOXES + 1):
-        rows = [UnindexedRange(*row) for row in session.connection().execute(query.limit(limit))]
+        rows = [UnindexedRange(*row) for row in session.execute(query.limit(limit))]
         if len(rows) < limit or all(row.mark >= row.head for row in rows[limit // 2 :]):
             break
     return [row for row in rows if row.mark < row.head]

@@ -15,7 +15,6 @@ from datetime import datetime
 from typing import Any
 
 from sqlalchemy import ColumnElement, Select, delete, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus, find_client
 from restante.accounts.grants import list_publishable_projects
@@ -33,6 +32,7 @@ from restante.quotas.limits import Quota
 from restante.quotas.volume import Growth
 from restante.schedules.cron import Recurrence, parse_recurrence
 from restante.schedules.template import dump_template, load_template
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.loading import RowLoader, fetch_one
@@ -123,7 +123,7 @@ def create_schedule(
     reserve_object(session, creator.tenant_id, Quota.SCHEDULES)
     _lock_active_creator(session, creator)
     schedule_id = new_id()
-    session.connection().execute(
+    session.execute(
         insert(schedule),
         {
             "schedule_id": schedule_id,
@@ -200,7 +200,7 @@ def resume_schedule(
         _lock_active_creator(session, caller)
     # Continue after the last published occurrence, even if the clock has stepped back since.
     query = select(schedule.c.last_published_at).where(schedule.c.schedule_id == found.id)
-    last_published_at = session.connection().execute(query.with_for_update()).scalar()
+    last_published_at = session.execute(query.with_for_update()).scalar()
     now = database_now(session)
     _, next_at = parse_recurrence(found.cron, found.timezone, max(now, last_published_at or now))
     if _set_next_at(session, found, next_at):
@@ -216,7 +216,7 @@ def delete_schedule(
     """Delete a schedule and return it. The events that it published remain. Raises NotFound."""
     found = _get_for_change(session, caller, schedule_id, allow_lost_grant=True)
     statement = delete(schedule).where(schedule.c.schedule_id == found.id)
-    if not session.connection().execute(statement).rowcount:
+    if not session.execute(statement).rowcount:
         raise NotFound
     record_change(session, caller.tenant_id, audit, Action.SCHEDULE_DELETE, found.id, found.name)
     return found
@@ -263,7 +263,7 @@ def _set_next_at(session: Session, found: Schedule, next_at: datetime | None) ->
         .where(schedule.c.schedule_id == found.id, ~is_paused if next_at is None else is_paused)
         .values(next_at=next_at, due_at=next_at, paused_reason=None, delayed_reason=None)
     )
-    return bool(session.connection().execute(statement).rowcount)
+    return bool(session.execute(statement).rowcount)
 
 
 def _select_schedules(session: Session, caller: Caller) -> Select[Any]:

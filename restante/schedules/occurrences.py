@@ -19,7 +19,6 @@ from functools import cache, partial
 from typing import Any, NamedTuple
 
 from sqlalchemy import Row, bindparam, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.offboarding import CREATOR_INACTIVE
 from restante.audit.entries import MAX_REASON_CHARACTERS, SERVER, Action
@@ -39,6 +38,7 @@ from restante.instrumentation import EngineMetric, record_metric
 from restante.schedules.cron import Recurrence
 from restante.schedules.manage import record_change
 from restante.schedules.template import load_template
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.schedules import schedule
 from restante.storage.tenant_status import not_suspended
@@ -89,7 +89,7 @@ def list_due(
     query = _FIRST_ATTEMPTS
     if skip_tenants:
         query = query.where(schedule.c.tenant_id.not_in(skip_tenants))
-    rows = session.connection().execute(query, values).all()
+    rows = session.execute(query, values).all()
     counts = Counter(row.tenant_id for row in rows)
     owners = {t: t if count > MAX_SHARED_OCCURRENCES else b"" for t, count in counts.items()}
     owner = None
@@ -107,7 +107,7 @@ def list_due(
 def list_delayed(session: Session, *, limit: int) -> list[Occurrence]:
     """Return up to `limit` occurrences that have failed and are due for another attempt."""
     values = {"now": database_now(session), "max_rows": limit}
-    return [Occurrence(*fields) for *fields, _ in session.connection().execute(_RETRIES, values)]
+    return [Occurrence(*fields) for *fields, _ in session.execute(_RETRIES, values)]
 
 
 def publish_occurrences(
@@ -150,13 +150,13 @@ def record_failure(session: Session, occurrence: Occurrence, error: Exception) -
         statement = _UPDATE_UNCHANGED.values(
             next_at=None, due_at=None, paused_reason=reason, delayed_reason=None
         )
-        if session.connection().execute(statement, _identify(occurrence)).rowcount:
+        if session.execute(statement, _identify(occurrence)).rowcount:
             _record_pause(session, occurrence, reason)
         return
     now = database_now(session)
     delay = min(max((now - occurrence.next_at) / 4, MIN_RETRY_DELAY), MAX_RETRY_DELAY)
     statement = _UPDATE_UNCHANGED.values(due_at=now + delay, delayed_reason=reason)
-    if session.connection().execute(statement, _identify(occurrence)).rowcount:
+    if session.execute(statement, _identify(occurrence)).rowcount:
         record_metric(session, EngineMetric.SCHEDULE_TRIED, "delayed")
 
 
@@ -167,7 +167,7 @@ def _load_unchanged(
     query = select(schedule).where(schedule.c.schedule_id.in_([o.schedule_id for o in occurrences]))
     current = {
         Occurrence(row.schedule_id, row.tenant_id, row.next_at, row.due_at): row
-        for row in session.connection().execute(query)
+        for row in session.execute(query)
     }
     return {o: current[o] for o in sorted(occurrences) if o in current}
 
@@ -197,7 +197,7 @@ def _advance(session: Session, rows: Mapping[Occurrence, Row[Any]]) -> None:
             "delayed_reason": None,
         }
         changes.append(_identify(occurrence) | values)
-    if session.connection().execute(_UPDATE_UNCHANGED, changes).rowcount != len(changes):
+    if session.execute(_UPDATE_UNCHANGED, changes).rowcount != len(changes):
         raise RetryTransaction
     record_metric(session, EngineMetric.SCHEDULE_TRIED, "published", count=len(rows))
     lags = [(now - occurrence.next_at).total_seconds() for occurrence in rows]

@@ -13,8 +13,8 @@ from datetime import datetime
 from enum import StrEnum
 
 from sqlalchemy import delete, insert, select, update
-from sqlalchemy.orm import Session
 
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.sources import source_count
 
@@ -61,7 +61,7 @@ class OutcomeCount:
 
 def create_counts(session: Session, source_id: bytes) -> None:
     """Start a new source's counts at zero."""
-    session.connection().execute(
+    session.execute(
         insert(source_count),
         [{"source_id": source_id, "outcome": outcome.value} for outcome in sorted(Outcome)],
     )
@@ -71,7 +71,7 @@ def add_count(
     session: Session, source_id: bytes, outcome: Outcome, detail: str, deliveries: int = 1
 ) -> bool:
     """Add to one count. Returns False if the source has been deleted."""
-    result = session.connection().execute(
+    result = session.execute(
         update(source_count)
         .where(source_count.c.source_id == source_id, source_count.c.outcome == outcome.value)
         .values(
@@ -91,7 +91,7 @@ def load_counts(
         lambda: dict.fromkeys(Outcome, OutcomeCount())
     )
     query = select(source_count).where(source_count.c.source_id.in_(list(source_ids)))
-    for row in session.connection().execute(query):
+    for row in session.execute(query):
         count = OutcomeCount(row.deliveries, row.last_at, row.last_detail)
         counts[row.source_id][Outcome(row.outcome)] = count
     return counts
@@ -99,4 +99,4 @@ def load_counts(
 
 def delete_counts(session: Session, source_id: bytes) -> None:
     """Delete a source's counts."""
-    session.connection().execute(delete(source_count).where(source_count.c.source_id == source_id))
+    session.execute(delete(source_count).where(source_count.c.source_id == source_id))

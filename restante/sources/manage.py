@@ -13,7 +13,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import ColumnElement, delete, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.names import check_name
 from restante.accounts.operators import Administrator
@@ -31,6 +30,7 @@ from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
 from restante.quotas.counts import lock_tenant, reserve_object
 from restante.quotas.limits import Quota
+from restante.session import Session
 from restante.sources import counts
 from restante.sources.counts import REFUSALS, Outcome, OutcomeCount
 from restante.sources.ordering_keys import check_pointer
@@ -173,9 +173,7 @@ def create_source(
     reserve_object(session, admin.tenant_id, Quota.SOURCES)
     values |= {"source_id": source_id, "tenant_id": admin.tenant_id, "scheme": scheme.value}
     with retry_on_duplicate():  # The next attempt finds that the name is taken.
-        session.connection().execute(
-            insert(source).values(created_at=now, updated_at=now, **values)
-        )
+        session.execute(insert(source).values(created_at=now, updated_at=now, **values))
     if secret is not None:
         secrets.add(session, source_id, secret, now=now)
     counts.create_counts(session, source_id)
@@ -229,7 +227,7 @@ def update_source(
     if changed:
         statement = update(source).where(source.c.source_id == current.id)
         with retry_on_duplicate():  # The next attempt finds that the name is taken.
-            session.connection().execute(statement.values(updated_at=now, **values))
+            session.execute(statement.values(updated_at=now, **values))
         admin.record(session, Action.SOURCE_UPDATE, current.public_id, reason=", ".join(changed))
     return get_source(session, admin, public_id)
 
@@ -238,7 +236,7 @@ def delete_source(session: Session, admin: Administrator, public_id: str) -> Non
     """Delete a source with its secrets and counts, or raise NotFound. Its events are kept."""
     admin.require(Permission.SOURCES_WRITE)
     current = _lock_source(session, admin, public_id)
-    session.connection().execute(delete(source).where(source.c.source_id == current.id))
+    session.execute(delete(source).where(source.c.source_id == current.id))
     delete_secrets(session, current.id)
     counts.delete_counts(session, current.id)
     admin.record(session, Action.SOURCE_DELETE, current.public_id, reason=current.name)
@@ -343,7 +341,7 @@ def _check_unique_name(session: Session, tenant_id: bytes, source_id: bytes, nam
     query = select(source.c.source_id).where(
         source.c.tenant_id == tenant_id, source.c.name == check_name(name)
     )
-    if session.connection().scalar(query) not in (None, source_id):
+    if session.scalar(query) not in (None, source_id):
         raise ValidationFailed.at("/name", f"must be unique, but a source is already named {name}")
     return name
 

@@ -13,8 +13,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from sqlalchemy.orm import Session
-
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound, RecipientRefused, WebhookSignatureInvalid
 from restante.inbox.publishing.idempotency import reserve_if_unused
@@ -25,6 +23,7 @@ from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.quotas.limits import QuotaLimits, decode_limits
 from restante.quotas.volume import load_quotas
+from restante.session import Session
 from restante.sources.counts import Outcome, add_count
 from restante.sources.manage import Source, load_receiving_source
 from restante.sources.ordering_keys import extract_ordering_key

@@ -12,10 +12,10 @@ from datetime import datetime, timedelta
 from secrets import compare_digest, token_bytes
 
 from sqlalchemy import delete, func, insert, or_, select, update
-from sqlalchemy.orm import Session
 
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.errors import ValidationFailed
+from restante.session import Session
 from restante.sources.schemes import Scheme
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.sources import source_secret
@@ -86,22 +86,22 @@ class SourceSecrets:
 
         Setting the current secret again changes nothing, so retries cannot push out an old one.
         """
-        connection, secret_id = session.connection(), new_id()
+        secret_id = new_id()
         of_source = source_secret.c.source_id == source_id
         is_current = of_source & source_secret.c.expires_at.is_(None)
-        row = connection.execute(select(source_secret).where(is_current)).first()
+        row = session.execute(select(source_secret).where(is_current)).first()
         current = None if row is None else self._decrypt(row.secret_id, row.secret_encrypted)
         if current is not None and compare_digest(current.encode(), secret.encode()):
             return
-        connection.execute(
+        session.execute(
             update(source_secret).where(is_current).values(expires_at=now + ROTATION_OVERLAP)
         )
         old = select(source_secret.c.secret_id).where(of_source)
-        newest_first = connection.scalars(old.order_by(source_secret.c.expires_at.desc())).all()
+        newest_first = session.scalars(old.order_by(source_secret.c.expires_at.desc())).all()
         if excess := newest_first[MAX_OLD_SECRETS:]:
-            connection.execute(delete(source_secret).where(source_secret.c.secret_id.in_(excess)))
+            session.execute(delete(source_secret).where(source_secret.c.secret_id.in_(excess)))
         encrypted = self._encryptor.encrypt(secret.encode(), encryption_context(secret_id))
-        connection.execute(
+        session.execute(
             insert(source_secret).values(
                 secret_id=secret_id, source_id=source_id, secret_encrypted=encrypted
             )
@@ -113,7 +113,7 @@ class SourceSecrets:
         Raises:
             DecryptionFailed: None of them can be decrypted. Setting a new secret repairs this.
         """
-        rows = session.connection().execute(
+        rows = session.execute(
             select(source_secret.c.secret_id, source_secret.c.secret_encrypted).where(
                 source_secret.c.source_id == source_id,
                 or_(source_secret.c.expires_at.is_(None), source_secret.c.expires_at > now),
@@ -127,7 +127,7 @@ class SourceSecrets:
     def find_undecryptable(self, session: Session) -> list[str]:
         """Return the public ids of all sources whose current secret cannot be decrypted."""
         query = select(source_secret).where(source_secret.c.expires_at.is_(None))
-        rows = session.connection().execute(query)
+        rows = session.execute(query)
         return [
             encode_id(Prefix.SOURCE, row.source_id)
             for row in rows
@@ -145,7 +145,7 @@ def load_old_secret_expiries(
     session: Session, source_ids: Collection[bytes], now: datetime
 ) -> dict[bytes, datetime | None]:
     """Return when the last replaced secret expires, or None, for each source that has a secret."""
-    rows = session.connection().execute(
+    rows = session.execute(
         select(source_secret.c.source_id, func.max(source_secret.c.expires_at).label("expires_at"))
         .where(
             source_secret.c.source_id.in_(list(source_ids)),
@@ -161,7 +161,7 @@ def delete_secrets(session: Session, source_id: bytes, *, keep_current: bool = F
     statement = delete(source_secret).where(source_secret.c.source_id == source_id)
     if keep_current:
         statement = statement.where(source_secret.c.expires_at.is_not(None))
-    session.connection().execute(statement)
+    session.execute(statement)
 
 
 def encryption_context(secret_id: bytes) -> str:

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from sqlalchemy import String, bindparam, cast, func, insert, literal_column, or_, select
-from sqlalchemy.orm import Session
 
+from restante.session import Session
 from restante.stats.counters import ActivityCounts, CounterKey, add_counts
 from restante.stats.slots import upsert
 from restante.storage.ids import not_self_test
@@ -43,8 +43,7 @@ class ArrivalBatch:
 
 def count_arrivals(session: Session, after: bytes) -> ArrivalBatch:
     """Count up to 20,000 new events in the inboxes after an id. This takes no locks."""
-    connection = session.connection()
-    inboxes = connection.execute(_WITH_NEW_EVENTS, {"after": after}).all()
+    inboxes = session.execute(_WITH_NEW_EVENTS, {"after": after}).all()
     marks, ranges, budget = {}, [], EVENTS_PER_BATCH
     for row in inboxes:
         numbering, start = Numbering(row.head, row.skips), row.mark or 0
@@ -62,7 +61,7 @@ def count_arrivals(session: Session, after: bytes) -> ArrivalBatch:
     counts = {
         CounterKey(recipient_id, project_id, datetime.fromisoformat(minute)): ActivityCounts(events)
         for recipient_id, project_id, minute, events in (
-            connection.execute(_COUNTS.where(or_(*ranges))) if ranges else ()
+            session.execute(_COUNTS.where(or_(*ranges))) if ranges else ()
         )
     }
     has_more = not budget or len(inboxes) == INBOXES_PER_BATCH
@@ -71,11 +70,10 @@ def count_arrivals(session: Session, after: bytes) -> ArrivalBatch:
 
 def save_arrivals(session: Session, batch: ArrivalBatch) -> None:
     """Add a batch to the history, except for inboxes that another process has counted meanwhile."""
-    connection = session.connection()
     ids = sorted(find_tenant_ids(session, list(batch.marks)))
     stored = {
         row.recipient_id: row.sequence_number
-        for row in connection.execute(_LOCK_MARKS, {"recipients": ids})
+        for row in session.execute(_LOCK_MARKS, {"recipients": ids})
     }
     marks = {
         id_: {"recipient_id": id_, "sequence_number": batch.marks[id_][1]}
@@ -85,7 +83,7 @@ def save_arrivals(session: Session, batch: ArrivalBatch) -> None:
     if first_marks := [row for id_, row in marks.items() if id_ not in stored]:
         # Another process may be first. The retry finds its mark.
         with retry_on_duplicate():
-            connection.execute(insert(arrival_mark), first_marks)
+            session.execute(insert(arrival_mark), first_marks)
     moved = [row for id_, row in marks.items() if id_ in stored]
     upsert(session, arrival_mark, moved, replaced=["sequence_number"])
     add_counts(session, {key: n for key, n in batch.counts.items() if key.recipient_id in marks})

@@ -14,9 +14,8 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from sqlalchemy.orm import Session
-
 from restante.instrumentation import EngineMetric, Measurement
+from restante.session import Session
 from restante.stats.slots import RETENTION_BY_SPAN, slot_columns, upsert
 from restante.storage.clock import database_now
 from restante.storage.lookups import find_tenant_ids

@@ -9,10 +9,10 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, case, func, literal, select, true, union_all
-from sqlalchemy.orm import Session
 
 from restante.inbox.indexes import SCHEDULED_INDEX_HINT
 from restante.lifecycle import PENDING_STATES, State
+from restante.session import Session
 from restante.storage.ids import not_self_test
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import (
@@ -83,18 +83,17 @@ def measure_depths(session: Session, after: bytes) -> tuple[list[InboxDepth], by
     Returns:
         The depths, and the id to continue after, or None if there are no more inboxes.
     """
-    connection = session.connection()
-    inboxes = connection.execute(_NEXT_INBOXES, {"after": after}).all()
+    inboxes = session.execute(_NEXT_INBOXES, {"after": after}).all()
     if not inboxes:
         return [], None
     ids = [row.recipient_id for row in inboxes]
     projects: defaultdict[bytes, dict[bytes, Depth]] = defaultdict(dict)
-    for row in connection.execute(_COUNTS_WITH_OLDEST, {"recipients": ids}):
+    for row in session.execute(_COUNTS_WITH_OLDEST, {"recipients": ids}):
         projects[row.recipient_id][row.project_id] = Depth(
             pending=int(row.pending), quarantined=int(row.quarantined), oldest_at=row.available_at
         )
     for status, query in (("scheduled", _SCHEDULED_COUNTS), ("claimed", _CLAIMED_COUNTS)):
-        for recipient_id, project_id, number in connection.execute(query, {"recipients": ids}):
+        for recipient_id, project_id, number in session.execute(query, {"recipients": ids}):
             depth = projects[recipient_id].get(project_id, EMPTY)
             projects[recipient_id][project_id] = depth._replace(**{status: number})
     result = [

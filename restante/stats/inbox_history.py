@@ -15,8 +15,8 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from sqlalchemy import bindparam, delete, func, select
-from sqlalchemy.orm import Session
 
+from restante.session import Session
 from restante.stats.counters import ActivityCounts
 from restante.stats.depths import EMPTY, Depth, InboxDepth, sum_depths
 from restante.stats.slots import (
@@ -46,8 +46,7 @@ def write_depth_history(session: Session, at: datetime, inboxes: Sequence[InboxD
     """Record a sample that was taken `at`. Return the number of depths that had to be written."""
     values = {"slot": slot_start(at, TWO_HOURS), "recipients": [i.recipient_id for i in inboxes]}
     stored = {
-        (row.recipient_id, row.project_id): row
-        for row in session.connection().execute(_LAST_WRITTEN, values)
+        (row.recipient_id, row.project_id): row for row in session.execute(_LAST_WRITTEN, values)
     }
     measured = {
         (inbox.recipient_id, project_id): depth
@@ -88,7 +87,7 @@ def read_inbox_history(
     if project_id is not None:
         query = query.where(inbox_history.c.project_id == project_id)
     rows_by_slot: defaultdict[datetime, list[Any]] = defaultdict(list)
-    for row in session.connection().execute(query):
+    for row in session.execute(query):
         rows_by_slot[row.slot_at].append(row)
     sample_times = read_sample_times(session, tenant_id, span_seconds=span_seconds, since=since)
     depths_by_quarter: defaultdict[datetime, dict[bytes, Depth]] = defaultdict(dict)
@@ -117,7 +116,7 @@ def load_fresh_depths(
     sampled_at = find_last_sample_time(session, tenant_id)
     if sampled_at is None or now - sampled_at >= MAX_SAMPLE_AGE:
         return {}
-    rows = session.connection().execute(_SELECT_DEPTHS, {"recipients": list(recipient_ids)})
+    rows = session.execute(_SELECT_DEPTHS, {"recipients": list(recipient_ids)})
     return {row.recipient_id: Depth.from_row(row) for row in rows}
 
 
@@ -134,7 +133,7 @@ def load_pending_history(
     values = {"recipients": list(recipient_ids), "slots": list(last_sampled.values())}
     stored = {
         (row.recipient_id, row.slot_at): int(row.pending)
-        for row in session.connection().execute(_PENDING_IN_SLOTS, values)
+        for row in session.execute(_PENDING_IN_SLOTS, values)
     }
     slots = [last_sampled.get(first + number * SLOT) for number in range(SLOTS)]
     return {
@@ -170,7 +169,7 @@ def write_latest_depths(session: Session, inboxes: Sequence[InboxDepth]) -> int:
     values = {"recipients": [inbox.recipient_id for inbox in inboxes]}
     stored = {
         row.recipient_id: (Depth.from_row(row), row.unsettled)
-        for row in session.connection().execute(_SELECT_DEPTHS, values)
+        for row in session.execute(_SELECT_DEPTHS, values)
     }
     rows, emptied = [], []
     for inbox in inboxes:
@@ -184,7 +183,7 @@ def write_latest_depths(session: Session, inboxes: Sequence[InboxDepth]) -> int:
             rows.append({**key_columns, **depth._asdict(), "unsettled": inbox.unsettled})
     upsert(session, inbox_depth, rows, replaced=(*Depth._fields, "unsettled"))
     if emptied:
-        session.connection().execute(_DELETE_DEPTHS, {"recipients": emptied})
+        session.execute(_DELETE_DEPTHS, {"recipients": emptied})
     return len(rows) + len(emptied)
 
 

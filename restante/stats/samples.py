@@ -10,8 +10,8 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 
 from sqlalchemy import insert, select
-from sqlalchemy.orm import Session
 
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.stats import sample
 from restante.storage.transaction import retry_on_duplicate
@@ -39,7 +39,7 @@ def reserve_slot(session: Session) -> datetime | None:
     """Reserve the current slot and return its start, or None if it is already reserved."""
     now = database_now(session)
     slot = now.replace(microsecond=0) - timedelta(seconds=now.second % SLOT_SECONDS)
-    taken = session.connection().execute(
+    taken = session.execute(
         select(sample.c.amount).where(
             sample.c.sampled_at == slot,
             sample.c.scope == GLOBAL_SCOPE,
@@ -58,7 +58,7 @@ def write_samples(
     session: Session, slot: datetime, values: Mapping[tuple[str, str], float]
 ) -> None:
     """Write the values of a slot that the caller has reserved."""
-    session.connection().execute(
+    session.execute(
         insert(sample),
         [
             {"sampled_at": slot, "scope": scope, "measure": measure, "amount": amount}
@@ -72,7 +72,7 @@ def find_last_slot(session: Session) -> datetime | None:
     query = select(sample.c.sampled_at).where(
         sample.c.scope == GLOBAL_SCOPE, sample.c.measure == Measure.PENDING
     )
-    return session.connection().scalar(query.order_by(sample.c.sampled_at.desc()).limit(1))
+    return session.scalar(query.order_by(sample.c.sampled_at.desc()).limit(1))
 
 
 def latest_samples(session: Session) -> SampleValues:
@@ -80,7 +80,7 @@ def latest_samples(session: Session) -> SampleValues:
     last = find_last_slot(session)
     if last is None:
         return {}
-    rows = session.connection().execute(
+    rows = session.execute(
         select(sample.c.scope, sample.c.measure, sample.c.amount).where(
             sample.c.sampled_at == last, sample.c.measure != Measure.SLOT
         )

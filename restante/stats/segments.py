@@ -27,10 +27,10 @@ from sqlalchemy import (
     select,
     true,
 )
-from sqlalchemy.orm import Session
 
 from restante.inbox.indexes import SCHEDULED_INDEX_HINT, select_in_states
 from restante.lifecycle import PENDING_STATES, State
+from restante.session import Session
 from restante.storage.numbering import Numbering
 from restante.storage.tables.accounts import tenant
 from restante.storage.tables.coordination import (
@@ -188,7 +188,7 @@ def _list_minutes(session: Session, after: bytes) -> Page:
         query = query.where(table.c.tenant_id.in_([each for (each,) in tenants]), kind.condition)
         segments += [
             Segment(SegmentKey(kind, tenant_id, start), tenant_id, (rows, newest), rows)
-            for tenant_id, start, rows, newest in session.connection().execute(query)
+            for tenant_id, start, rows, newest in session.execute(query)
         ]
     return segments, last
 
@@ -206,7 +206,7 @@ def measure_segments(session: Session, keys: Sequence[SegmentKey]) -> dict[Segme
         groups += [_start_of(table.c[kind.position])] if kind.position else []
         query = _select_sizes(table).add_columns(*groups).group_by(*groups)
         query = query.where(kind.condition, or_(*(_is_in_segment(table, key) for key in keys)))
-        for content, output, rows, *fields in session.connection().execute(query):
+        for content, output, rows, *fields in session.execute(query):
             key = SegmentKey(kind, *fields)
             size = sizes[key]
             sizes[key] = Size(
@@ -277,7 +277,7 @@ def _load_owners(
     """Return a page of a query whose first column is an id, and the last id if the page is full."""
     owner = query.selected_columns[0]
     page = query.where(owner > after).order_by(owner).limit(OWNERS_PER_BATCH)
-    rows = session.connection().execute(page).all()
+    rows = session.execute(page).all()
     return rows, rows[-1][0] if len(rows) == OWNERS_PER_BATCH else None
 
 

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.stats.counters import ActivityCounts
 from restante.stats.depths import EMPTY
 from restante.stats.inbox_history import read_inbox_history
@@ -161,4 +161,4 @@ def _find_start(
         .scalar_subquery()
     )
     query = select(principal.c.created_at).where(principal.c.principal_id == lowest)
-    return session.connection().execute(query).scalar_one_or_none()
+    return session.execute(query).scalar_one_or_none()

@@ -11,7 +11,8 @@ from typing import Any
 
 from sqlalchemy import Table
 from sqlalchemy.dialects import mysql, sqlite
-from sqlalchemy.orm import Session
+
+from restante.session import Session
 
 MINUTE, QUARTER_HOUR, TWO_HOURS = 60, 900, 7_200
 RETENTION_BY_SPAN = {

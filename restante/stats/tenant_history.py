@@ -13,8 +13,8 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from sqlalchemy import bindparam, select
-from sqlalchemy.orm import Session
 
+from restante.session import Session
 from restante.stats.counters import ActivityCounts
 from restante.stats.depths import EMPTY, Depth, InboxDepth, sum_depths
 from restante.stats.slots import MINUTE, RETENTION_BY_SPAN, TWO_HOURS, slot_columns, upsert
@@ -78,9 +78,7 @@ def read_tenant_history(
 ) -> list[HistorySlot]:
     """Return the slots of a tenant or one project, oldest first. Slots without data are omitted."""
     values = {"tenant": tenant_id, "span": span_seconds, "since": since}
-    rows = session.connection().execute(
-        _SLOTS, {**values, "project": project_id or ALL_PROJECTS_ID}
-    )
+    rows = session.execute(_SLOTS, {**values, "project": project_id or ALL_PROJECTS_ID})
     slots = {row.slot_at: _slot_from_row(row) for row in rows}
     if project_id is not None:
         sample_times = read_sample_times(session, tenant_id, span_seconds=span_seconds, since=since)
@@ -97,19 +95,13 @@ def read_sample_times(
 ) -> dict[datetime, datetime]:
     """Return the time of the last sample in each slot that has one, by the slot's start."""
     values = {"tenant": tenant_id, "project": ALL_PROJECTS_ID, "span": span_seconds, "since": since}
-    return {
-        row.slot_at: row.sampled_at for row in session.connection().execute(_SAMPLE_TIMES, values)
-    }
+    return {row.slot_at: row.sampled_at for row in session.execute(_SAMPLE_TIMES, values)}
 
 
 def find_last_sample_time(session: Session, tenant_id: bytes) -> datetime | None:
     """Return when the tenant's inboxes were last sampled, or None if they never were."""
     values = {"tenant": tenant_id, "project": ALL_PROJECTS_ID, "span": TWO_HOURS}
-    row = (
-        session.connection()
-        .execute(_LAST_SAMPLE, {**values, "since": datetime(1970, 1, 1)})
-        .first()
-    )
+    row = session.execute(_LAST_SAMPLE, {**values, "since": datetime(1970, 1, 1)}).first()
     return None if row is None else row.sampled_at
 
 

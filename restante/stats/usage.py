@@ -20,7 +20,6 @@ from functools import partial
 from typing import NamedTuple
 
 from sqlalchemy import select, update
-from sqlalchemy.orm import Session
 
 from restante.quotas.counts import COUNT_QUOTAS, count_objects
 from restante.quotas.limits import (
@@ -31,6 +30,7 @@ from restante.quotas.limits import (
     encode_amounts,
 )
 from restante.quotas.volume import is_output_excessive
+from restante.session import Session
 from restante.stats.segments import (
     LISTINGS,
     SEGMENT_KINDS,
@@ -192,7 +192,7 @@ class QuotaUse:
 def list_measured_usage(session: Session) -> list[QuotaUse]:
     """Return the last measured usage of all tenants, without the quotas that count per process."""
     found = []
-    for tenant_id, stored_limits, stored_usage, _ in session.connection().execute(_TENANTS):
+    for tenant_id, stored_limits, stored_usage, _ in session.execute(_TENANTS):
         limits, usage = decode_limits(stored_limits), decode_amounts(stored_usage)
         found += [
             QuotaUse(tenant_id, quota, usage.get(quota, 0), limit)
@@ -218,7 +218,7 @@ def _split(segments: Sequence[Segment]) -> Iterator[list[Segment]]:
 
 def _list_tenants(session: Session, after: bytes) -> dict[bytes, _StoredUsage]:
     query = _TENANTS.where(tenant.c.tenant_id > after).limit(TENANTS_PER_BATCH)
-    return {row[0]: _StoredUsage(*row[1:]) for row in session.connection().execute(query)}
+    return {row[0]: _StoredUsage(*row[1:]) for row in session.execute(query)}
 
 
 def _count_all_objects(
@@ -228,7 +228,7 @@ def _count_all_objects(
 
 
 def _write_usage(session: Session, tenant_id: bytes, usage: _StoredUsage) -> None:
-    session.connection().execute(
+    session.execute(
         update(tenant)
         .where(tenant.c.tenant_id == tenant_id)
         .values(quota_usage=usage.quota_usage, claims_stopped=usage.claims_stopped)

@@ -15,14 +15,15 @@ import weakref
 from typing import Any
 
 from pymysql.constants import COMMAND, SERVER_STATUS
-from sqlalchemy import Connection, event
+from sqlalchemy import Connection, event, orm
 from sqlalchemy.exc import UnboundExecutionError
-from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from restante.context import EngineContext, context
 from restante.errors import UnsupportedSession
+from restante.session import Session
 from restante.storage.clock import register_clock_functions
 from restante.storage.mysql.application_marks import write_mark
+from restante.storage.session import OrmSession
 from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import (
     TransactionLocal,
@@ -32,6 +33,9 @@ from restante.storage.transaction import (
     run_before_commit,
     transaction_state,
 )
+
+AnySession = orm.Session | orm.scoped_session[Any] | Session
+"""An application's own session, or one of the server's."""
 
 _GUARD = "_restante_transaction"
 _ON_COMMITTED = "_restante_on_committed"
@@ -56,8 +60,7 @@ class JoinedTransaction(Session):
     """The session through which the engine works in one transaction of an application's connection."""
 
     def __init__(self, connection: Connection, engine_context: EngineContext) -> None:
-        # Like FastSession, this provides only `connection()` and `info`, so skip Session.__init__.
-        self.__dict__["info"] = {
+        self.info = {
             EngineContext: engine_context,
             TransactionState: TransactionState(),
         }
@@ -68,7 +71,7 @@ class JoinedTransaction(Session):
         self._writing = False
         self._has_authorizer = False
 
-    def connection(self, *_: Any, **__: Any) -> Connection:
+    def connection(self) -> Connection:
         """Return the application's connection."""
         connection = self._connection()
         if connection is None:
@@ -192,7 +195,7 @@ _transactions: weakref.WeakKeyDictionary[Connection, JoinedTransaction] = (
 )
 
 
-def join_transaction(session: Any, *, writes: bool = True) -> Session:
+def join_transaction(session: AnySession, *, writes: bool = True) -> Session:
     """Return the session in which the engine works inside the transaction of `session`.
 
     Args:
@@ -205,14 +208,15 @@ def join_transaction(session: Any, *, writes: bool = True) -> Session:
             has no bind for Restante's tables, or (with `writes`) is in autocommit mode.
 
     """
-    if isinstance(session, Session) and TransactionState in session.info:
+    if isinstance(session, Session):
         return session
-    if isinstance(session, scoped_session):
+    if isinstance(session, orm.scoped_session):
         session = session()
     connection = _connection_of(session)
     joined = _transactions.get(connection)
     if joined is None:
-        joined = _transactions[connection] = JoinedTransaction(connection, context(session))
+        engine_context = context(OrmSession(session))
+        joined = _transactions[connection] = JoinedTransaction(connection, engine_context)
         if connection.dialect.name == "sqlite":
             register_clock_functions(connection.connection.dbapi_connection)
         for name, listener in _CONNECTION_LISTENERS:
@@ -234,7 +238,7 @@ def _write_mark(session: Session) -> None:
 
 
 def _connection_of(session: Any) -> Connection:
-    if not isinstance(session, Session):
+    if not isinstance(session, orm.Session):
         kind = type(session)
         remedy = (
             "pass Session(bind=connection), which joins the connection's transaction"
@@ -349,16 +353,16 @@ _CONNECTION_LISTENERS = (
 
 # These listen on the class because a session's own listeners cannot change while one of them runs,
 # and an application may publish from such a listener.
-@event.listens_for(Session, "before_commit")
-def _before_session_commit(session: Session) -> None:
+@event.listens_for(orm.Session, "before_commit")
+def _before_session_commit(session: orm.Session) -> None:
     """Write before the first of the session's databases commits, so that an error stops them all."""
     if not session.in_nested_transaction():
         for joined in session.info.get(JoinedTransaction, ()):
             joined.write()
 
 
-@event.listens_for(Session, "after_transaction_end")
-def _after_session_transaction(session: Session, transaction: SessionTransaction) -> None:
+@event.listens_for(orm.Session, "after_transaction_end")
+def _after_session_transaction(session: orm.Session, transaction: orm.SessionTransaction) -> None:
     if transaction.parent is None:
         for joined in session.info.pop(JoinedTransaction, ()):
             if joined.committed:

@@ -12,10 +12,10 @@ from typing import Any, NamedTuple
 
 from sqlalchemy import select
 from sqlalchemy.ext.compiler import compiles
-from sqlalchemy.orm import Session
 from sqlalchemy.sql.expression import FunctionElement
 
 from restante.context import context
+from restante.session import Session
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.types import Instant
 

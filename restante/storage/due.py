@@ -7,8 +7,8 @@ from datetime import timedelta
 from typing import Any
 
 from sqlalchemy import Column, Select, func, select
-from sqlalchemy.orm import Session
 
+from restante.session import Session
 from restante.storage.clock import clock_offset, utc_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.policies import POLICIES

@@ -16,9 +16,8 @@ import threading
 from collections.abc import Callable, Hashable, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-from sqlalchemy.orm import Session
-
 from restante.errors import OutcomeUnknown, Overloaded, RestanteError
+from restante.session import Session
 from restante.storage.mysql.connector import LOCK_WAIT_SECONDS
 from restante.storage.transaction import MAX_ATTEMPTS, Database
 

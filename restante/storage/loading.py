@@ -14,9 +14,9 @@ from typing import Any, Generic, TypeVar, get_args, get_origin, get_type_hints
 
 import orjson
 from sqlalchemy import ColumnElement, Row, Select, SelectBase, Table, func, select, type_coerce
-from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.types import ConvertedType
 
@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 def fetch_one(session: Session, query: Select[Any]) -> Row[Any]:
     """Return the first row of a query, or raise NotFound."""
-    row = session.connection().execute(query).first()
+    row = session.execute(query).first()
     if row is None:
         raise NotFound
     return row
@@ -34,7 +34,7 @@ def fetch_one(session: Session, query: Select[Any]) -> Row[Any]:
 def count_rows(session: Session, query: SelectBase) -> int:
     """Count the rows of a query. Give the query a limit to bound the cost."""
     count = select(func.count()).select_from(query.subquery())
-    return session.connection().execute(count).scalar_one()
+    return session.execute(count).scalar_one()
 
 
 class RowLoader(Generic[T]):
@@ -75,11 +75,11 @@ class RowLoader(Generic[T]):
 
     def all(self, session: Session, query: Select[Any]) -> list[T]:
         """Return all results of a query."""
-        return [self.build(row) for row in session.connection().execute(query)]
+        return [self.build(row) for row in session.execute(query)]
 
     def first(self, session: Session, query: Select[Any]) -> T | None:
         """Return the first result of a query, or None."""
-        row = session.connection().execute(query).first()
+        row = session.execute(query).first()
         return None if row is None else self.build(row)
 
     def one(self, session: Session, query: Select[Any]) -> T:

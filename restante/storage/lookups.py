@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from sqlalchemy import bindparam, select
-from sqlalchemy.orm import Session
 
+from restante.session import Session
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import inbox
 
@@ -17,11 +17,11 @@ _TENANT_IDS = select(inbox.c.recipient_id, inbox.c.tenant_id).where(
 
 def find_tenant_ids(session: Session, recipient_ids: Sequence[bytes]) -> dict[bytes, bytes]:
     """Return the tenant id of each recipient that has an inbox, by recipient id."""
-    rows = session.connection().execute(_TENANT_IDS, {"recipients": list(recipient_ids)})
+    rows = session.execute(_TENANT_IDS, {"recipients": list(recipient_ids)})
     return {row.recipient_id: row.tenant_id for row in rows}
 
 
 def lock_principal(session: Session, principal_id: bytes) -> None:
     """Lock an agent or a service until the transaction ends."""
     query = select(principal.c.principal_id).where(principal.c.principal_id == principal_id)
-    session.connection().execute(query.with_for_update())
+    session.execute(query.with_for_update())

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 
 import orjson
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
+from restante.session import Session
 from restante.storage.tables.inbox import inbox
 
 
@@ -66,4 +66,4 @@ class Numbering:
 def load_numbering(session: Session, recipient_id: bytes) -> Numbering:
     """Return the sequence numbers that an inbox has used."""
     query = select(inbox.c.head, inbox.c.skips).where(inbox.c.recipient_id == recipient_id)
-    return Numbering(*session.connection().execute(query).one())
+    return Numbering(*session.execute(query).one())

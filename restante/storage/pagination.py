@@ -15,10 +15,10 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 import orjson
 from sqlalchemy import ColumnElement, Row, Select
-from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.errors import PageTokenInvalid
+from restante.session import Session
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -65,7 +65,7 @@ def fetch_page(
         last = bytes.fromhex(position) if by.type.python_type is bytes else position
         query = query.where(by < last if descending else by > last)
     query = query.add_columns(by.label("page_position")).order_by(by.desc() if descending else by)
-    rows = session.connection().execute(query.limit(limit + 1)).all()
+    rows = session.execute(query.limit(limit + 1)).all()
     return paginate(session, list_key, rows, limit, lambda row: row.page_position)
 
 

@@ -6,9 +6,9 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from sqlalchemy import Column, Select, Table, delete, select
-from sqlalchemy.orm import Session
 
 from restante.context import context
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.policies import POLICIES
 from restante.storage.tenant_status import not_suspended
@@ -45,9 +45,9 @@ def prune_by_id(session: Session, ids: Select[Any], *tables: Table) -> int:
 
     Every table must have a column with the name of the selected one.
     """
-    found, name = session.connection().scalars(ids).all(), ids.selected_columns[0].name
+    found, name = session.scalars(ids).all(), ids.selected_columns[0].name
     for table in tables if found else ():
-        session.connection().execute(delete(table).where(table.c[name].in_(found)))
+        session.execute(delete(table).where(table.c[name].in_(found)))
     return len(found)
 
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from sqlalchemy import false, update
-from sqlalchemy.orm import Session
 
+from restante.session import Session
 from restante.storage.session import execute_raw
 from restante.storage.tables.inbox import inbox
 

@@ -1,4 +1,4 @@
-"""A lightweight replacement for SQLAlchemy's `Session` that can batch statements."""
+"""The two kinds of session in which the server runs its own transactions."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from sqlalchemy import Connection, Engine
-from sqlalchemy.orm import Session
+from sqlalchemy import Connection, Engine, orm
 
+from restante.session import Session
 from restante.storage.mysql.commit_marks import changes_data, next_mark, note_change
 from restante.storage.mysql.protocol import Row, StatementFailed, StatementResult, execute_batch
 
@@ -18,18 +18,16 @@ _LITERAL = re.compile(r"X?'(?:[^'\\]|\\.|''|\\$)*(?:'|$)", re.DOTALL)
 
 
 class FastSession(Session):
-    """A `Session` that provides only a connection and `info`, which is all that operations use.
+    """A session on a pooled connection that can batch statements.
 
-    It has no identity map and no transaction state machine, which saves about 100 µs per request.
-    Operations work the same with it as with an application's own session.
+    It does not create an ORM session, which saves about 100 µs per request.
 
     A statement whose result is not needed yet can be deferred. It is then sent with the next statement,
     or before the commit. Under load, a round trip costs more than most statements do.
     """
 
     def __init__(self, engine: Engine, info: Mapping[Any, Any]) -> None:
-        # Session.__init__ is not called, because avoiding its cost is the purpose of this class.
-        self.__dict__["info"] = dict(info)
+        self.info = dict(info)
         self._engine = engine
         self._connection: Connection | None = None
         self.marks_commit = False
@@ -39,7 +37,7 @@ class FastSession(Session):
         self._deferred: list[str] = []
         self._deferred_reads: list[tuple[str, Callable[[list[Row]], None]]] = []
 
-    def connection(self, *_: Any, **__: Any) -> Connection:
+    def connection(self) -> Connection:
         """Send any deferred statements and return the connection, with its transaction begun."""
         connection = self._ensure_connection()
         if self._deferred or self._deferred_reads:
@@ -111,6 +109,24 @@ class FastSession(Session):
             connection = self._connection = self._engine.connect()
             connection.begin()
         return connection
+
+
+class OrmSession(Session):
+    """A session in the transaction of an ORM session, such as Flask-SQLAlchemy's `db.session`."""
+
+    def __init__(self, session: orm.Session) -> None:
+        self.info = session.info
+        self.commit = session.commit
+        self.rollback = session.rollback
+        self.close = session.close
+        self._session = session
+
+    def connection(self) -> Connection:
+        return self._session.connection()
+
+
+ServerSession = FastSession | OrmSession
+"""A session whose transaction the server commits or rolls back."""
 
 
 def get_connection(session: Session) -> Connection:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from enum import StrEnum
 
 from sqlalchemy import ColumnElement, FromClause, Table, literal_column, select
-from sqlalchemy.orm import Session
 
+from restante.session import Session
 from restante.storage.tables.accounts import tenant
 from restante.storage.tables.policies import POLICIES
 
@@ -22,7 +22,7 @@ class TenantStatus(StrEnum):
 def load_tenant_status(session: Session, tenant_id: bytes) -> TenantStatus | None:
     """Return a tenant's status, or None if the tenant does not exist."""
     query = select(tenant.c.status).where(tenant.c.tenant_id == tenant_id)
-    status = session.connection().execute(query).scalar()
+    status = session.execute(query).scalar()
     return None if status is None else TenantStatus(status)
 
 

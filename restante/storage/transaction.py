@@ -30,20 +30,23 @@ from datetime import timedelta
 from typing import Any, Generic, TypeVar
 
 from pymysql import MySQLError
-from sqlalchemy import Engine
+from sqlalchemy import Engine, orm
 from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
-from sqlalchemy.orm import Session
 
 from restante.context import EngineContext
 from restante.errors import OutcomeUnknown, Overloaded
+from restante.session import Session
 from restante.storage.failures import Refusal, classify, error_code
 from restante.storage.mysql.commit_marks import has_changes, next_mark
 from restante.storage.mysql.rewind import MarkMissing, RewindCheck, RewindDetector
-from restante.storage.session import FastSession, execute_raw, get_connection
-
-# Blueprints may not import SQLAlchemy, so they import the Session type from here.
-__all__ = ["Session"]
+from restante.storage.session import (
+    FastSession,
+    OrmSession,
+    ServerSession,
+    execute_raw,
+    get_connection,
+)
 
 log = logging.getLogger("restante.storage")
 T = TypeVar("T")
@@ -271,7 +274,7 @@ class Database:
         self,
         work: Callable[[Session], T],
         *,
-        open_session: Callable[..., Session] | None = None,
+        open_session: Callable[..., orm.Session] | None = None,
         wait: bool = True,
     ) -> T:
         """Run `work` in one transaction, commit it, and return the result of `work`.
@@ -324,16 +327,16 @@ class Database:
     def _run_with_retries(
         self,
         work: Callable[[Session], T],
-        open_session: Callable[..., Session] | None,
+        open_session: Callable[..., orm.Session] | None,
         *,
         wait: bool,
     ) -> tuple[T, Session]:
         started_at = time.monotonic()
         retries = 0
         while True:
-            session: Session = self.new_session(retries, wait=wait)
+            session: ServerSession = self.new_session(retries, wait=wait)
             if open_session is not None:
-                session = open_session(info=session.info)
+                session = OrmSession(open_session(info=session.info))
             try:
                 result = self._run_and_commit(session, work)
             except PoolTimeout:
@@ -359,7 +362,7 @@ class Database:
                     session.close()
             return result, session
 
-    def _run_and_commit(self, session: Session, work: Callable[[Session], T]) -> T:
+    def _run_and_commit(self, session: ServerSession, work: Callable[[Session], T]) -> T:
         check = None
         if self._rewind_detector is not None:
             # Wait for the connection first. Otherwise the check would lack the mark of its last
@@ -403,7 +406,7 @@ class Database:
         return retries + 1
 
 
-def _roll_back(session: Session) -> None:
+def _roll_back(session: ServerSession) -> None:
     # If ROLLBACK fails, the engine closes the connection, which has the same effect.
     with suppress(DBAPIError):
         session.rollback()
@@ -462,7 +465,7 @@ def is_lock_conflict(error: DBAPIError) -> bool:
     return bool(error.orig and error.orig.args and error.orig.args[0] in (1205, 3572))
 
 
-def commit(session: Session) -> None:
+def commit(session: ServerSession) -> None:
     """Commit the session.
 
     Raises:

@@ -14,14 +14,13 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy.orm import Session
-
 from restante.accounts.names import REASON_MESSAGE, REASON_PATTERN
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext, AuditOutcome
 from restante.errors import CallbackConflict, ValidationFailed
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.lookups import lock_principal
 from restante.storage.tables.webhooks import callback

@@ -17,7 +17,6 @@ from typing import Any, Protocol
 
 import orjson
 from sqlalchemy import Row, false, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
@@ -30,6 +29,7 @@ from restante.inbox.timeline import is_erased
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission, role_allows
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, new_id
 from restante.storage.loading import RowLoader, as_public_id
@@ -91,7 +91,7 @@ def record_attempt(
     """
     is_settled = _try_settle(session, delivery, _build_settlement(delivery, result))
     query = select(callback).where(callback.c.callback_id == lease.callback.id)
-    row = session.connection().execute(query.with_for_update()).one()
+    row = session.execute(query.with_for_update()).one()
     now = database_now(session)
     is_lease_current = (
         row.lease_generation == lease.generation and row.status == Status.ACTIVE.value
@@ -137,7 +137,7 @@ def insert_attempt(
         name: value if name in _STORED_HEADERS else None
         for name, value in result.request_headers.items()
     }
-    session.connection().execute(
+    session.execute(
         insert(callback_attempt).values(
             attempt_id=attempt_id,
             callback_id=callback_id,
@@ -159,7 +159,7 @@ def release_unsent(session: Session, delivery: Delivery) -> None:
 def end_lease(session: Session, lease: CallbackLease, *, concurrency: int, idle: bool) -> None:
     """End a lease. The callback is due again immediately, or after one second if it was idle."""
     now = database_now(session)
-    session.connection().execute(
+    session.execute(
         update(callback)
         .where(
             callback.c.callback_id == lease.callback.id,

@@ -12,13 +12,13 @@ from enum import StrEnum
 from typing import Any
 
 from sqlalchemy import Select, and_, or_, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.errors import CallbackConflict, NotFound
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.loading import RowLoader, count_rows
 from restante.storage.pagination import Page, fetch_page
@@ -263,7 +263,7 @@ def lock_callback(
     session: Session, tenant_id: bytes, callback_id: bytes, *, agent_id: bytes | None = None
 ) -> Callback:
     """Lock a callback until the transaction ends, and return it as `find_callback` does."""
-    session.connection().execute(
+    session.execute(
         select(callback.c.callback_id)
         .where(callback.c.callback_id == callback_id)
         .with_for_update()
@@ -273,7 +273,7 @@ def lock_callback(
 
 def update_callback(session: Session, callback_id: bytes, **values: Any) -> None:
     """Set columns of a callback that the transaction has locked."""
-    session.connection().execute(update(callback).filter_by(callback_id=callback_id).values(values))
+    session.execute(update(callback).filter_by(callback_id=callback_id).values(values))
 
 
 def decode_callback_id(public_id: str) -> bytes:

@@ -13,10 +13,10 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 
 from sqlalchemy import insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.egress.client import EgressResponse
 from restante.errors import RateLimited
+from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.webhooks import callback_challenge, callback_host
@@ -100,15 +100,15 @@ def count_challenge(
     session: Session, host: str, *, callback_id: bytes, challenge_id: bytes
 ) -> None:
     """Count a challenge against the host's limit, or raise RateLimited."""
-    connection, host_hash = session.connection(), hashlib.sha256(host.encode()).digest()
+    host_hash = hashlib.sha256(host.encode()).digest()
     is_host = callback_host.c.host_hash == host_hash
     lock = select(callback_host.c.host_hash).where(is_host).with_for_update()
-    if connection.scalar(lock) is None:
+    if session.scalar(lock) is None:
         new_host = {"host_hash": host_hash, "challenged_at": database_now(session)}
         with retry_on_duplicate():
-            connection.execute(insert(callback_host), new_host)
+            session.execute(insert(callback_host), new_host)
     now = database_now(session)  # Read the time after taking the lock.
-    sent = connection.execute(
+    sent = session.execute(
         select(callback_challenge.c.sent_at)
         .where(
             callback_challenge.c.host_hash == host_hash,
@@ -125,9 +125,9 @@ def count_challenge(
             "per hour. Retry later.",
             retry_after_seconds=max(1, round(remaining.total_seconds())),
         )
-    connection.execute(
+    session.execute(
         insert(callback_challenge).values(
             challenge_id=challenge_id, callback_id=callback_id, host_hash=host_hash, sent_at=now
         )
     )
-    connection.execute(update(callback_host).where(is_host).values(challenged_at=now))
+    session.execute(update(callback_host).where(is_host).values(challenged_at=now))

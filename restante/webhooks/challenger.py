@@ -14,8 +14,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from sqlalchemy.orm import Session
-
 from restante.accounts.operators import Administrator
 from restante.audit.entries import AuditContext
 from restante.egress.client import Egress, EgressResponse
@@ -25,6 +23,7 @@ from restante.errors import ChallengeFailed, IdempotencyInFlight, Overloaded
 from restante.inbox.publishing.idempotency import replay_or_reserve, store_result
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
 from restante.webhooks import registration

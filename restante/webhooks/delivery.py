@@ -19,7 +19,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import func
-from sqlalchemy.orm import Session
 
 from restante.auth.server_keys import ServerKeys
 from restante.egress.client import EgressResponse
@@ -28,6 +27,7 @@ from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.claim_id import claimed_by
 from restante.instrumentation import read_traceparent
 from restante.permissions.principal import Principal
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.inbox import lease_entry
@@ -264,7 +264,7 @@ def _build_delivery(
 
 def _count_in_flight(session: Session, lease: CallbackLease) -> int:
     """Count the callback's claimed events, including those that its receiver settles later."""
-    count = session.connection().execute(
+    count = session.execute(
         indexes.select_events(lease_entry, func.count()).where(
             lease_entry.c.recipient_id == lease.callback.agent_id,
             claimed_by(consumer_name(lease)),

@@ -12,12 +12,12 @@ from typing import Any
 
 import orjson
 from sqlalchemy import Select, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
 from restante.errors import NotFound
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.loading import fetch_one
@@ -60,7 +60,7 @@ def read_attempt(
     if with_excerpt:
         admin.require(Permission.CALLBACKS_DEBUG)
         admin.require(Permission.PAYLOADS_UNREDACTED)  # Redaction rules cannot match free text.
-    connection, raw_id = session.connection(), decode_id(Prefix.ATTEMPT, attempt_id)
+    raw_id = decode_id(Prefix.ATTEMPT, attempt_id)
     if raw_id is None:
         raise NotFound
     query = ATTEMPTS.select(callback_attempt.c.callback_id, callback_attempt.c.request_headers)
@@ -68,7 +68,7 @@ def read_attempt(
     hook = find_callback(session, admin.tenant_id, encode_id(Prefix.CALLBACK, row.callback_id))
     is_allowed = may_diagnose(admin, hook)
     attempt = disclose_attempt(row, with_cause=is_allowed)
-    stored = connection.scalar(_select_excerpt(session, raw_id)) if is_allowed else None
+    stored = session.scalar(_select_excerpt(session, raw_id)) if is_allowed else None
     if stored is not None and with_excerpt:
         target, reason = attempt.event_id or hook.public_id, f"response to {attempt.attempt_id}"
         admin.record(session, Action.PAYLOAD_READ, target, reason=reason)

@@ -11,9 +11,9 @@ import re
 from datetime import timedelta
 
 from sqlalchemy import insert
-from sqlalchemy.orm import Session
 
 from restante.context import context
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.webhooks import callback_response
 
@@ -55,7 +55,7 @@ def store_excerpt(
     if not body.strip():
         return
     retention = timedelta(seconds=context(session).limits.retention_seconds)
-    session.connection().execute(
+    session.execute(
         insert(callback_response).values(
             attempt_id=attempt_id,
             callback_id=callback_id,

@@ -12,12 +12,12 @@ from enum import StrEnum
 from itertools import dropwhile, takewhile
 
 from sqlalchemy import bindparam, select, true
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.inbox.rows import select_by_event_id
 from restante.lifecycle import State
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.pagination import Page
@@ -161,7 +161,7 @@ def load_recent_attempts(
     """Return up to `WINDOW` attempts since the callback was approved, newest first."""
     if hook.approved_at is None:
         return []
-    rows = session.connection().execute(_LATEST_ATTEMPTS, {"callback": hook.id})
+    rows = session.execute(_LATEST_ATTEMPTS, {"callback": hook.id})
     return [
         disclose_attempt(row, with_cause=with_cause) for row in rows if row.at >= hook.approved_at
     ]
@@ -206,7 +206,7 @@ def _find_paused(session: Session, agent_ids: Collection[bytes]) -> set[bytes]:
     query = select(principal.c.principal_id).where(
         principal.c.principal_id.in_(sorted(agent_ids)), principal.c.paused == true()
     )
-    return set(session.connection().scalars(query))
+    return set(session.scalars(query))
 
 
 def _find_next_retry(
@@ -217,5 +217,5 @@ def _find_next_retry(
         query = select_by_event_id(agent_inbox.c.not_before).where(
             agent_inbox.c.event_id.in_(sorted(event_ids)), agent_inbox.c.state == State.DELAYED
         )
-        times += session.connection().scalars(query)
+        times += session.scalars(query)
     return min((at for at in times if at is not None and at > now), default=None)

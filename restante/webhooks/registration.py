@@ -15,7 +15,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import insert, select
-from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
@@ -26,6 +25,7 @@ from restante.errors import CallbackConflict, CallbackRefused
 from restante.inbox.reports import SERVER_PRODUCER, append_before_commit, build_server_event
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.loading import count_rows
@@ -104,7 +104,7 @@ def register(
             f"The agent already has the maximum of {MAX_CALLBACKS} webhooks. Delete one first."
         )
     now, callback_id = database_now(session), new_id()
-    session.connection().execute(
+    session.execute(
         insert(callback).values(
             callback_id=callback_id,
             tenant_id=agent.tenant_id,

@@ -17,12 +17,12 @@ from functools import partial
 from typing import Protocol, TypeVar
 
 from sqlalchemy import select, update
-from sqlalchemy.orm import Session
 
 from restante.audit.entries import SERVER
 from restante.auth.server_keys import ServerKeys
 from restante.egress.client import Egress
 from restante.errors import CallbackConflict, NotFound, Overloaded, RateLimited
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.webhooks import callback
 from restante.storage.tenant_status import not_suspended
@@ -272,8 +272,8 @@ class Relay:
 
 def _take_due_challenges(session: Session, limit: int) -> list[tuple[bytes, bytes]]:
     """Return the tenant and callback ids of due challenges, and postpone them for other relays."""
-    connection, now = session.connection(), database_now(session)
-    rows = connection.execute(
+    now = database_now(session)
+    rows = session.execute(
         select(callback.c.tenant_id, callback.c.callback_id)
         .where(callback.c.challenge_due_at <= now, not_suspended(callback))
         .order_by(callback.c.challenge_due_at)
@@ -283,5 +283,5 @@ def _take_due_challenges(session: Session, limit: int) -> list[tuple[bytes, byte
     if rows:
         is_taken = callback.c.callback_id.in_([row.callback_id for row in rows])
         postpone = update(callback).values(challenge_due_at=now + CHALLENGE_RETRY_DELAY)
-        connection.execute(postpone.where(is_taken))
+        session.execute(postpone.where(is_taken))
     return [(row.tenant_id, row.callback_id) for row in rows]

@@ -16,13 +16,13 @@ from datetime import datetime, timedelta
 from typing import Any, Protocol, TypeVar
 
 from sqlalchemy import select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.projects import load_projects
 from restante.notifications.tailer import SweepResult, sweep_inboxes
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, parse_scope
 from restante.permissions.token_scopes import effective_scopes
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.webhooks import callback
@@ -136,9 +136,8 @@ def load_delivery_permissions(
     """Return the delivery permissions by agent id, leaving out agents that are not active."""
     if not agent_ids:
         return {}
-    connection = session.connection()
     grants: defaultdict[bytes, set[Scope]] = defaultdict(set)
-    granted = connection.execute(
+    granted = session.execute(
         select(granted_scope.c.principal_id, granted_scope.c.scope).where(
             granted_scope.c.principal_id.in_(sorted(agent_ids))
         )
@@ -146,7 +145,7 @@ def load_delivery_permissions(
     for row in granted:
         if (parsed := parse_scope(row.scope)) is not None:
             grants[row.principal_id].add(parsed)
-    rows = connection.execute(
+    rows = session.execute(
         select(
             principal.c.principal_id,
             principal.c.tenant_id,
@@ -223,8 +222,8 @@ class AcquiredLeases:
 
 def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
     """Lease due callbacks as far as `capacity` allows. Idle ones are checked again in one second."""
-    connection, now = session.connection(), database_now(session)
-    locked = connection.execute(
+    now = database_now(session)
+    locked = session.execute(
         select(callback.c.callback_id)
         .where(callback.c.due_at <= now, not_suspended(callback))
         .order_by(callback.c.due_at)
@@ -273,7 +272,7 @@ def is_current(session: Session, lease: CallbackLease, *, locked: bool = False) 
         callback.c.status == Status.ACTIVE.value,
         not_suspended(callback),
     )
-    generation = session.connection().execute(query.with_for_update() if locked else query).scalar()
+    generation = session.execute(query.with_for_update() if locked else query).scalar()
     return generation == lease.generation
 
 
@@ -306,7 +305,7 @@ def _has_work(hook: Callback, backlogs: Sequence[SweepResult], now: datetime) ->
 
 def _set_due(session: Session, ids: Sequence[bytes], due_at: datetime, **values: Any) -> None:
     if ids:
-        session.connection().execute(
+        session.execute(
             update(callback)
             .where(callback.c.callback_id.in_(ids), callback.c.status == Status.ACTIVE.value)
             .values(due_at=due_at, **values)

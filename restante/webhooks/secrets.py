@@ -14,13 +14,13 @@ from datetime import datetime, timedelta
 from hashlib import sha256
 
 from sqlalchemy import delete, insert, or_, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
 from restante.crypto import Encryptor
 from restante.errors import ValidationFailed
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.webhooks import callback_secret
@@ -87,15 +87,15 @@ class CallbackSecrets:
 
     def add(self, session: Session, callback_id: bytes, secret: str, *, now: datetime) -> None:
         """Store a new secret. The previous one signs for another day, and older ones are deleted."""
-        connection, secret_id = session.connection(), new_id()
+        secret_id = new_id()
         of_callback = callback_secret.c.callback_id == callback_id
-        connection.execute(
+        session.execute(
             delete(callback_secret).where(of_callback, callback_secret.c.signs_until.is_not(None))
         )
-        connection.execute(
+        session.execute(
             update(callback_secret).where(of_callback).values(signs_until=now + ROTATION_OVERLAP)
         )
-        connection.execute(
+        session.execute(
             insert(callback_secret).values(
                 secret_id=secret_id,
                 callback_id=callback_id,
@@ -108,7 +108,7 @@ class CallbackSecrets:
 
     def load_live(self, session: Session, callback_id: bytes, now: datetime) -> list[str]:
         """Return the secrets that sign at `now`, newest first. Fails if one cannot be decrypted."""
-        rows = session.connection().execute(
+        rows = session.execute(
             select(callback_secret.c.secret_id, callback_secret.c.secret_encrypted)
             .where(
                 callback_secret.c.callback_id == callback_id,
@@ -128,9 +128,7 @@ class CallbackSecrets:
 
 def delete_secrets(session: Session, callback_id: bytes) -> None:
     """Delete all of a callback's secrets."""
-    session.connection().execute(
-        delete(callback_secret).where(callback_secret.c.callback_id == callback_id)
-    )
+    session.execute(delete(callback_secret).where(callback_secret.c.callback_id == callback_id))
 
 
 def encryption_context(secret_id: bytes) -> str:

@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from typing import Concatenate, ParamSpec, TypeVar
 
 import click
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, ClientStatus, lookup_client, set_status
 from restante.accounts.grants import check_grants, get_grants, replace_grants
@@ -16,6 +15,7 @@ from restante.auth.credentials import revoke_old_secrets, rotate_secret
 from restante.errors import NotFound, TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope, covers
+from restante.session import Session
 from restante_server.cli.base import (
     Callback,
     Command,

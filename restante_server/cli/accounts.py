@@ -6,7 +6,6 @@ from dataclasses import asdict
 from typing import Any
 
 import click
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, ClientStatus, list_clients, lookup_client
 from restante.accounts.grants import get_grants
@@ -18,6 +17,7 @@ from restante.auth.login.members import Member, list_members, list_platform_admi
 from restante.errors import NotFound
 from restante.permissions.principal import PrincipalKind
 from restante.questions.answerers import change_agent_and_answerers, list_answerers
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.pagination import Page
 from restante_server.cli.base import command, pagination_options, select_given, tenant_option

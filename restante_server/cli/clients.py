@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 import click
-from sqlalchemy.orm import Session
 
 from restante.audit.chain import lock_platform_chain
 from restante.auth.oauth.public_clients import (
@@ -15,6 +14,7 @@ from restante.auth.oauth.public_clients import (
     list_registered_clients,
     register_client,
 )
+from restante.session import Session
 from restante_server.cli.base import Group, pagination_options
 from restante_server.cli.if_missing import (
     describe_creation,

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
 from restante.audit.entries import Action
@@ -34,6 +33,7 @@ from restante.operations.restore import (
     restore_memory,
     restore_rooms,
 )
+from restante.session import Session
 from restante.storage import migrate as schema
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database

@@ -7,8 +7,6 @@ import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
-from sqlalchemy.orm import Session
-
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.operators import find_operator, invite_operator
@@ -23,6 +21,7 @@ from restante.operations.instance_dir import write_private
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Role
 from restante.permissions.scopes import TenantScope
+from restante.session import Session
 from restante.storage.transaction import Database
 
 TENANT = "demo"

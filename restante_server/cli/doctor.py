@@ -28,6 +28,7 @@ from restante.errors import NotFound, Overloaded
 from restante.inbox.timers import oldest_due
 from restante.operations import incarnation
 from restante.operations.instance_dir import InstanceError, require_writable
+from restante.session import Session
 from restante.sources.secrets import SourceSecrets
 from restante.stats.samples import GLOBAL_SCOPE, Measure, latest_samples
 from restante.storage import migrate
@@ -37,7 +38,7 @@ from restante.storage.engine import make_engine
 from restante.storage.mysql.limits import ConnectionLimit, load_connection_limit
 from restante.storage.mysql.rewind import REWOUND_ADVICE
 from restante.storage.tables.inbox import inbox
-from restante.storage.transaction import Database, Session
+from restante.storage.transaction import Database
 from restante.storage.url import parse_database_url
 from restante_server.cli.connection_check import (
     ConnectionReport,
@@ -356,7 +357,7 @@ def check_database_load(settings: Settings, database: Database) -> Iterator[Find
 
 
 def _count_agents_and_pending(session: Session) -> tuple[int, float]:
-    agents = session.connection().execute(select(func.count()).select_from(inbox)).scalar_one()
+    agents = session.execute(select(func.count()).select_from(inbox)).scalar_one()
     return agents, latest_samples(session).get((GLOBAL_SCOPE, Measure.PENDING), 0.0)
 
 

@@ -7,7 +7,6 @@ from dataclasses import asdict
 from typing import Any
 
 import click
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus
 from restante.accounts.operators import Administrator
@@ -16,6 +15,7 @@ from restante.errors import NotFound, ValidationFailed
 from restante.quarantine import jobs
 from restante.quarantine.jobs import JobState, TriageAction, TriageJob, TriageRequest
 from restante.quarantine.waiting_events import WaitingFilter, check_names
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 from restante_server.cli.accounts import find_agent
 from restante_server.cli.base import (

@@ -13,7 +13,6 @@ from typing import Any
 
 import click
 import orjson
-from sqlalchemy.orm import Session
 
 from restante.accounts.names import display_names
 from restante.accounts.operators import Administrator
@@ -27,6 +26,7 @@ from restante.quarantine.jobs import JobState, TriageAction, TriageJob, TriageRe
 from restante.quarantine.listing import list_quarantined
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_detail import EventContent, inspect_event, read_content
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.pagination import Page

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import click
-from sqlalchemy.orm import Session
 
 from restante.accounts.quotas import QuotaReport, load_report, set_limits
 from restante.accounts.tenants import Tenant, find_tenant
 from restante.errors import ValidationFailed
 from restante.quotas.limits import Quota, QuotaLimits, format_limit, format_usage, parse_limit
+from restante.session import Session
 from restante_server.cli.base import command
 from restante_server.cli.output import print_result
 from restante_server.cli.transactions import command_audit_context, run

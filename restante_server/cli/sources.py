@@ -14,11 +14,11 @@ from dataclasses import fields
 from typing import Any, BinaryIO
 
 import click
-from sqlalchemy.orm import Session
 
 from restante.accounts.names import check_name, display_names
 from restante.accounts.operators import Administrator
 from restante.errors import NotFound, RecipientRefused, ValidationFailed
+from restante.session import Session
 from restante.sources.counts import Outcome
 from restante.sources.manage import (
     Source,

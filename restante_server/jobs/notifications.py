@@ -15,7 +15,8 @@ from dataclasses import dataclass
 from restante.notifications.hub import Deduplicator, Hub
 from restante.notifications.notify import Notification
 from restante.notifications.tailer import MAX_ROWS, Tailer
-from restante.storage.transaction import Database, Session
+from restante.session import Session
+from restante.storage.transaction import Database
 from restante_server.jobs.base import Job, JobResult
 from restante_server.run_dir import HostLock
 

@@ -33,10 +33,10 @@ from restante.quarantine.runner import (
     run_batch,
     tenants_with_due_jobs,
 )
+from restante.session import Session
 from restante.sources.refusals import RefusalCounter
 from restante.storage.lookups import find_tenant_ids
 from restante.storage.mysql.rewind import RewindDetector
-from restante.storage.transaction import Session
 from restante_server import metrics
 from restante_server.config import Settings
 from restante_server.jobs.base import TRANSIENT_ERRORS, Job, JobResult, log_failure

@@ -16,12 +16,11 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 
-from sqlalchemy.orm import Session
-
 from restante.auth.access_tokens import Claims
 from restante.auth.tenant_limiter import TenantLimiter
 from restante.inbox.timers import oldest_due
 from restante.notifications.streams import OpenStreams
+from restante.session import Session
 from restante.stats.arrivals import count_arrivals, save_arrivals
 from restante.stats.counters import CounterBuffer, add_counts
 from restante.stats.depths import INBOXES_PER_BATCH, InboxDepth, measure_depths

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from sqlalchemy import Engine, inspect, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.agents import create_agent
 from restante.accounts.projects import create_project, load_projects
@@ -26,6 +25,7 @@ from restante.notifications.registry import count_live_nodes
 from restante.operations import copy
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
+from restante.session import Session
 from restante.storage import migrate as schema
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import operator, tenant
@@ -102,7 +102,7 @@ class SandboxInbox:
         """Return the inbox's rows, ordered by sequence number."""
         query = select(agent_inbox).where(agent_inbox.c.recipient_id == self.agent.id)
         ordered = query.order_by(agent_inbox.c.sequence_number)
-        return list(self.run(lambda session: session.connection().execute(ordered).all()))
+        return list(self.run(lambda session: session.execute(ordered).all()))
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,9 +10,9 @@ from typing import Any
 
 from sqlalchemy import Engine, Table, event, insert, inspect, update
 from sqlalchemy.exc import DBAPIError
-from sqlalchemy.orm import Session
 
 from restante.lifecycle import State
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.inbox import (
     agent_inbox,
@@ -58,8 +58,8 @@ def check_unique_idempotency(sandbox: Sandbox) -> str:
             values: dict[str, Any] = key | ids | rest | {"event_id": bytes(16)}
             values |= {"created_at": now, "expires_at": now}
             row = {name: value for name, value in values.items() if name in table.c}
-            session.connection().execute(insert(table), row)
-            session.connection().execute(insert(table), row)
+            session.execute(insert(table), row)
+            session.execute(insert(table), row)
 
         expect(_is_rejected(sandbox, insert_twice), f"{table.name} accepted a duplicate key")
     return "idempotency_key, publication_key and claim_record reject duplicate keys"
@@ -95,9 +95,7 @@ def check_row_constraints(sandbox: Sandbox) -> str:
         "an unknown state": _build_update(row, state=9, finished_at=now),
     }
     for description, statement in invalid.items():
-        is_rejected = _is_rejected(
-            sandbox, lambda session, s=statement: session.connection().execute(s)
-        )
+        is_rejected = _is_rejected(sandbox, lambda session, s=statement: session.execute(s))
         expect(is_rejected, f"restante_agent_inbox accepted {description}")
     expect(len(inbox.rows()) == 1, "a rejected row was stored anyway")
     return f"the database rejects {len(invalid)} kinds of invalid rows"

@@ -77,9 +77,7 @@ def test_copy_rejects_served_identical_or_unusable_database(tmp_path: Path) -> N
     new.upgrade()
     engine = make_engine(urls[0])
     Database(engine).run(
-        lambda s: s.connection().execute(
-            insert(node).values(node_id=new_id(), seen_at=database_now(s))
-        )
+        lambda s: s.execute(insert(node).values(node_id=new_id(), seen_at=database_now(s)))
     )
     engine.dispose()
     for command, target, expected in (

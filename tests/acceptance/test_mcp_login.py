@@ -95,7 +95,7 @@ def test_client_logs_in_and_handles_an_event(
     agent = world.agent("acme", "laptop", verbs("main"))
     (event,) = agent.publish(agent)
     signatures = tenant.update().values(require_signatures=True)
-    world.state.database.run(lambda s: s.connection().execute(signatures))
+    world.state.database.run(lambda s: s.execute(signatures))
     browser, home, log = (
         signed_in(world, role=Role.TENANT_ADMIN),
         tmp_path / "home",
@@ -148,7 +148,7 @@ def test_client_logs_in_and_handles_an_event(
                 else:  # Claude Code does not ask for the URL when its output is a file.
                     urllib.request.urlopen(approve(), timeout=60).close()
         else:  # The first access token stops working, so the client has to refresh it.
-            world.state.database.run(lambda s: s.connection().execute(server_key.delete()))
+            world.state.database.run(lambda s: s.execute(server_key.delete()))
             world.state.database.run(world.state.token_keys.ensure_signing_key)
         with run_in_terminal(find_commands(program.name, "Claim the events"), env, log):
             pass

@@ -39,11 +39,9 @@ def tenant(migrated_database_url: str) -> Iterator[Tenant]:
 
 def count_due(tenant: Tenant) -> int:
     return tenant.database.run(
-        lambda s: (
-            s.connection()
-            .execute(select(func.count()).where(schedule.c.next_at <= database_now(s)))
-            .scalar_one()
-        )
+        lambda s: s.execute(
+            select(func.count()).where(schedule.c.next_at <= database_now(s))
+        ).scalar_one()
     )
 
 

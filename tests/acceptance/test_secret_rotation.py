@@ -195,7 +195,7 @@ def test_maintenance_rotates_old_token_key(migrated_database_url: str) -> None:
     command = RestanteCommand(migrated_database_url)
     (first,) = command.json("keys", "rotate")["created"]
     aged = update(server_key).values(created_at=database.run(database_now) - timedelta(days=35))
-    database.run(lambda s: s.connection().execute(aged))
+    database.run(lambda s: s.execute(aged))
     database.engine.dispose()
     command.environment["RESTANTE_KEY_ROTATION_DAYS"] = "40"
     assert command.json("maintain", "--once")["key_rotation"] == {"created": 0}

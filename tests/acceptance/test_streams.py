@@ -158,7 +158,7 @@ def test_stream_sends_heartbeats_and_closes_when_revoked(stage: SetUp) -> None:
     beats = [stream.wait_for("heartbeat", count=n) for n in (1, 2, 3)]
     assert beats[0].data == {}
     disable = text("UPDATE restante_principal SET status = 'disabled' WHERE kind = 'agent'")
-    here.database.run(lambda session: session.connection().execute(disable))
+    here.database.run(lambda session: session.execute(disable))
     stream.wait_for("revoked")
     assert stream.ended.wait(30)
     assert call(here.address("subscribe"), here.token(here.agent))[0] == 401

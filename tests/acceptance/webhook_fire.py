@@ -17,10 +17,11 @@ from restante.audit.entries import IN_PROCESS
 from restante.egress.policy import Policy, parse_allowlist
 from restante.errors import OutcomeUnknown, Overloaded
 from restante.lifecycle import State
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inbox import agent_inbox
 from restante.storage.tables.webhooks import callback, callback_challenge
-from restante.storage.transaction import Database, Session
+from restante.storage.transaction import Database
 from restante.webhooks import registration
 from restante.webhooks.callbacks import Callback, CallbackTransition, Status
 from tests.acceptance.strikes import KillSchedule
@@ -110,7 +111,7 @@ class WebhookFire:
             port = self.receivers[number % self.load.receivers].port
             one = hooks.active(box, url=f"https://{NAME}:{port}/{number}")
             self.mail.append((box, one))
-            self._run(lambda s: s.connection().execute(delete(callback_challenge)))
+            self._run(lambda s: s.execute(delete(callback_challenge)))
         self._hooks = hooks
         self.relays.follow()
 
@@ -171,7 +172,7 @@ class WebhookFire:
             held = select(agent_inbox.c.event_id, agent_inbox.c.claim_generation).where(
                 agent_inbox.c.recipient_id == box.id, agent_inbox.c.state == State.CLAIMED.value
             )
-            rows = session.connection().execute(held)
+            rows = session.execute(held)
             return {(encode_id(Prefix.EVENT, row[0]), row[1]) for row in rows}
 
         claims = self._run(work)
@@ -186,7 +187,7 @@ class WebhookFire:
 
     def _suspended(self) -> list[Callback]:
         query = select(callback.c.callback_id).where(callback.c.status == Status.SUSPENDED.value)
-        ids = set(self._run(lambda s: list(s.connection().execute(query).scalars())))
+        ids = set(self._run(lambda s: list(s.execute(query).scalars())))
         return [one for _, one in self.mail if one.id in ids]
 
     def _unfinished(self) -> int:
@@ -195,7 +196,7 @@ class WebhookFire:
         query = select(agent_inbox.c.event_id).where(
             agent_inbox.c.recipient_id.in_(boxes), agent_inbox.c.state != State.COMPLETED.value
         )
-        return len(self._run(lambda s: s.connection().execute(query).all()))
+        return len(self._run(lambda s: s.execute(query).all()))
 
     def _run(self, work: Callable[[Session], Any]) -> Any:
         return self.database.run(work)

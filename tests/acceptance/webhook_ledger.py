@@ -60,4 +60,4 @@ def _after_the_end(fire: WebhookFire) -> int:
 
 def _rows(fire: WebhookFire) -> list[Any]:
     query = select(agent_inbox.c.event_id, agent_inbox.c.state, agent_inbox.c.claim_generation)
-    return list(fire.database.run(lambda s: s.connection().execute(query).all()))
+    return list(fire.database.run(lambda s: s.execute(query).all()))

@@ -72,7 +72,7 @@ def test_no_statement_uses_returning() -> None:
 
 
 def test_blueprints_open_no_transaction_by_hand() -> None:
-    words = (".execute", ".scalars", ".begin", ".commit", ".rollback", "text")
+    words = (".execute", ".scalar", ".scalars", ".begin", ".commit", ".rollback", "text")
     wrong = [
         f"{name(path)}:{line} {called}"
         for path in files(".py", "blueprints")

@@ -52,7 +52,7 @@ class Arena:
 
     def change(self, statement: Any) -> None:
         """Execute one statement directly in the database."""
-        self.run(lambda session: session.connection().execute(statement))
+        self.run(lambda session: session.execute(statement))
 
     def now(self) -> int:
         """Return the database's time as a Unix timestamp."""
@@ -84,9 +84,7 @@ class Arena:
         wanted = select(audit_entry).where(audit_entry.c.action == action)
         if target is not None:
             wanted = wanted.where(audit_entry.c.target == target)
-        return self.run(
-            lambda s: list(s.connection().execute(wanted.order_by(audit_entry.c.at)).all())
-        )
+        return self.run(lambda s: list(s.execute(wanted.order_by(audit_entry.c.at)).all()))
 
 
 @dataclass

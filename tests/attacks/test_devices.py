@@ -42,7 +42,7 @@ def boss(acme: Tenant) -> Operator:
 
 def row_of(bob: Attacker, code: str) -> object:
     wanted = select(device).where(device.c.device_code_hash == hash_secret(code))
-    return bob.arena.run(lambda s: s.connection().execute(wanted).one())
+    return bob.arena.run(lambda s: s.execute(wanted).one())
 
 
 def polled_before(bob: Attacker, code: str, seconds: float) -> None:

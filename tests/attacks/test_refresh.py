@@ -8,8 +8,8 @@ from datetime import timedelta
 
 import pytest
 from sqlalchemy import select, update
-from sqlalchemy.orm import Session
 
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables import metadata
 from restante.storage.tables.accounts import principal
@@ -102,7 +102,7 @@ def test_jo_067_concurrent_refreshes_get_the_same_token(
         refresh_family, refresh_family.c.family_id == refresh_token.c.family_id
     )
     mine = refresh_family.c.principal_id == bob.raw, refresh_token.c.used_at.is_(None)
-    assert len(bob.arena.run(lambda s: s.connection().execute(living.where(*mine)).all())) == 1
+    assert len(bob.arena.run(lambda s: s.execute(living.where(*mine)).all())) == 1
 
 
 def test_jo_068_token_of_another_client_is_rejected(bob: Attacker, acme: Tenant) -> None:
@@ -172,7 +172,7 @@ def test_jo_073_database_dump_contains_no_secrets(bob: Attacker, acme: Tenant) -
         *(bob.secret, key["secret"]),
     ]
     for table in metadata.sorted_tables:
-        rows = bob.arena.run(lambda s, t=table: s.connection().execute(select(t)).all())
+        rows = bob.arena.run(lambda s, t=table: s.execute(select(t)).all())
         dump = repr([tuple(row) for row in rows])
         assert not [secret for secret in secrets if secret in dump], table.name
     assert new_operator(acme).approve(begun["user_code"]).status == 200

@@ -92,7 +92,7 @@ def test_jo_119_published_test_keys_cannot_be_registered(alice: Attacker) -> Non
 
 def count_stored_keys(alice: Attacker) -> int:
     counted = select(func.count()).where(signing_key.c.principal_id == alice.raw)
-    return int(alice.arena.run(lambda s: s.connection().execute(counted).scalar_one()))
+    return int(alice.arena.run(lambda s: s.execute(counted).scalar_one()))
 
 
 def weak() -> dict[str, dict[str, Any]]:

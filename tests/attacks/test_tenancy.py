@@ -219,4 +219,4 @@ def test_jo_051_agent_cannot_impersonate_an_operator(acme: Tenant, alice: Attack
 
 def test_attacks_leave_no_foreign_rows(alice: Attacker, rival: Attacker) -> None:
     counted = select(func.count()).where(agent_inbox.c.recipient_id == rival.raw)
-    assert alice.arena.run(lambda s: s.connection().execute(counted).scalar_one()) == 1
+    assert alice.arena.run(lambda s: s.execute(counted).scalar_one()) == 1

@@ -57,7 +57,7 @@ def world(database: TestDatabase) -> Iterator[World]:
 
 
 def execute(world: World, statement: Executable) -> None:
-    world.state.database.run(lambda session: session.connection().execute(statement))
+    world.state.database.run(lambda session: session.execute(statement))
 
 
 def revoke(world: World, caller: Caller, what: str) -> None:

@@ -179,7 +179,7 @@ def test_other_revoked_tokens_of_a_principal_are_not_read(
         {"principal_id": claims.principal_id, "token_id": new_id().hex(), "expires_at": until}
         for _ in range(200)
     ]
-    world.state.database.run(lambda s: s.connection().execute(insert(revoked_token), revoked))
+    world.state.database.run(lambda s: s.execute(insert(revoked_token), revoked))
     read: list[Any] = []
     real = CompiledStatement.rows
 

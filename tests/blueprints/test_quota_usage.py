@@ -60,7 +60,7 @@ def test_usage_follows_every_kind_of_data(world: World, alice: Caller, bob: Call
     database.run(partial(advance_oldest_cursor, recipient_id=inbox_id))
     assert database.run(partial(archive, recipient_id=inbox_id)) == 2
     assert read() == (0, 2 * SIZE + 3)
-    database.run(lambda session: session.connection().execute(delete(archived_event)))
+    database.run(lambda session: session.execute(delete(archived_event)))
     assert read() == (0, SIZE)
 
     alice.call("PUT", "A/memory/main/k", json={"value": 12345})

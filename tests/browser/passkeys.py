@@ -6,8 +6,8 @@ from datetime import timedelta
 
 from playwright.sync_api import Page
 from sqlalchemy import select, update
-from sqlalchemy.orm import Session
 
+from restante.session import Session
 from restante.storage.tables.accounts import operator_session
 from restante.storage.transaction import Database
 

@@ -11,7 +11,6 @@ from typing import Any
 
 from playwright.sync_api import Browser, BrowserContext
 from sqlalchemy import update
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator, Operator, invite_operator
 from restante.audit.entries import IN_PROCESS, AuditContext
@@ -22,6 +21,7 @@ from restante.quarantine.runner import run_batch
 from restante.questions.answerers import set_answerers
 from restante.questions.answering import Decision, Reply, answer_question
 from restante.schedules.occurrences import list_due, record_failure
+from restante.session import Session
 from restante.sources.schemes import Scheme
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
@@ -133,7 +133,7 @@ def _create_tenant(one: SeededServer) -> None:
         who = one.run(lambda s, i=whose, e=email, r=role: invite_operator(s, i, email=e, role=r))
         one.operators[role] = who
     active = update(operator).values(status="active")
-    one.run(lambda s: s.connection().execute(active))
+    one.run(lambda s: s.execute(active))
 
 
 def _fill(one: SeededServer, poison: int) -> None:
@@ -283,7 +283,7 @@ def _add_schedules(one: SeededServer, boss: Caller) -> str:
 
     def pause_itself(session: Session) -> None:
         now = database_now(session)
-        session.connection().execute(update(schedule).values(next_at=now, due_at=now))
+        session.execute(update(schedule).values(next_at=now, due_at=now))
         record_failure(session, list_due(session, limit=1)[0][0], NotFound())
 
     one.run(pause_itself)

@@ -73,7 +73,7 @@ def run_snippets(page: Page, tmp_path: Path) -> Iterator[RunSnippets]:
 
 def create_agent(server: SeededServer, page: Page, name: str, *, signed: bool = True) -> None:
     policy = update(tenant).values(require_signatures=signed)
-    server.run(lambda session: session.connection().execute(policy))
+    server.run(lambda session: session.execute(policy))
     page.goto("/inboxes")
     page.get_by_role("link", name="New agent").first.click()
     page.get_by_label("Name", exact=True).fill(name)

@@ -30,11 +30,12 @@ from restante.accounts.tenants import create_tenant
 from restante.auth.server_keys import TokenKeys
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import parse_scope
+from restante.session import Session
 from restante.storage.engine import make_engine
 from restante.storage.ids import Prefix, encode_id, new_ids
 from restante.storage.tables.accounts import credential, granted_scope, principal
 from restante.storage.tables.inbox import inbox
-from restante.storage.transaction import Database, Session
+from restante.storage.transaction import Database
 from tests.acceptance.seeds import drawn_seed, say
 from tests.support.servers import start
 from tests.support.serving import SECRET_KEY, Alone, RestanteCommand, Served
@@ -150,13 +151,13 @@ def _clients(session: Session, tenant_id: bytes, count: int) -> list[Authenticat
         (inbox, "recipient_id", [{"epoch": one} for one in own]),
     ):
         query = select(table).where(table.c[key] == made.id)
-        rows = [dict(row._mapping) for row in session.connection().execute(query)]
+        rows = [dict(row._mapping) for row in session.execute(query)]
         copies = [
             {**row, **other, key: one}
             for one, other in zip(ids, others, strict=True)
             for row in rows
         ]
-        session.connection().execute(insert(table), copies)
+        session.execute(insert(table), copies)
     agent = PrincipalKind.AGENT
     return [
         AuthenticatedClient(one, tenant_id, agent, its) for one, its in zip(ids, own, strict=True)

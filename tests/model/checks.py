@@ -6,10 +6,10 @@ from functools import cache
 from typing import Any
 
 from sqlalchemy import Table, select
-from sqlalchemy.orm import Session
 
 from restante.inbox.publishing.receipts import get_receipt
 from restante.lifecycle import STATUS_BY_STATE, State
+from restante.session import Session
 from restante.storage.tables.a2a import a2a_message, a2a_task
 from restante.storage.tables.coordination import assignment
 from restante.storage.tables.inbox import (
@@ -47,7 +47,7 @@ class Comparison:
         self.rows, self.appended = driver.load_events(session)
 
     def _load(self, table: Table) -> Any:
-        return self.session.connection().execute(_select_all(table)).all()
+        return self.session.execute(_select_all(table)).all()
 
     def check_all(self) -> None:
         self.check_events()

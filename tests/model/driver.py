@@ -7,7 +7,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
 from restante.a2a.agents import Channel
 from restante.a2a.models import CallerMessage
@@ -38,6 +37,7 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import TenantScope
 from restante.quarantine.jobs import TriageAction, TriageRequest, start_job
 from restante.quarantine.waiting_events import WaitingFilter
+from restante.session import Session
 from restante.stats.usage import list_measured_usage
 from restante.storage.tables.accounts import project, tenant
 from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
@@ -178,8 +178,8 @@ class Driver:
 
     def load_events(self, session: Session) -> tuple[dict[str, Any], dict[str, Any]]:
         """Name new events. Return all rows, and those in inboxes in sequence order, by name."""
-        appended = session.connection().execute(_EVENTS).all()
-        scheduled = session.connection().execute(select(scheduled_event)).all()
+        appended = session.execute(_EVENTS).all()
+        scheduled = session.execute(select(scheduled_event)).all()
         # In the order of their IDs, an event gets its name before the reports about it.
         by_id = sorted([*appended, *scheduled], key=lambda row: row.event_id)
         rows = {self.identify(row): row for row in by_id}
@@ -382,21 +382,21 @@ class Driver:
         self.pass_time(TICK)
 
     def set_on_quarantine(self, policy: str) -> None:
-        self._run(lambda s: s.connection().execute(project.update().values(on_quarantine=policy)))
+        self._run(lambda s: s.execute(project.update().values(on_quarantine=policy)))
 
     def set_limit(self, agent: str, name: str, value: int | None) -> None:
         self._run(change_agent, self.admin, self.agents[agent].public_id, {name: value})
 
     def set_quota(self, pending_events: int) -> int:
         limits = orjson.dumps({"pending_events": pending_events}).decode()
-        self._run(lambda s: s.connection().execute(tenant.update().values(quota_limits=limits)))
+        self._run(lambda s: s.execute(tenant.update().values(quota_limits=limits)))
         self.usage_job.run_once()
         usage = {use.quota: use.used for use in self._run(list_measured_usage)}
         return usage["pending_events"]
 
     def update_search_index(self) -> dict[str, str]:
         make_job("search_index", self.database).run_once()
-        rows = self._run(lambda s: s.connection().execute(select(search_entry)).all())
+        rows = self._run(lambda s: s.execute(select(search_entry)).all())
         return {self.names[row.event_id]: STATUS_BY_STATE[row.state] for row in rows}
 
 

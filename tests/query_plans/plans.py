@@ -12,8 +12,8 @@ from typing import Any
 from unittest.mock import patch
 
 from sqlalchemy import Engine, event, text
-from sqlalchemy.orm import Session
 
+from restante.session import Session
 from restante.storage.tables import metadata
 from restante.storage.transaction import Database
 
@@ -145,11 +145,11 @@ def _measure(work: Callable[[Session], Any], cost: Cost, session: Session) -> An
 def _open_all_tables(session: Session) -> None:
     """Load every table's definition. MySQL would count these reads as rows of the first query."""
     selects = (f"SELECT 1 FROM {name} WHERE 0" for name in metadata.tables)
-    session.connection().execute(text(" UNION ALL ".join(selects)))
+    session.execute(text(" UNION ALL ".join(selects)))
 
 
 def _handled(session: Session) -> int:
-    rows = session.connection().execute(text("SHOW SESSION STATUS LIKE 'Handler_read%'"))
+    rows = session.execute(text("SHOW SESSION STATUS LIKE 'Handler_read%'"))
     return sum(int(row[1]) for row in rows)
 
 

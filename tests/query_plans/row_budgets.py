@@ -12,7 +12,6 @@ from functools import partial
 from typing import Any
 
 from sqlalchemy import text
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
@@ -37,6 +36,7 @@ from restante.reporting.inbox_events import (
     list_events,
 )
 from restante.reporting.inboxes import InboxSort, list_inboxes, read_inbox
+from restante.session import Session
 from tests.factories import Mailbox, pass_time
 from tests.query_plans.large_inbox import Large
 
@@ -163,7 +163,7 @@ def retentions(large: Large) -> Iterator[Guard]:
         "UPDATE restante_agent_inbox SET available_at = available_at - INTERVAL 40 DAY"
         " WHERE recipient_id = :r AND sequence_number <= 20"
     )
-    mail.run(lambda s: s.connection().execute(old, {"r": mail.id}))
+    mail.run(lambda s: s.execute(old, {"r": mail.id}))
     yield Guard("raise the floor", lambda s: retention.advance_oldest_cursor(s, mail.id), 510)
     yield Guard("archive 20", lambda s: retention.archive(s, mail.id), 20 * 12 + 50)
     yield Guard("inboxes due for retention, after archiving", due, 10)

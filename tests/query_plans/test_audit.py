@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 from sqlalchemy import insert, text
-from sqlalchemy.orm import Session
 
 from restante.audit.entries import Action
 from restante.audit.listing import list_entries
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.audit import audit_entry

@@ -8,7 +8,6 @@ from functools import partial
 from typing import Any
 
 import pytest
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
@@ -20,6 +19,7 @@ from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import RECENT_CHANGES, list_tenant_events
 from restante.reporting.id_search import complete_event_id
 from restante.reporting.search_terms import find_event_values
+from restante.session import Session
 from restante.storage.clock import database_now
 from tests.factories import make_tenant, set_rules
 from tests.query_plans.large_inbox import Amounts, fill

@@ -12,7 +12,6 @@ from typing import Any
 
 import pytest
 from sqlalchemy import insert, text
-from sqlalchemy.orm import Session
 
 from restante.accounts.grants import list_agent_grants
 from restante.accounts.names import find_agent_id_by_name
@@ -23,6 +22,7 @@ from restante.reporting.alerts import list_nearly_full_inboxes, load_alerts
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import list_tenant_events
 from restante.reporting.inboxes import InboxCategory, InboxSort, list_inboxes
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id, new_ids
 from restante.storage.tables.accounts import granted_scope, principal
@@ -161,7 +161,7 @@ def test_inbox_pages_read_few_rows(database: TestDatabase, who: Administrator) -
         for case, work, most in cases:
             cost = cost_of(database, work)
             assert cost.rows <= most, (looked, case, cost.rows, most, cost.statements)
-        database.run(lambda s: s.connection().execute(ANALYSE).all())
+        database.run(lambda s: s.execute(ANALYSE).all())
 
 
 def test_lookup_by_grant_and_by_name_find_the_same_agents(

@@ -56,8 +56,8 @@ def fill(agent: Mailbox) -> None:
         for number in range(1, KEYS + 1)
     ]
     values = {"agent_id": agent.id, "tenant_id": agent.tenant.id, "memory_revision": KEYS}
-    agent.run(lambda s: s.connection().execute(insert(memory_entry), rows))
-    agent.run(lambda s: s.connection().execute(insert(agent_memory), values))
+    agent.run(lambda s: s.execute(insert(memory_entry), rows))
+    agent.run(lambda s: s.execute(insert(agent_memory), values))
 
 
 def test_reading_changes_reads_few_rows(mail: Mailbox) -> None:

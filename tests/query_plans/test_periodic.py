@@ -59,7 +59,7 @@ def test_periodic_work_does_not_grow_with_history(
     monkeypatch.setattr(usage, "RECHECK_BYTES", 0)  # A fixed budget, but more than this history.
     mail = make_tenant(database).agent()
     memory = {"agent_id": mail.id, "tenant_id": mail.tenant.id, "memory_revision": 10**6}
-    mail.run(lambda s: s.connection().execute(insert(agent_memory), memory))
+    mail.run(lambda s: s.execute(insert(agent_memory), memory))
     costs = []
     for numbers in (SHORT_HISTORY, LONG_HISTORY):
         pass_time(database, SLOT_SECONDS)

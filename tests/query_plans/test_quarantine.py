@@ -12,7 +12,6 @@ from typing import Any
 
 import pytest
 from sqlalchemy import insert, text
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
@@ -20,6 +19,7 @@ from restante.permissions.roles import Role
 from restante.quarantine import causes
 from restante.quarantine.listing import list_quarantined
 from restante.quarantine.selection import FailureFilter
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id, new_ids
 from restante.storage.tables.quarantine import event_failure
@@ -106,6 +106,4 @@ def test_quarantine_pages_read_few_rows(database: TestDatabase, who: Administrat
         for case, work, most in cases:
             cost = cost_of(database, work)
             assert cost.rows <= most, (looked, case, cost.rows, most, cost.statements)
-        database.run(
-            lambda s: s.connection().execute(text("ANALYZE TABLE restante_event_failure")).all()
-        )
+        database.run(lambda s: s.execute(text("ANALYZE TABLE restante_event_failure")).all())

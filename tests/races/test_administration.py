@@ -42,7 +42,7 @@ def setting(who: Administrator, mail: Mailbox, status: ClientStatus) -> Work:
 
 def granted(mail: Mailbox) -> list[str]:
     query = select(granted_scope.c.scope).where(granted_scope.c.principal_id == mail.id)
-    return sorted(mail.run(lambda s: s.connection().execute(query).scalars().all()))
+    return sorted(mail.run(lambda s: s.execute(query).scalars().all()))
 
 
 def status(mail: Mailbox) -> ClientStatus:

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import SERVER
@@ -21,6 +20,7 @@ from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.settle import Ack, Reject, settle_one
 from restante.lifecycle import State
 from restante.permissions.roles import Role
+from restante.session import Session
 from restante.storage.tables.coordination import assignment
 from restante_server.engine_context import FOLLOWERS
 from tests.factories import Mailbox, Tenant, pass_time
@@ -47,7 +47,7 @@ def assign(tenant: Tenant, *candidates: Mailbox) -> bytes:
 
 def row(tenant: Tenant, assignment_id: bytes):
     query = select(assignment).where(assignment.c.assignment_id == assignment_id)
-    return tenant.database.run(lambda s: s.connection().execute(query).one())
+    return tenant.database.run(lambda s: s.execute(query).one())
 
 
 def claiming(mail: Mailbox) -> Callable[[Session], object]:

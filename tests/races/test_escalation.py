@@ -7,10 +7,10 @@ from datetime import timedelta
 
 import pytest
 from sqlalchemy import func, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.projects import EscalationPolicy
 from restante.inbox.escalation import EscalationResult, escalate
+from restante.session import Session
 from restante.storage.tables.inbox import unread_escalation
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.races.players import Player, at_once
@@ -39,7 +39,7 @@ def test_concurrent_runs_escalate_each_event_once(tenant: Tenant, to: str) -> No
     outcomes = at_once(tenant.database, [work(mail) for mail in (*boxes, *boxes)])
     assert sum(outcome.events for outcome in outcomes) == 15
     counted = select(func.count()).select_from(unread_escalation)
-    assert tenant.database.run(lambda s: s.connection().execute(counted).scalar()) == 15
+    assert tenant.database.run(lambda s: s.execute(counted).scalar()) == 15
     assert supervisor.inbox_row().head == (15 if to == "agent" else 0)
 
 

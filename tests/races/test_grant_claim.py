@@ -40,7 +40,7 @@ class Bearer:
             "kind": "client_secret",
             "created_at": now,
         }
-        self.mail.run(lambda s: s.connection().execute(insert(credential), row))
+        self.mail.run(lambda s: s.execute(insert(credential), row))
         keys = TokenKeys("http://localhost", ["k" * 43])
         self.authority = Authenticator(self.mail.database, keys, SigningKeys(["k" * 43]))
 
@@ -66,7 +66,7 @@ def withdrawing(mail: Mailbox, verb: ScopeAction = ScopeAction.CLAIM) -> Work:
     gone = delete(granted_scope).where(
         granted_scope.c.principal_id == mail.id, granted_scope.c.scope.like(f"%:{verb}")
     )
-    return lambda session: session.connection().execute(gone)
+    return lambda session: session.execute(gone)
 
 
 @pytest.fixture
@@ -117,7 +117,7 @@ def test_revocation_affects_only_requests_after_its_commit(
     now = mail.run(database_now)
     revoke = update(credential).values(revoked_at=now)
     assert bearer.now()
-    revoker = Player(mail.database, lambda s: s.connection().execute(revoke), holding=True)
+    revoker = Player(mail.database, lambda s: s.execute(revoke), holding=True)
     assert bearer.now()
     if end == "rolls back":
         revoker.roll_back()

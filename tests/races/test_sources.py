@@ -6,12 +6,12 @@ from collections.abc import Callable
 
 import pytest
 from sqlalchemy import delete
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
 from restante.errors import NotFound, ValidationFailed
 from restante.permissions.scopes import TenantScope
+from restante.session import Session
 from restante.sources import manage, receive
 from restante.sources.counts import Outcome, add_count
 from restante.sources.schemes import Delivery, Scheme
@@ -106,7 +106,7 @@ def test_recipient_that_just_lost_the_project_is_skipped(
     with stop_before(monkeypatch, receive, "publish") as stop:
         delivery = Player(mail.database, delivering(source))
         stop.wait_until_reached()
-        mail.run(lambda s: s.connection().execute(revoke))
+        mail.run(lambda s: s.execute(revoke))
         stop.let_go()
         assert delivery.answer() is Outcome.ACCEPTED
     assert (mail.inbox_row().head, other.inbox_row().head) == (1, 0)

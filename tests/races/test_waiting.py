@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
 from restante.coordination.assignments import AssignmentRequest, assign, watch_assignment
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Reject, settle_one
 from restante.inbox.publishing.receipts import watch_receipt
 from restante.inbox.waiting import NoOutcome
+from restante.session import Session
 from restante.storage.tables.notifications import notification
 from restante.storage.transaction import Database
 from restante_server.engine_context import FOLLOWERS
@@ -31,7 +31,7 @@ def watching(mail: Mailbox, event_id: bytes) -> Work:
 
 def count_notifications(mail: Mailbox, subject_id: bytes) -> int:
     query = select(notification).where(notification.c.recipient_id == subject_id)
-    return len(mail.run(lambda session: session.connection().execute(query).all()))
+    return len(mail.run(lambda session: session.execute(query).all()))
 
 
 def prepare_ack(mail: Mailbox) -> tuple[bytes, Work]:

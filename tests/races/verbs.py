@@ -6,8 +6,6 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
-from sqlalchemy.orm import Session
-
 from restante.accounts.clients import find_client
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Actor, ActorKind, AuditContext
@@ -23,6 +21,7 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Role
 from restante.permissions.scopes import ScopeAction
 from restante.quarantine import redrive
+from restante.session import Session
 from restante.storage.transaction import Database
 from tests.factories import Event, Mailbox
 

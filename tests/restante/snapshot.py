@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from typing import Any
 
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
+from restante.session import Session
 from restante.storage.tables import metadata
 from restante.storage.transaction import Database
 from tests.support.databases import FILLED
@@ -30,7 +30,7 @@ def snapshot(database: Database) -> Rows:
             if table.name in IGNORED_TABLES or table.name not in filled:
                 continue
             keys = [column.name for column in table.primary_key]
-            for row in session.connection().execute(all_of):
+            for row in session.execute(all_of):
                 mapping = row._mapping
                 rows[table.name, tuple(mapping[k] for k in keys)] = tuple(row)
         return rows

@@ -85,7 +85,7 @@ def assign(tenant: Tenant, *candidates: Mailbox, **options: Any) -> bytes:
 
 
 def load_assignment(tenant: Tenant) -> Any:
-    return tenant.database.run(lambda s: s.connection().execute(select(assignment)).one())
+    return tenant.database.run(lambda s: s.execute(select(assignment)).one())
 
 
 def remove(inbox: Mailbox) -> None:
@@ -221,7 +221,7 @@ def test_amended_head_stays_first_even_if_it_fails_again(database: Database) -> 
 def test_amended_copy_keeps_its_position_among_waiting_events(database: Database) -> None:
     inbox, original = hold_key(database, 4)
     copy_id = correct(inbox, original.id)
-    inbox.run(lambda s: s.connection().execute(update(project).values(on_quarantine="skip")))
+    inbox.run(lambda s: s.execute(update(project).values(on_quarantine="skip")))
     inbox.reject(inbox.take_one())
     inbox.ack(inbox.take_one())
     assert count_late(inbox, copy_id) == 1

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from sqlalchemy import Update, update
 from sqlalchemy.exc import DBAPIError
-from sqlalchemy.orm import Session
 
 from restante.lifecycle import State
+from restante.session import Session
 from restante.storage.tables.inbox import agent_inbox, publication_key, scheduled_event
 from tests.factories import Mailbox
 
@@ -32,7 +32,7 @@ FORBIDDEN = [
 def is_rejected(mail: Mailbox, statement: Update) -> bool:
     """Return whether the database rejects the statement."""
     try:
-        mail.run(lambda session: session.connection().execute(statement))
+        mail.run(lambda session: session.execute(statement))
     except DBAPIError:
         return True
     return False
@@ -58,8 +58,8 @@ def test_schema_rejects_duplicate_idempotency_key(mail: Mailbox) -> None:
     mail.publish(idempotency_key="k")
 
     def copy(session: Session) -> None:
-        row = session.connection().execute(publication_key.select()).one()
-        session.connection().execute(publication_key.insert(), [dict(row._mapping)])
+        row = session.execute(publication_key.select()).one()
+        session.execute(publication_key.insert(), [dict(row._mapping)])
 
     with pytest.raises(DBAPIError):
         mail.run(copy)

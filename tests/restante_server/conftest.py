@@ -6,13 +6,13 @@ from collections.abc import Callable
 
 import pytest
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import AuthenticatedClient, add_client_secret
 from restante.auth.access_tokens import Claims, verify
 from restante.auth.server_keys import TokenKeys
 from restante.notifications.hub import Hub
 from restante.notifications.streams import OpenStreams, Stream
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import credential
 from tests.factories import Mailbox, Tenant, make_tenant
@@ -61,7 +61,7 @@ def subscribe(
     def issue(session: Session, mail: Mailbox) -> Claims:
         add_client_secret(session, mail.id)
         mine = select(credential.c.credential_id).where(credential.c.principal_id == mail.id)
-        newest = session.connection().execute(mine.order_by(credential.c.credential_id.desc()))
+        newest = session.execute(mine.order_by(credential.c.credential_id.desc()))
         client = AuthenticatedClient(
             mail.id, mail.tenant.id, mail.agent.kind, newest.scalars().first() or b""
         )

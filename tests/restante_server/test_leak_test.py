@@ -82,7 +82,7 @@ def _resetting_generation(real: Callable[..., Any]) -> Callable[..., Any]:
     def redrive(session: Any, tenant_id: bytes, event_id: bytes, **named: Any) -> None:
         real(session, tenant_id, event_id, **named)
         row = agent_inbox.c.event_id == event_id
-        session.connection().execute(agent_inbox.update().where(row).values(claim_generation=0))
+        session.execute(agent_inbox.update().where(row).values(claim_generation=0))
 
     return redrive
 
@@ -93,7 +93,7 @@ def _deleting_quarantined(real: Callable[..., Any]) -> Callable[..., Any]:
     def archive(session: Any, recipient_id: bytes) -> int:
         mine = agent_inbox.c.recipient_id == recipient_id
         rubbish = agent_inbox.c.state == State.QUARANTINED.value
-        session.connection().execute(delete(agent_inbox).where(mine, rubbish))
+        session.execute(delete(agent_inbox).where(mine, rubbish))
         moved: int = real(session, recipient_id)
         return moved
 
@@ -151,8 +151,8 @@ def test_database_in_use_is_rejected_and_untouched(engine: Engine) -> None:
     with pytest.raises(NotDisposable, match="acme"):
         create_sandbox(engine, MIGRATIONS, seed=1)
     count = text("SELECT COUNT(*) FROM restante_tenant")
-    assert database.run(lambda session: session.connection().execute(count).scalar()) == 1
-    database.run(lambda session: session.connection().execute(delete(tenant)))
+    assert database.run(lambda session: session.execute(count).scalar()) == 1
+    database.run(lambda session: session.execute(delete(tenant)))
 
 
 def test_database_with_foreign_tables_is_rejected(engine: Engine) -> None:

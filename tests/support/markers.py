@@ -15,7 +15,7 @@ def dump_tables(database: Database) -> dict[str, list[Any]]:
     """Return the rows of every table, by the table's name without its prefix."""
     return database.run(
         lambda session: {
-            name.removeprefix(TABLE_PREFIX): list(session.connection().execute(select(table)))
+            name.removeprefix(TABLE_PREFIX): list(session.execute(select(table)))
             for name, table in metadata.tables.items()
         }
     )

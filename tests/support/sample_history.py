@@ -8,8 +8,7 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy.orm import Session
-
+from restante.session import Session
 from restante.stats.depths import Depth, measure_depths
 from restante.stats.slots import RETENTION_BY_SPAN, slot_columns, slot_start, upsert
 from restante.storage.clock import database_now

@@ -11,7 +11,7 @@ from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.permissions.roles import Permission
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante.webhooks.attempts import may_diagnose
 from restante.webhooks.diagnostics import AttemptDetail, read_attempt
 from restante.webhooks.excerpts import EXCERPT_RETENTION, MAX_EXCERPT_LENGTH

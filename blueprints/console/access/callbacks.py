@@ -45,9 +45,9 @@ from restante.errors import (
 from restante.lifecycle import Status as EventStatus
 from restante.permissions.roles import Permission
 from restante.reporting.inboxes import INBOX_COUNT_CAP, read_inbox
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.transaction import Session
 from restante.webhooks.approval import MAX_REASON_LENGTH, apply_decision
 from restante.webhooks.attempts import list_attempts
 from restante.webhooks.callbacks import (

@@ -15,7 +15,7 @@ from restante.auth.login.links import OperatorDisabled
 from restante.auth.login.sessions import LoginMethod, accepts_method
 from restante.errors import ValidationFailed
 from restante.permissions.roles import RULES, Permission, Role, role_allows
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante_server.extensions import app_state
 
 blueprint = SectionBlueprint("members", __name__, section="members")

@@ -42,7 +42,7 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission, SudoRequired
 from restante.permissions.scopes import ProjectScope, ScopeAction, parse_scope
 from restante.reporting.grant_impact import AGENT_COUNT_CAP, COUNT_CAP, preview_grant_changes
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante_server.extensions import htmx
 
 blueprint = SectionBlueprint("scopes", __name__, section="scopes")

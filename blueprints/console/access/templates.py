@@ -27,8 +27,8 @@ from restante.accounts.scope_templates import (
 from restante.errors import NotFound, ValidationFailed
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.transaction import Session
 
 blueprint = SectionBlueprint("scope_templates", __name__, section="scopes")
 

@@ -13,7 +13,7 @@ from restante.accounts.agents import change_agent
 from restante.accounts.tenants import load_protocols
 from restante.permissions.protocols import AgentProtocol
 from restante.permissions.roles import Permission
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("a2a", __name__)

@@ -29,7 +29,7 @@ from restante.reporting.assignments import COUNT_CAP, count_held
 from restante.reporting.inbox_events import list_events
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, list_streams, read_inbox
 from restante.reporting.memory import list_memory, read_value
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante.webhooks.callbacks import list_for_review
 from restante.webhooks.health import load_health
 

@@ -18,8 +18,8 @@ from restante.audit.entries import Action
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, load_granted_projects
+from restante.session import Session
 from restante.storage.clock import format_timestamp
-from restante.storage.transaction import Session
 
 blueprint = Blueprint("agent_list_actions", __name__)
 

@@ -19,7 +19,7 @@ from restante.context import context
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.questions.answerers import list_answerers
-from restante.storage.transaction import Session
+from restante.session import Session
 
 blueprint = Blueprint("agent_settings", __name__)
 

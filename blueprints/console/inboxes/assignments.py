@@ -36,8 +36,8 @@ from restante.reporting.assignments import (
     list_assignments,
     read_assignment,
 )
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.transaction import Session
 
 blueprint = SectionBlueprint("assignments", __name__, section="assignments")
 

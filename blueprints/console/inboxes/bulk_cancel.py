@@ -38,9 +38,9 @@ from restante.permissions.roles import Permission
 from restante.quarantine import jobs
 from restante.quarantine.jobs import TriageAction, TriageRequest
 from restante.quarantine.waiting_events import WaitingFilter, check_names
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.transaction import Session
 
 blueprint = SectionBlueprint("bulk_cancel", __name__, section="events")
 

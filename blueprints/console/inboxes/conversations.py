@@ -15,9 +15,9 @@ from restante.accounts.projects import load_projects
 from restante.permissions.roles import Permission
 from restante.reporting.content_access import ACCESS_MINUTES
 from restante.reporting.conversations import COUNT_CAP, open_conversation, read_conversation
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.transaction import Session
 
 blueprint = SectionBlueprint("conversations", __name__, section="events")
 

@@ -25,7 +25,7 @@ from restante.auth.credentials import (
 from restante.errors import TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("credentials", __name__)

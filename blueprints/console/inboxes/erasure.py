@@ -18,8 +18,8 @@ from restante.erasure import agents, events
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.reporting.event_detail import inspect_event
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.transaction import Session
 
 blueprint = SectionBlueprint("erasure", __name__, section="inboxes")
 

@@ -13,9 +13,9 @@ from restante.accounts.names import display_names, find_agent_id_by_name
 from restante.accounts.projects import load_projects
 from restante.lifecycle import Status
 from restante.reporting.event_filter import EventFilter
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.transaction import Session
 
 FILTER_FIELDS = (
     *("inbox", "project", "state", "type", "sender", "correlation_id", "ordering_key", "cause"),

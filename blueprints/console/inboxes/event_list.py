@@ -42,8 +42,8 @@ from restante.reporting.name_search import list_agent_names
 from restante.reporting.payload_query import PayloadQuery, decode_escapes
 from restante.reporting.payload_search import PayloadResults, read_payloads, search_payloads
 from restante.reporting.search_terms import MAX_SCHEDULED, list_terms
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state, run_in_db_session
 
 blueprint = SectionBlueprint("event_list", __name__, section="events")

@@ -37,9 +37,9 @@ from restante.reporting.event_detail import (
     read_content,
     read_payload,
 )
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.transaction import Session
 
 blueprint = SectionBlueprint("events", __name__, section="events")
 

@@ -28,8 +28,8 @@ from restante.inbox.deliver_now import deliver_now
 from restante.inbox.leasing.operator_release import MAX_LEASES, release_leases
 from restante.permissions.roles import Permission
 from restante.reporting.inbox_events import list_leases
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.transaction import Session
 
 blueprint = SectionBlueprint("leases", __name__, section="inboxes")
 

@@ -8,7 +8,7 @@ from blueprints.console.guard import permission_required
 from blueprints.console.history_charts import load_charts
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from restante.permissions.roles import Permission
-from restante.storage.transaction import Session
+from restante.session import Session
 
 blueprint = Blueprint("metrics", __name__)
 

@@ -20,8 +20,8 @@ from restante.errors import InboxFull, PayloadTooLarge, QuotaExceeded
 from restante.permissions.roles import Permission
 from restante.reporting.content_access import ACCESS_MINUTES, has_access
 from restante.reporting.rooms import list_room_posts, list_rooms, open_room, read_room
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 blueprint = SectionBlueprint("rooms", __name__, section="rooms")

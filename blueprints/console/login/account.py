@@ -12,8 +12,8 @@ from blueprints.console.user import current_user
 from restante.auth.login.passkeys import MAX_NAME_LENGTH, list_passkeys
 from restante.auth.login.sessions import list_sessions, revoke_all_sessions, revoke_session
 from restante.context import SessionTimeouts
+from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("account", __name__)

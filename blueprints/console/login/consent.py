@@ -49,8 +49,8 @@ from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME
 from restante.errors import NotFound
 from restante.permissions.roles import Permission, role_allows
 from restante.permissions.token_scopes import InvalidScope
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state, run_in_db_session
 
 blueprint = Blueprint("consent", __name__)

@@ -29,8 +29,8 @@ from restante.errors import NotFound
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import parse_scope
 from restante.permissions.token_scopes import InvalidScope
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.transaction import Session
 
 blueprint = SectionBlueprint("device", __name__, section="inboxes")
 

@@ -10,7 +10,7 @@ from restante.accounts.operators import Operator
 from restante.auth.login.passkeys import MAX_PASSKEYS
 from restante.auth.login.relying_party import PasskeyFailure, PasskeyResponse, RelyingParty
 from restante.errors import NotFound
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante_server.extensions import app_state
 
 FAILURE_MESSAGES = {

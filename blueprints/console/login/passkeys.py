@@ -36,7 +36,7 @@ from restante.auth.login.passkeys import (
 from restante.auth.login.relying_party import PasskeyFailure
 from restante.errors import ValidationFailed
 from restante.permissions.roles import SudoRequired
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("passkeys", __name__)

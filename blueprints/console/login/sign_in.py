@@ -42,7 +42,7 @@ from restante.auth.login.links import (
 from restante.auth.login.oidc_users import list_other_operators, switch_to_operator
 from restante.auth.login.relying_party import PasskeyFailure
 from restante.auth.login.sessions import end_session, resume_session
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante_server.extensions import app_state, run_in_db_session
 
 blueprint = Blueprint("sign_in", __name__)

@@ -32,7 +32,7 @@ from restante.auth.login.links import LinkRejected, reauthenticate_by_link
 from restante.auth.login.relying_party import PasskeyFailure
 from restante.auth.login.sessions import LoginMethod
 from restante.errors import NotFound
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("sudo", __name__)

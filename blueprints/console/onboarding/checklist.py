@@ -9,7 +9,7 @@ from blueprints.console.responses import home_url, redirect
 from blueprints.console.user import current_user
 from restante.accounts.tenants import dismiss_checklist
 from restante.permissions.roles import Permission
-from restante.storage.transaction import Session
+from restante.session import Session
 
 blueprint = Blueprint("checklist", __name__)
 

@@ -23,7 +23,7 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.protocols import AgentProtocol
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, ScopeAction
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("connect", __name__)

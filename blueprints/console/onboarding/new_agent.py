@@ -33,8 +33,8 @@ from restante.errors import QuotaExceeded, ValidationFailed
 from restante.notifications.console_feed import Topic
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, parse_scope
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.transaction import Session
 
 blueprint = SectionBlueprint("new_agent", __name__, section="inboxes")
 

@@ -35,8 +35,8 @@ from restante.inbox.publishing.operators import publish_as_operator
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state, db
 
 blueprint = SectionBlueprint("test_event", __name__, section="events")

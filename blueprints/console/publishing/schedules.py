@@ -23,8 +23,8 @@ from restante.schedules.manage import (
     pause_schedule,
     resume_schedule,
 )
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.transaction import Session
 
 blueprint = SectionBlueprint("schedules", __name__, section="schedules")
 

@@ -17,9 +17,9 @@ from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.errors import ValidationFailed
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.sources.manage import SourceDetails, get_source, update_source
 from restante.sources.secrets import CHOSEN_SECRET_SCHEMES, generate_secret
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 blueprint = SectionBlueprint("source_secrets", __name__, section="sources")

@@ -25,6 +25,7 @@ from restante.errors import RecipientRefused, RestanteError
 from restante.inbox.publishing.recipients import load_recipients
 from restante.permissions.roles import Permission
 from restante.reporting.sources import REFUSAL_WINDOW
+from restante.session import Session
 from restante.sources.counts import REFUSALS
 from restante.sources.manage import (
     MAX_RECIPIENTS,
@@ -37,7 +38,6 @@ from restante.sources.manage import (
     update_source,
 )
 from restante.sources.schemes import Scheme
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state, db
 
 blueprint = SectionBlueprint("sources", __name__, section="sources")

@@ -52,8 +52,8 @@ from restante.quarantine import jobs
 from restante.quarantine.amend import NotPatched, check_may_write, find_duplicate_key
 from restante.quarantine.jobs import SelectionChanged, TriageAction, TriageJob, TriageRequest
 from restante.reporting.event_detail import inspect_event, read_patched, read_payload
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 blueprint = SectionBlueprint("amend", __name__, section="quarantine")

@@ -20,9 +20,9 @@ from blueprints.console.user import current_user
 from restante.accounts.names import find_agent_id_by_name
 from restante.accounts.projects import load_projects
 from restante.quarantine.selection import FailureFilter
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.transaction import Session
 
 UNKNOWN_ID = bytes(16)
 TIME_RANGES = {"1": "Last hour", "24": "Last 24 hours", "168": "Last 7 days"}

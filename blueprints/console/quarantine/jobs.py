@@ -16,8 +16,8 @@ from restante.quarantine import jobs, remaining
 from restante.quarantine.jobs import JobState, find_cancelling_actor, list_jobs
 from restante.quarantine.progress import list_job_progress
 from restante.reporting.canaries import load_canary
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.transaction import Session
 
 blueprint = SectionBlueprint("jobs", __name__, section="quarantine")
 

@@ -34,8 +34,8 @@ from restante.reporting.event_detail import read_content
 from restante.reporting.inboxes import read_inbox
 from restante.reporting.name_search import list_agent_names
 from restante.reporting.search_terms import list_terms
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.transaction import Session
 
 blueprint = SectionBlueprint("quarantine", __name__, section="quarantine")
 

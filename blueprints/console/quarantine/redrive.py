@@ -46,9 +46,9 @@ from restante.quarantine.listing import COUNT_CAP as EVENT_COUNT_CAP
 from restante.quarantine.progress import list_job_progress
 from restante.reporting.event_detail import inspect_event
 from restante.reporting.inboxes import read_inbox
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.transaction import Session
 
 blueprint = SectionBlueprint("redrive", __name__, section="quarantine")
 

@@ -31,9 +31,9 @@ from restante.questions.answering import (
     load_answer,
     read_question,
 )
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.pagination import Page
-from restante.storage.transaction import Session
 
 blueprint = SectionBlueprint("questions", __name__, section="questions")
 

@@ -23,8 +23,8 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.questions.answerers import list_answerers, set_answerers
 from restante.questions.inboxes import create_question_inbox
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.transaction import Session
 
 blueprint = SectionBlueprint("question_inboxes", __name__, section="questions")
 

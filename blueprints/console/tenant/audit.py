@@ -25,10 +25,10 @@ from restante.audit.listing import StoredEntry, list_entries, read_entry
 from restante.audit.verify import VerificationProgress, begin_chain, verify_batch
 from restante.auth.login.sessions import resume_session
 from restante.permissions.roles import Permission, role_allows
+from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import format_timestamp
 from restante.storage.pagination import Page
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 blueprint = SectionBlueprint("audit", __name__, section="audit")

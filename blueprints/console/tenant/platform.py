@@ -22,8 +22,8 @@ from restante.auth.server_keys import ServerKey, list_server_keys
 from restante.errors import ValidationFailed
 from restante.operations.status import database_report, load_system_status
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 blueprint = SectionBlueprint("platform", __name__, section="platform")

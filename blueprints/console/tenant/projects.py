@@ -25,8 +25,8 @@ from restante.accounts.projects import (
 )
 from restante.errors import RecipientRefused, RestanteError, ValidationFailed
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.transaction import Session
 from restante_server.extensions import db
 
 blueprint = SectionBlueprint("projects", __name__, section="projects")

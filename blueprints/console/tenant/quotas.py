@@ -30,7 +30,7 @@ from restante.quotas.limits import (
     format_usage,
     parse_limit,
 )
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante_server.extensions import app_state
 
 blueprint = SectionBlueprint("quotas", __name__, section="platform")

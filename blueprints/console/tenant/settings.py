@@ -22,7 +22,7 @@ from restante.accounts.projects import list_projects
 from restante.accounts.tenants import TenantSettings, change_settings, read_settings
 from restante.permissions.protocols import AgentProtocol
 from restante.permissions.roles import Permission
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante_server.extensions import app_state
 
 blueprint = SectionBlueprint("settings", __name__, section="settings")

@@ -16,8 +16,8 @@ from blueprints.api.raw_json import RawJson
 from blueprints.mcp.tools.errors import ToolFailure
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.transaction import Session
 from restante_server.extensions import app_state
 
 T = TypeVar("T")

@@ -12,10 +12,10 @@ from datetime import timedelta
 
 import orjson
 from sqlalchemy import delete, insert, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Operator
 from restante.auth.login.sessions import SignedIn
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.accounts import form_draft
@@ -42,18 +42,18 @@ class Draft:
 
 def save_draft(session: Session, owner: SignedIn | Operator, draft: Draft) -> str:
     """Save a draft for one session, or for any session of an operator. Return its hex id."""
-    columns, connection, draft_id = form_draft.c, session.connection(), new_id()
+    columns, draft_id = form_draft.c, new_id()
     owner_id = owner.session_id if isinstance(owner, SignedIn) else owner.id
-    existing = connection.execute(
+    existing = session.execute(
         select(columns.draft_id)
         .where(columns.session_id == owner_id)
         .order_by(columns.draft_id.desc())
     )
     if excess := list(existing.scalars())[MAX_DRAFTS - 1 :]:
-        connection.execute(
+        session.execute(
             delete(form_draft).where(columns.draft_id.in_(excess), columns.session_id == owner_id)
         )
-    connection.execute(
+    session.execute(
         insert(form_draft).values(
             draft_id=draft_id,
             session_id=owner_id,
@@ -74,15 +74,13 @@ def read_draft(session: Session, signed_in: SignedIn, draft_id: str) -> Draft | 
         return None
     columns = form_draft.c
     row = (
-        session.connection()
-        .execute(
+        session.execute(
             select(form_draft).where(
                 columns.draft_id == raw_id,
                 columns.session_id.in_((signed_in.session_id, signed_in.operator.id)),
                 columns.expires_at > database_now(session),
             )
-        )
-        .one_or_none()
+        ).one_or_none()
         if len(raw_id) == 16
         else None
     )

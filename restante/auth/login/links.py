@@ -12,7 +12,6 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 
 from sqlalchemy import delete, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import (
     OPERATORS,
@@ -39,6 +38,7 @@ from restante.auth.login.sessions import (
 from restante.auth.rate_limits import limit_sign_in_guesses
 from restante.errors import RestanteError
 from restante.permissions.roles import Role
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import operator, sign_in_link
 from restante.tokens import hash_secret, new_secret
@@ -100,7 +100,7 @@ def create_link(
         raise OperatorDisabled
     secret = new_secret(_LINK_PREFIX)
     now = database_now(session)
-    session.connection().execute(
+    session.execute(
         insert(sign_in_link).values(
             link_hash=hash_secret(secret),
             purpose=purpose.value,
@@ -116,7 +116,7 @@ def create_link(
 
 def delete_unused_links(session: Session, user: Operator) -> None:
     """Delete all of an operator's unused links."""
-    session.connection().execute(
+    session.execute(
         delete(sign_in_link).where(
             sign_in_link.c.operator_id == user.id, sign_in_link.c.used_at.is_(None)
         )
@@ -126,28 +126,24 @@ def delete_unused_links(session: Session, user: Operator) -> None:
 def is_recovery_link(session: Session, secret: str) -> bool:
     """Return whether the secret belongs to a recovery link, in any state."""
     query = select(sign_in_link.c.purpose).where(sign_in_link.c.link_hash == hash_secret(secret))
-    return bool(session.connection().execute(query).scalar() == LinkPurpose.RECOVERY)
+    return bool(session.execute(query).scalar() == LinkPurpose.RECOVERY)
 
 
 def _load_method(session: Session, secret: str) -> LoginMethod:
     query = select(sign_in_link.c.issuer_id).where(sign_in_link.c.link_hash == hash_secret(secret))
-    has_issuer = session.connection().execute(query).scalar() is not None
+    has_issuer = session.execute(query).scalar() is not None
     return LoginMethod.CONSOLE_LINK if has_issuer else LoginMethod.LINK
 
 
 def inspect_link(session: Session, secret: str) -> Operator | LinkRejected:
     """Return the operator that a link would sign in, without consuming the link."""
-    row = (
-        session.connection()
-        .execute(
-            select_operators(
-                sign_in_link.c.used_at, sign_in_link.c.expires_at, sign_in_link.c.issuer_id
-            )
-            .join(sign_in_link, sign_in_link.c.operator_id == operator.c.operator_id)
-            .where(sign_in_link.c.link_hash == hash_secret(secret))
+    row = session.execute(
+        select_operators(
+            sign_in_link.c.used_at, sign_in_link.c.expires_at, sign_in_link.c.issuer_id
         )
-        .one_or_none()
-    )
+        .join(sign_in_link, sign_in_link.c.operator_id == operator.c.operator_id)
+        .where(sign_in_link.c.link_hash == hash_secret(secret))
+    ).one_or_none()
     if row is None:
         return LinkRejected(LinkRejectionReason.UNKNOWN)
     user = OPERATORS.build(row)
@@ -167,7 +163,7 @@ def consume_link(session: Session, secret: str) -> Operator | LinkRejected:
     if isinstance(result, LinkRejected):
         return result
     lock_operator(session, result.id)
-    consumed = session.connection().execute(
+    consumed = session.execute(
         update(sign_in_link)
         .where(sign_in_link.c.link_hash == hash_secret(secret), sign_in_link.c.used_at.is_(None))
         .values(used_at=database_now(session))

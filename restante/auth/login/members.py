@@ -15,7 +15,6 @@ from datetime import datetime
 from typing import Any
 
 from sqlalchemy import Row, Select, func, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import (
     ApprovedLogin,
@@ -45,6 +44,7 @@ from restante.auth.login.sessions import (
 )
 from restante.errors import NotFound, RestanteError, ValidationFailed
 from restante.permissions.roles import Permission, Role
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.loading import fetch_one
@@ -263,7 +263,7 @@ def _lock_for_revocation(session: Session, admin: Administrator, public_id: str)
 def is_last_administrator(session: Session, admin: Administrator, target: Operator) -> bool:
     """Return whether the given operator is the tenant's only active administrator."""
     admin.require(Permission.OPERATORS_READ)
-    admin_ids = session.connection().scalars(_select_admin_ids(admin).limit(2))
+    admin_ids = session.scalars(_select_admin_ids(admin).limit(2))
     return set(admin_ids) == {target.id}
 
 
@@ -288,7 +288,7 @@ def _require_another_admin(
     This locks all active administrators. If two leave at once, the second sees that the first is
     gone.
     """
-    rows = session.connection().execute(_select_admin_ids(admin).with_for_update())
+    rows = session.execute(_select_admin_ids(admin).with_for_update())
     if set(rows.scalars()) - {leaving.id}:
         return
     error = LastAdministrator()
@@ -331,9 +331,7 @@ def _find_member(
             operator.c.operator_id == operator_id,
             operator.c.tenant_id == admin.tenant_id,
         )
-        session.connection().execute(
-            select(operator.c.operator_id).where(*conditions).with_for_update()
-        )
+        session.execute(select(operator.c.operator_id).where(*conditions).with_for_update())
     query = _select_members(session, admin.tenant_id).where(operator.c.operator_id == operator_id)
     return _build_member(fetch_one(session, query))
 

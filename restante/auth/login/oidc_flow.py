@@ -14,8 +14,6 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from urllib.parse import urlencode, urlsplit
 
-from sqlalchemy.orm import Session
-
 from restante.audit.entries import AuditContext
 from restante.auth.login.oidc_claims import Claims, OidcIdentity, needs_userinfo, parse_identity
 from restante.auth.login.oidc_client import (
@@ -46,6 +44,7 @@ from restante.auth.login.oidc_users import (
 from restante.auth.login.sessions import resume_session
 from restante.auth.rate_limits import get_network, limit_attempts
 from restante.crypto import Encryptor
+from restante.session import Session
 from restante.storage.transaction import Database
 
 log = logging.getLogger("restante.oidc")

@@ -12,9 +12,9 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 
 from sqlalchemy import delete, insert, select
-from sqlalchemy.orm import Session
 
 from restante.crypto import DecryptionFailed, Encryptor
+from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
 from restante.storage.tables.accounts import oidc_transaction
 from restante.tokens import hash_secret, new_secret
@@ -71,7 +71,7 @@ def create_login_state(
     """Store a new login. `browser` is a cookie value that the callback must present again."""
     login = LoginSecrets(state=new_secret(), nonce=new_secret(), verifier=new_secret())
     now, state_hash = database_now(session), hash_secret(login.state)
-    session.connection().execute(
+    session.execute(
         insert(oidc_transaction).values(
             state_hash=state_hash,
             browser_hash=hash_secret(browser),
@@ -95,8 +95,8 @@ def consume_login_state(
     """
     if len(state) > _MAX_STATE_LENGTH:
         return InvalidState.EXPIRED
-    state_hash, connection = hash_secret(state), session.connection()
-    row = connection.execute(
+    state_hash = hash_secret(state)
+    row = session.execute(
         select(oidc_transaction).where(oidc_transaction.c.state_hash == state_hash)
     ).one_or_none()
     now = database_now(session)
@@ -104,7 +104,7 @@ def consume_login_state(
         return InvalidState.EXPIRED
     if browser is None or not hmac.compare_digest(hash_secret(browser), row.browser_hash):
         return InvalidState.OTHER_BROWSER
-    deleted = connection.execute(
+    deleted = session.execute(
         delete(oidc_transaction).where(oidc_transaction.c.state_hash == state_hash)
     )
     try:

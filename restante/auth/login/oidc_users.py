@@ -22,7 +22,6 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from sqlalchemy import update
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import (
     Operator,
@@ -55,6 +54,7 @@ from restante.auth.login.sessions import (
 from restante.auth.rate_limits import limit_sign_in_guesses
 from restante.errors import NotFound
 from restante.permissions.roles import Role
+from restante.session import Session
 from restante.storage.clock import to_unix_time
 from restante.storage.tables.accounts import operator
 from restante.storage.tenant_status import TenantStatus, load_tenant_status
@@ -108,7 +108,7 @@ def bind_identity(
 ) -> None:
     """Bind an operator to an identity, and delete their unused links in favour of the provider."""
     with retry_on_duplicate():
-        result = session.connection().execute(
+        result = session.execute(
             update(operator)
             .where(operator.c.operator_id == user.id, operator.c.oidc_hash.is_(None))
             .values(

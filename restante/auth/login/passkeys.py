@@ -13,12 +13,12 @@ from datetime import datetime
 from typing import Any
 
 from sqlalchemy import delete, insert, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import Operator
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import NotFound, ValidationFailed
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader
@@ -91,7 +91,7 @@ def add_passkey(
     """Store a verified credential. The caller has checked the name, and that the id is new."""
     passkey_id = new_id()
     with retry_on_duplicate():
-        session.connection().execute(
+        session.execute(
             insert(passkey).values(
                 passkey_id=passkey_id,
                 operator_id=owner.id,
@@ -109,7 +109,7 @@ def add_passkey(
 
 def record_use(session: Session, used: Passkey, sign_count: int) -> None:
     """Save the time and the new counter. Retry the transaction if the passkey has changed."""
-    result = session.connection().execute(
+    result = session.execute(
         update(passkey)
         .where(passkey.c.passkey_id == used.id, passkey.c.sign_count == used.credential.sign_count)
         .values(sign_count=sign_count, used_at=database_now(session))
@@ -124,9 +124,7 @@ def rename_passkey(
     """Rename one of an operator's passkeys. Raises NotFound or ValidationFailed."""
     found, name = _get(session, owner, public_id), check_passkey_name(name)
     if name != found.name:
-        session.connection().execute(
-            update(passkey).where(passkey.c.passkey_id == found.id).values(name=name)
-        )
+        session.execute(update(passkey).where(passkey.c.passkey_id == found.id).values(name=name))
         _record_change(session, Action.PASSKEY_RENAME, owner, found.id, name=name, audit=audit)
 
 
@@ -144,7 +142,7 @@ def remove_all_passkeys(session: Session, owner: Operator, *, audit: AuditContex
 
 
 def _remove(session: Session, owner: Operator, found: Passkey, audit: AuditContext) -> None:
-    result = session.connection().execute(delete(passkey).where(passkey.c.passkey_id == found.id))
+    result = session.execute(delete(passkey).where(passkey.c.passkey_id == found.id))
     if result.rowcount:
         _record_change(
             session, Action.PASSKEY_REMOVE, owner, found.id, name=found.name, audit=audit
@@ -161,7 +159,7 @@ def _get(session: Session, owner: Operator, public_id: str) -> Passkey:
 
 def _load(session: Session, condition: Any) -> list[Passkey]:
     query = _PASSKEYS.select(*passkey.c["rp_id", "credential_id", "public_key", "sign_count"])
-    rows = session.connection().execute(query.where(condition).order_by(passkey.c.passkey_id))
+    rows = session.execute(query.where(condition).order_by(passkey.c.passkey_id))
     return [
         _PASSKEYS.build(
             row, credential=Credential(row.rp_id, row.credential_id, row.public_key, row.sign_count)

@@ -16,7 +16,6 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import webauthn
-from sqlalchemy.orm import Session
 from webauthn import helpers
 from webauthn.helpers import structs
 
@@ -42,6 +41,7 @@ from restante.auth.login.sessions import (
 from restante.auth.rate_limits import limit_sign_in_guesses
 from restante.errors import NotFound
 from restante.permissions.roles import SudoRequired
+from restante.session import Session
 
 MAX_CREDENTIAL_ID_BYTES = 1_023
 MAX_PUBLIC_KEY_BYTES = 2_048

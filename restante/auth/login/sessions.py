@@ -16,7 +16,6 @@ from enum import StrEnum
 from typing import Any, Self
 
 from sqlalchemy import bindparam, delete, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.operators import OPERATORS, Operator, OperatorStatus, select_operators
 from restante.audit.chain import record, record_refusal
@@ -24,6 +23,7 @@ from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.context import context
 from restante.errors import NotFound
 from restante.permissions.roles import PermissionDenied
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader
@@ -121,7 +121,7 @@ def begin_session(
     _require_method(session, method)
     token = new_secret(_SESSION_PREFIX)
     now, session_id = database_now(session), new_id()
-    session.connection().execute(
+    session.execute(
         insert(operator_session).values(
             session_id=session_id,
             token_hash=hash_secret(token),
@@ -151,7 +151,7 @@ def resume_session(session: Session, token: str | None, *, extend: bool = True) 
     if row.expires_at <= now:
         return None
     if extend and now - row.seen_at >= TOUCH_INTERVAL:
-        session.connection().execute(
+        session.execute(
             update(operator_session)
             .where(operator_session.c.session_id == row.session_id)
             .values(
@@ -178,7 +178,7 @@ def end_session(session: Session, token: str | None, *, audit: AuditContext = IN
     if row is None:
         return
     statement = delete(operator_session).where(operator_session.c.session_id == row.session_id)
-    if session.connection().execute(statement).rowcount:
+    if session.execute(statement).rowcount:
         _record(session, Action.SESSION_END, OPERATORS.build(row), row.session_id, audit)
 
 
@@ -195,7 +195,7 @@ def revoke_session(
 ) -> None:
     """End one of an operator's sessions by its `ses_…` id. Raises NotFound if there is none."""
     session_id = decode_id(Prefix.SESSION, public_id)
-    result = session.connection().execute(
+    result = session.execute(
         delete(operator_session).where(
             operator_session.c.session_id == session_id, operator_session.c.operator_id == user.id
         )
@@ -219,12 +219,11 @@ def revoke_all_sessions(
     ]
     if except_id is not None:
         conditions.append(operator_session.c.session_id != except_id)
-    connection = session.connection()
-    result = connection.execute(
+    result = session.execute(
         select(operator_session.c.session_id).where(*conditions).with_for_update()
     )
     ended = sorted(result.scalars())
-    connection.execute(
+    session.execute(
         delete(operator_session).where(
             operator_session.c.session_id.in_(ended),
             operator_session.c.operator_id == user.id,
@@ -254,7 +253,7 @@ def _find_session(session: Session, token: str | None) -> Any:
         .join(operator_session, columns.operator_id == operator.c.operator_id)
         .where(columns.token_hash == hash_secret(token))
     )
-    return session.connection().execute(query).one_or_none()
+    return session.execute(query).one_or_none()
 
 
 def _may_use_session(session: Session, row: Any) -> bool:
@@ -313,7 +312,7 @@ def switch_operator(
 
 def _update_with_new_token(session: Session, signed_in: SignedIn, **values: Any) -> str:
     token = new_secret(_SESSION_PREFIX)
-    result = session.connection().execute(
+    result = session.execute(
         update(operator_session)
         .where(
             operator_session.c.session_id == signed_in.session_id,
@@ -351,7 +350,7 @@ def reauthorize_watchers(session: Session, watchers: Collection[Watcher]) -> set
     if not ids:
         return set()
     values = {"sessions": ids, "now": database_now(session)}
-    rows = session.connection().execute(_LIVE_SESSIONS, values)
+    rows = session.execute(_LIVE_SESSIONS, values)
     live = {Watcher(row.session_id, row.tenant_id, row.role) for row in rows}
     return live.intersection(watchers)
 

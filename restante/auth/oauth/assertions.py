@@ -21,11 +21,11 @@ from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from cryptography.hazmat.primitives.hashes import SHA256, SHA512
 from sqlalchemy import insert
 from sqlalchemy.exc import IntegrityError
-from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import AuthenticatedClient, load_live_credentials, parse_client_id
 from restante.auth.access_tokens import parse_json_object
 from restante.auth.signatures.jwk import Algorithm, PublicKey, parse_jwk, thumbprint
+from restante.session import Session
 from restante.storage.clock import database_now, from_unix_time, to_unix_time
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.auth import used_assertion
@@ -218,7 +218,7 @@ def _require_timestamp(value: object) -> float:
 
 def _consume_jti(session: Session, principal_id: bytes, jti: str, *, expires_at: float) -> bool:
     try:
-        session.connection().execute(
+        session.execute(
             insert(used_assertion).values(
                 principal_id=principal_id,
                 jti_hash=hash_secret(jti),

@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from sqlalchemy import insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
@@ -25,6 +24,7 @@ from restante.auth.oauth.consent import Approval
 from restante.auth.oauth.device_flow import NO_SCOPES_LEFT, find_remaining_scopes, sanitize_text
 from restante.auth.oauth.redirect_uris import parse_redirect_uri
 from restante.auth.oauth.refresh_tokens import ApprovedDevice, LoginGrant, create_family
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.auth import authorization_code
@@ -60,7 +60,7 @@ def save_code(session: Session, code: str, approval: Approval, *, code_challenge
     """Store the code of an approved login. `code_challenge` is an S256 challenge (RFC 7636)."""
     client, audience = approval.request.client, approval.request.audience
     source = get_document_host(client.client_id) or client.client_id
-    session.connection().execute(
+    session.execute(
         insert(authorization_code).values(
             code_hash=hash_secret(code),
             client=client.client_id,
@@ -83,7 +83,7 @@ def lock_code(
 ) -> StoredCode | None:
     """Lock a code that this client can redeem. For any other code, audit why and return None."""
     query = select(authorization_code).where(authorization_code.c.code_hash == hash_secret(code))
-    row = session.connection().execute(query.with_for_update()).one_or_none()
+    row = session.execute(query.with_for_update()).one_or_none()
     if row is None:
         record_code_denial(session, None, "unknown", audit=audit)
         return None
@@ -126,7 +126,7 @@ def redeem_code(
         description=code.description,
     )
     grant = create_family(session, login, now=database_now(session))
-    session.connection().execute(
+    session.execute(
         update(authorization_code)
         .where(authorization_code.c.code_hash == code.code_hash)
         .values(family_id=grant.family_id)

@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from sqlalchemy.orm import Session
-
 from restante.accounts.grants import get_grants
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
@@ -21,6 +19,7 @@ from restante.auth.oauth.redirect_uris import parse_redirect_uri
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
 from restante.permissions.token_scopes import MAX_SCOPES, InvalidScope, expand_grants
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 
 MAX_OFFERED_SCOPES = 200

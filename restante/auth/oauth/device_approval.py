@@ -17,7 +17,6 @@ from enum import StrEnum
 from typing import Protocol
 
 from sqlalchemy import func, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import Client, ClientStatus, find_client
 from restante.accounts.grants import get_grants
@@ -34,6 +33,7 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission, require
 from restante.permissions.scopes import Scope
 from restante.permissions.token_scopes import InvalidScope, expand_grants, scopes_for_token
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.loading import RowLoader
@@ -162,7 +162,7 @@ def find_device_request(
     query = _REQUESTS.select(device.c.tenant_id, device.c.status, device.c.decided_by).where(
         device.c.user_code_hash.in_(get_user_codes(session).hashes(user_code))
     )
-    row = session.connection().execute(query.with_for_update()).one_or_none()
+    row = session.execute(query.with_for_update()).one_or_none()
     # Read the clock in every case, so that timing does not reveal whether the code exists.
     now = database_now(session)
     if row is None or not _is_visible(row, operator, now):
@@ -261,7 +261,7 @@ def deny(
 def _save_decision(
     session: Session, request: DeviceRequest, operator: Operator, decision: Decision
 ) -> DeviceRequest:
-    session.connection().execute(
+    session.execute(
         update(device)
         .where(device.c.device_code_hash == request.code_hash, device.c.status == "pending")
         .values(
@@ -383,7 +383,7 @@ def list_agent_choices(
     )
     if search:
         query = query.where(func.lower(principal.c.name).contains(search.lower(), autoescape=True))
-    rows = session.connection().execute(query.order_by(principal.c.name).limit(limit + 1)).all()
+    rows = session.execute(query.order_by(principal.c.name).limit(limit + 1)).all()
     agents = [
         AgentChoice(encode_id(Prefix.AGENT, row.principal_id), row.name) for row in rows[:limit]
     ]
@@ -392,18 +392,14 @@ def list_agent_choices(
 
 def _count_logins(session: Session, principal_id: bytes) -> tuple[int, datetime | None]:
     family = refresh_family.c
-    row = (
-        session.connection()
-        .execute(
-            select(func.count(), func.max(family.refreshed_at))
-            .select_from(refresh_family)
-            .join(credential, credential.c.credential_id == family.family_id)
-            .where(
-                family.principal_id == principal_id,
-                credential.c.revoked_at.is_(None),
-                family.expires_at > database_now(session),
-            )
+    row = session.execute(
+        select(func.count(), func.max(family.refreshed_at))
+        .select_from(refresh_family)
+        .join(credential, credential.c.credential_id == family.family_id)
+        .where(
+            family.principal_id == principal_id,
+            credential.c.revoked_at.is_(None),
+            family.expires_at > database_now(session),
         )
-        .one()
-    )
+    ).one()
     return row[0], row[1]

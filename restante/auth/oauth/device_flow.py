@@ -12,7 +12,6 @@ from enum import StrEnum
 from typing import Any, Protocol
 
 from sqlalchemy import insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.grants import filter_granted
 from restante.audit.chain import record
@@ -23,6 +22,7 @@ from restante.auth.oauth.refresh_tokens import ApprovedDevice, LoginGrant, creat
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, Scope, parse_scope, parse_scopes
 from restante.permissions.token_scopes import MAX_SCOPES, InvalidScope, split_scopes
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import principal
@@ -98,7 +98,7 @@ def start_device_login(
     codes = get_user_codes(session)
     device_code, user_code = new_secret(_PREFIX), codes.make()
     now = database_now(session)
-    session.connection().execute(
+    session.execute(
         insert(device).values(
             device_code_hash=hash_secret(device_code),
             user_code_hash=codes.hashed(user_code),
@@ -126,9 +126,8 @@ def poll_device_login(
 
     The caller must commit in either case, because the time of the poll is recorded.
     """
-    connection = session.connection()
     is_this_device = device.c.device_code_hash == hash_secret(device_code)
-    row = connection.execute(select(device).where(is_this_device).with_for_update()).one_or_none()
+    row = session.execute(select(device).where(is_this_device).with_for_update()).one_or_none()
     now = database_now(session)
     if row is None:
         return _refuse_code(session, client, "unknown", audit)
@@ -142,16 +141,16 @@ def poll_device_login(
     wait = timedelta(seconds=row.interval_seconds)
     if row.polled_at is not None and now - row.polled_at < wait:
         longer_interval = min(row.interval_seconds + SLOW_DOWN_SECONDS, _MAX_INTERVAL_SECONDS)
-        connection.execute(
+        session.execute(
             update(device)
             .where(is_this_device)
             .values(polled_at=now, interval_seconds=longer_interval)
         )
         return DevicePollError.SLOW_DOWN
     if row.status == "pending":
-        connection.execute(update(device).where(is_this_device).values(polled_at=now))
+        session.execute(update(device).where(is_this_device).values(polled_at=now))
         return DevicePollError.PENDING
-    redeemed = connection.execute(
+    redeemed = session.execute(
         update(device).where(is_this_device, device.c.status == "approved").values(status="spent")
     )
     scopes = find_remaining_scopes(session, row)
@@ -186,17 +185,13 @@ def find_remaining_scopes(session: Session, row: ApprovedDeviceRow) -> frozenset
 
 
 def _find_active_agent(session: Session, client: str) -> Any:
-    return (
-        session.connection()
-        .execute(
-            select(principal.c.principal_id, principal.c.tenant_id).where(
-                principal.c.principal_id == (decode_id(Prefix.AGENT, client) or bytes(16)),
-                principal.c.kind == PrincipalKind.AGENT.value,
-                principal.c.status == "active",
-            )
+    return session.execute(
+        select(principal.c.principal_id, principal.c.tenant_id).where(
+            principal.c.principal_id == (decode_id(Prefix.AGENT, client) or bytes(16)),
+            principal.c.kind == PrincipalKind.AGENT.value,
+            principal.c.status == "active",
         )
-        .one_or_none()
-    )
+    ).one_or_none()
 
 
 def validate_login_scopes(requested_scope: str | None) -> str | None:

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 
 import orjson
 from sqlalchemy import delete, insert
-from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import list_client_logins, revoke_logins
 from restante.accounts.names import check_name
@@ -20,6 +19,7 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.auth.oauth.redirect_uris import matches_redirect_uri, parse_redirect_uri
 from restante.errors import NotFound, ValidationFailed
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader, as_public_id
@@ -66,7 +66,7 @@ def register_client(
         except ValueError as error:
             raise ValidationFailed.at(f"/redirect_uris/{index}", str(error)) from None
     raw_id = new_id()
-    session.connection().execute(
+    session.execute(
         insert(oauth_client).values(
             client_id=raw_id,
             name=name,
@@ -112,12 +112,12 @@ def delete_registered_client(session: Session, client_id: str, *, audit: AuditCo
     Raises:
         NotFound: No registered client has this id.
     """
-    client, connection = find_registered_client(session, client_id), session.connection()
+    client = find_registered_client(session, client_id)
     if client is None:
         raise NotFound(f"No client has the ID {client_id!r}. Run `restante client list`.")
     raw_id = decode_id(Prefix.CLIENT, client_id)
-    connection.execute(delete(oauth_client).where(oauth_client.c.client_id == raw_id))
-    connection.execute(delete(authorization_code).where(authorization_code.c.client == client_id))
+    session.execute(delete(oauth_client).where(oauth_client.c.client_id == raw_id))
+    session.execute(delete(authorization_code).where(authorization_code.c.client == client_id))
     record(session, None, audit, Action.CLIENT_REMOVE, client_id, reason=client.name)
     logins = list_client_logins(session, client_id)
     return len(revoke_logins(session, logins, f"of the deleted client {client_id}", audit=audit))

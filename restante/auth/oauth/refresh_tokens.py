@@ -17,7 +17,6 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from sqlalchemy import delete, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.approved_logins import DEVICE
 from restante.accounts.grants import filter_granted
@@ -29,6 +28,7 @@ from restante.auth.denials import record_token_denial
 from restante.crypto import derive_key
 from restante.permissions.scopes import Scope, parse_scope, parse_scopes
 from restante.permissions.token_scopes import InvalidScope, drop_foreign_scopes, split_scopes
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.prune import BATCH_SIZE
@@ -92,9 +92,8 @@ class RefreshTokens:
 
 def create_family(session: Session, login: ApprovedDevice, *, now: datetime) -> LoginGrant:
     """Create a token family, and return it with its first refresh token."""
-    connection = session.connection()
     family_id = new_id()
-    connection.execute(
+    session.execute(
         insert(credential).values(
             credential_id=family_id,
             principal_id=login.principal_id,
@@ -103,7 +102,7 @@ def create_family(session: Session, login: ApprovedDevice, *, now: datetime) -> 
             created_at=now,
         )
     )
-    connection.execute(
+    session.execute(
         insert(refresh_family).values(
             family_id=family_id,
             principal_id=login.principal_id,
@@ -121,7 +120,7 @@ def create_family(session: Session, login: ApprovedDevice, *, now: datetime) -> 
         )
     )
     first_token = new_secret(_PREFIX)
-    connection.execute(
+    session.execute(
         insert(refresh_token).values(
             token_hash=hash_secret(first_token),
             family_id=family_id,
@@ -164,13 +163,12 @@ def rotate_refresh_token(
             longer granted. The token stays unused.
         InvalidTarget: The login was approved for another audience. The token stays unused.
     """
-    connection = session.connection()
     presented_hash = hash_secret(presented)
     family = _lock_family(session, presented_hash)
     if family is None:
         record_token_denial(session, client, "unknown refresh token", audit=audit)
         return None
-    token = connection.execute(
+    token = session.execute(
         select(refresh_token).where(refresh_token.c.token_hash == presented_hash)
     ).one()
     now = database_now(session)
@@ -229,13 +227,12 @@ def rotate_refresh_token(
 
 def _lock_family(session: Session, token_hash: bytes) -> Any:
     """Lock the credential of the token's family, which serialises concurrent refreshes."""
-    connection = session.connection()
-    family_id = connection.execute(
+    family_id = session.execute(
         select(refresh_token.c.family_id).where(refresh_token.c.token_hash == token_hash)
     ).scalar()
     if family_id is None:
         return None
-    revoked = connection.execute(
+    revoked = session.execute(
         select(credential.c.revoked_at)
         .where(credential.c.credential_id == family_id)
         .with_for_update()
@@ -251,14 +248,14 @@ def find_family(session: Session, family_id: bytes) -> Any:
         .join(principal, principal.c.principal_id == refresh_family.c.principal_id)
         .where(refresh_family.c.family_id == family_id)
     )
-    return session.connection().execute(query).one_or_none()
+    return session.execute(query).one_or_none()
 
 
 def _is_within_grace(session: Session, token: Any, now: datetime) -> bool:
     """Return whether the token was used within the grace period and its successor is unused."""
     if token.child_hash is None or now - token.used_at > REUSE_GRACE:
         return False
-    child = session.connection().execute(
+    child = session.execute(
         select(refresh_token.c.token_hash).where(
             refresh_token.c.token_hash == token.child_hash, refresh_token.c.used_at.is_(None)
         )
@@ -289,16 +286,15 @@ def _replace_token(
     family: Any,
     now: datetime,
 ) -> str | None:
-    connection = session.connection()
     child = tokens.derive_child(presented)
-    result = connection.execute(
+    result = session.execute(
         update(refresh_token)
         .where(refresh_token.c.token_hash == token.token_hash, refresh_token.c.used_at.is_(None))
         .values(used_at=now, child_hash=hash_secret(child))
     )
     if not result.rowcount:
         return None
-    connection.execute(
+    session.execute(
         insert(refresh_token).values(
             token_hash=hash_secret(child),
             family_id=family.family_id,
@@ -307,7 +303,7 @@ def _replace_token(
             expires_at=min(now + IDLE_LIFETIME, family.expires_at),
         )
     )
-    connection.execute(
+    session.execute(
         update(refresh_family)
         .where(refresh_family.c.family_id == family.family_id)
         .values(refreshed_at=now)
@@ -321,9 +317,8 @@ FAMILY_RETENTION = timedelta(days=7)
 
 def prune_families(session: Session) -> int:
     """Delete a batch of families that expired over a week ago, and return how many."""
-    connection = session.connection()
     cutoff = database_now(session) - FAMILY_RETENTION
-    result = connection.execute(
+    result = session.execute(
         select(refresh_family.c.family_id)
         .where(refresh_family.c.expires_at < cutoff)
         .order_by(refresh_family.c.expires_at)
@@ -331,8 +326,6 @@ def prune_families(session: Session) -> int:
     )
     expired_ids = result.scalars().all()
     if expired_ids:
-        connection.execute(delete(credential).where(credential.c.credential_id.in_(expired_ids)))
-        connection.execute(
-            delete(refresh_family).where(refresh_family.c.family_id.in_(expired_ids))
-        )
+        session.execute(delete(credential).where(credential.c.credential_id.in_(expired_ids)))
+        session.execute(delete(refresh_family).where(refresh_family.c.family_id.in_(expired_ids)))
     return len(expired_ids)

@@ -15,7 +15,6 @@ from datetime import datetime
 from typing import Any
 
 from sqlalchemy import insert, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.accounts.grants import filter_granted
@@ -30,6 +29,7 @@ from restante.auth.oauth.refresh_tokens import find_family
 from restante.auth.server_keys import TokenKeys
 from restante.errors import Unauthenticated
 from restante.permissions.scopes import Scope, parse_scopes
+from restante.session import Session
 from restante.storage.clock import database_now, from_unix_time, to_unix_time
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import credential
@@ -89,7 +89,7 @@ def _is_owner(holder: TokenHolder, principal_id: bytes, family: Any) -> bool:
 
 def _find_refresh_token(session: Session, token: str) -> StoredRefreshToken | None:
     query = select(refresh_token).where(refresh_token.c.token_hash == hash_secret(token))
-    row = session.connection().execute(query).one_or_none()
+    row = session.execute(query).one_or_none()
     family = None if row is None else find_family(session, row.family_id)
     if row is None or family is None:
         return None
@@ -192,9 +192,7 @@ def _revoke_push_token(
 ) -> bytes | None:
     """Revoke the credential of an A2A push token if the holder created it, and return its owner."""
     is_this_credential = credential.c.credential_id == push_claims.credential_id
-    parent_id = session.connection().scalar(
-        select(credential.c.parent_id).where(is_this_credential)
-    )
+    parent_id = session.scalar(select(credential.c.parent_id).where(is_this_credential))
     if parent_id is None or not owns_claims(
         session, holder, replace(push_claims, credential_id=parent_id)
     ):
@@ -212,8 +210,7 @@ def _audit_by_claims(session: Session, claims: Claims, reason: str, *, audit: Au
 
 def _revoke_access_token(session: Session, claims: Claims) -> bool:
     """Revoke one access token, and return False if it was already revoked."""
-    connection = session.connection()
-    existing = connection.execute(
+    existing = session.execute(
         select(revoked_token.c.token_id).where(
             revoked_token.c.principal_id == claims.principal_id,
             revoked_token.c.token_id == claims.token_id,
@@ -223,7 +220,7 @@ def _revoke_access_token(session: Session, claims: Claims) -> bool:
         return False
     expires_at = from_unix_time(claims.expires_at)
     with retry_on_duplicate():
-        connection.execute(
+        session.execute(
             insert(revoked_token).values(
                 principal_id=claims.principal_id, token_id=claims.token_id, expires_at=expires_at
             )

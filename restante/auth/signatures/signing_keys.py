@@ -14,7 +14,6 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from sqlalchemy import Select, insert, or_, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.names import find_client_tenant_id
 from restante.audit.chain import record
@@ -29,6 +28,7 @@ from restante.auth.signatures.jwk import (
 )
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.errors import NotFound, TooManyKeys, ValidationFailed
+from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.loading import RowLoader, as_public_id
@@ -118,9 +118,9 @@ class SigningKeys:
 
     def load_verifying_keys(self, session: Session, principal_id: bytes) -> dict[str, VerifyingKey]:
         """Return an agent's live keys by id, with shared secrets decrypted."""
-        started_at = session.connection().execute(select(incarnation.c.started_at)).scalar()
+        started_at = session.execute(select(incarnation.c.started_at)).scalar()
         since, now = nonces_recorded_since(started_at), database_now(session)
-        rows = session.connection().execute(
+        rows = session.execute(
             _select_live(principal_id, now).add_columns(signing_key.c.secret_encrypted)
         )
         keys = {}
@@ -155,14 +155,13 @@ def revoke_key(
     session: Session, principal_id: bytes, *, key_id: bytes, audit: AuditContext = IN_PROCESS
 ) -> datetime:
     """Revoke a key and return when it was first revoked. Raises NotFound if it is not the agent's."""
-    connection = session.connection()
     conditions = (signing_key.c.key_id == key_id, signing_key.c.principal_id == principal_id)
-    result = connection.execute(
+    result = session.execute(
         update(signing_key)
         .where(*conditions, signing_key.c.revoked_at.is_(None))
         .values(revoked_at=database_now(session))
     )
-    revoked_at: datetime | None = connection.execute(
+    revoked_at: datetime | None = session.execute(
         select(signing_key.c.revoked_at).where(*conditions)
     ).scalar()
     if revoked_at is None:
@@ -189,7 +188,7 @@ def _insert_key(
     expires_at = None if lifetime is None else now + lifetime
     tenant_id = find_client_tenant_id(session, principal_id)
     record(session, tenant_id, audit, Action.SIGNING_KEY_CREATE, key_id)
-    session.connection().execute(
+    session.execute(
         insert(signing_key).values(
             key_id=raw_id,
             principal_id=principal_id,
@@ -207,7 +206,7 @@ def _lock_and_check_limit(session: Session, principal_id: bytes) -> datetime:
     """Lock the agent, raise TooManyKeys if it is at its limit, and return the current time."""
     lock_principal(session, principal_id)
     now = database_now(session)
-    if len(session.connection().execute(_select_live(principal_id, now)).all()) >= MAX_LIVE_KEYS:
+    if len(session.execute(_select_live(principal_id, now)).all()) >= MAX_LIVE_KEYS:
         raise TooManyKeys
     return now
 

@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from sqlalchemy.exc import IntegrityError
-from sqlalchemy.orm import Session
 
 from restante.auth.signatures.base import (
     ParsedSignature,
@@ -41,6 +40,7 @@ from restante.auth.signatures.errors import (
     SignatureWindowTooLong,
 )
 from restante.auth.signatures.jwk import VerifyingKey
+from restante.session import Session
 from restante.storage.clock import from_unix_time
 from restante.storage.group_commit import GroupCommitter
 from restante.storage.ids import Prefix, decode_id

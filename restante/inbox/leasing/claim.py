@@ -12,7 +12,6 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 
 from sqlalchemy import func, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.throttle import lock_throttles, save_throttle
 from restante.errors import CursorGone
@@ -30,6 +29,7 @@ from restante.instrumentation import EngineMetric, record_metric
 from restante.lifecycle import LockedEvent, State, Trigger, has_passed
 from restante.notifications.notify import notify
 from restante.permissions.principal import AnsweredByPeople, Principal, Project
+from restante.session import Session
 from restante.storage.clock import clock_offset
 from restante.storage.group_commit import RunSeparately
 from restante.storage.mysql.statements import CompiledStatement, as_range

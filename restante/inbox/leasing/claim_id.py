@@ -19,7 +19,6 @@ from functools import lru_cache
 from typing import Any, Protocol
 
 from sqlalchemy import ColumnElement, LargeBinary, Select, bindparam, cast, delete, select
-from sqlalchemy.orm import Session
 
 from restante.inbox import indexes
 from restante.inbox.envelope import EventFieldsRow, serialize_event, timestamp_json
@@ -27,6 +26,7 @@ from restante.inbox.page_size import fit_page, stored_size
 from restante.lifecycle import State
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
@@ -119,7 +119,7 @@ def delete_claim_id(session: Session, key: ClaimKey) -> None:
     """Delete the record of a claim that got no events."""
     recipient_id, ref = key
     statement = delete(claim_record).filter_by(recipient_id=recipient_id, claim_ref=ref)
-    session.connection().execute(statement)
+    session.execute(statement)
 
 
 def load_live_events(
@@ -168,7 +168,7 @@ def list_live_claims(
         live = live.where((rank > after[0]) | ((rank == after[0]) & (number > after[1])))
     size = stored_size(event_content.c.envelope, event_content.c.progress)
     sizes = live.with_only_columns(rank, number, agent_inbox.c.payload_bytes, size)
-    rows = session.connection().execute(sizes.limit(limit + 1)).all()
+    rows = session.execute(sizes.limit(limit + 1)).all()
     fitting = fit_page(rows[:limit], lambda row: row.payload_bytes + row.size)
     page, next_token = pagination.paginate(
         session, list_key, rows, len(fitting), lambda row: [row.rank, row.sequence_number]
@@ -206,7 +206,7 @@ def _load(session: Session, statement: Select[Any], now: datetime) -> list[bytes
             lease_end=row.claim_expires_at,
             now=now,
         )
-        for row in session.connection().execute(statement)
+        for row in session.execute(statement)
     ]
 
 

@@ -14,12 +14,12 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from sqlalchemy import Select, bindparam, select
-from sqlalchemy.orm import Session
 
 from restante.inbox import indexes, locks
 from restante.inbox.rows import IS_LISTED, select_by_pk
 from restante.lifecycle import LockedEvent, State
 from restante.permissions.principal import Project
+from restante.session import Session
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, queue_entry
 

@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from typing import Any
 
 from sqlalchemy import bindparam
-from sqlalchemy.orm import Session
 
 from restante.errors import ValidationFailed
 from restante.inbox import indexes, locks, transitions
@@ -21,6 +20,7 @@ from restante.inbox.summary import check_cursor, refresh_summary
 from restante.lifecycle import TRANSITIONS, Trigger
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage.tables.inbox import agent_inbox, queue_entry
 
 MAX_EVENTS = 1_000
@@ -69,13 +69,12 @@ def _find_candidates(
     session: Session, recipient_id: bytes, projects: Sequence[Project], through: int
 ) -> list[Any]:
     """Find the events to complete in sequence order, without locks. Reads one index range per rank."""
-    connection = session.connection()
     found: list[Any] = []
     for project in projects:
         for state in TRANSITIONS[Trigger.COMMIT].sources:
             params = {"recipient": recipient_id, "project": project.id, "state_is": state.value}
             for rank, _ in iter_ranks(session, recipient_id, project.id, state):
-                found += connection.execute(
+                found += session.execute(
                     _PENDING_ROWS, {**params, "rank_is": rank, "through": through}
                 )
     return sorted(found, key=lambda row: row.sequence_number)

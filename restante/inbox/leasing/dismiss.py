@@ -6,13 +6,13 @@ from typing import Any
 
 import orjson
 from sqlalchemy import bindparam
-from sqlalchemy.orm import Session
 
 from restante.inbox import indexes, locks, reports, rows
 from restante.inbox.leasing.commit import complete_unclaimed
 from restante.lifecycle import State
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage.tables.inbox import event_content, queue_entry
 
 SEARCH_LIMITS = (10, 1_000)
@@ -31,7 +31,7 @@ def dismiss_report(
     """
     values = {"recipient": agent.id, "project": agent.require(ScopeAction.CLAIM, project).id}
     for limit in SEARCH_LIMITS:
-        newest = session.connection().execute(_NEWEST, values | {"max_rows": limit}).all()
+        newest = session.execute(_NEWEST, values | {"max_rows": limit}).all()
         for row in newest:
             if _is_report(session, row, event_id, status):
                 complete_unclaimed(session, agent, [row])

@@ -12,7 +12,6 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from sqlalchemy import bindparam, case
-from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
 from restante.inbox import locks, ordering, rows
@@ -21,6 +20,7 @@ from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.lifecycle import LockedEvent
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage.clock import clock_offset, database_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content

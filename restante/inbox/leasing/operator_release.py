@@ -9,14 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from sqlalchemy.orm import Session
-
 from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
 from restante.inbox import locks, transitions
 from restante.lifecycle import Trigger, check_fence
 from restante.permissions.roles import Permission
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 
 MAX_LEASES = 200

@@ -12,12 +12,12 @@ from collections.abc import Collection, Iterable, Sequence
 
 import orjson
 from sqlalchemy import bindparam
-from sqlalchemy.orm import Session
 
 from restante.inbox.envelope import EventOptions
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.rows import join_content, select_by_event_id
 from restante.lifecycle import LockedEvent, State, Status
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content

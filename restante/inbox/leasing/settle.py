@@ -12,7 +12,6 @@ from datetime import datetime, timedelta
 from typing import NamedTuple, Required, TypedDict
 
 from sqlalchemy import bindparam, update
-from sqlalchemy.orm import Session
 
 from restante import lifecycle
 from restante.context import MAX_CLAIM_SECONDS, context
@@ -30,6 +29,7 @@ from restante.instrumentation import EngineMetric, record_metric_now
 from restante.lifecycle import STATUS_BY_STATE, LockedEvent, StaleReason, State, Status, Trigger
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante.storage.group_commit import Postponed, RunSeparately
 from restante.storage.ids import Prefix, encode_id
@@ -347,7 +347,7 @@ def _renew(session: Session, settlement: Renew, row: LockedEvent, now: datetime)
 def release_consumer(session: Session, agent: Principal, consumer: str) -> int:
     """Release all events that one consumer has claimed, and return how many there were."""
     projects = [p.id for p in agent.require_any(ScopeAction.CLAIM)]
-    held = session.connection().execute(
+    held = session.execute(
         indexes.select_events(
             lease_entry, agent_inbox.c.event_id, agent_inbox.c.claim_generation
         ).where(

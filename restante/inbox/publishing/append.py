@@ -13,13 +13,13 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, select, update
-from sqlalchemy.orm import Session
 
 from restante.cooperation import cooperative
 from restante.inbox import indexes, ordering
 from restante.inbox.publishing.publication import NewEvent
 from restante.lifecycle import State
 from restante.notifications.notify import NO_PROJECT, notify
+from restante.session import Session
 from restante.storage.mysql.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, event_copy, inbox
 from restante.storage.transaction import may_wait

@@ -39,7 +39,6 @@ from sqlalchemy import (
     select,
     update,
 )
-from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.errors import InboxFull
@@ -47,6 +46,7 @@ from restante.inbox.indexes import select_in_states
 from restante.inbox.publishing.append import LockedInboxRow
 from restante.inbox.summary import IN_FLIGHT_CAP
 from restante.lifecycle import PENDING_STATES
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.session import FastSession
@@ -205,7 +205,7 @@ class Capacity:
         claimed, elsewhere = _query(self._session, _CLAIMED_AND_ELSEWHERE, backlog, IN_FLIGHT_CAP)
         if elsewhere < IN_FLIGHT_CAP:
             values = {"owner": backlog.owner_id, "bound": pending + claimed + elsewhere}
-            self._session.connection().execute(_SET_BOUND, values)
+            self._session.execute(_SET_BOUND, values)
         if elsewhere:  # Otherwise another project's backlog would cause a count at every publish.
             self._remember(backlog, pending + claimed)
 
@@ -241,7 +241,7 @@ def add_scheduled(session: Session, counts: Mapping[bytes, int]) -> None:
 
 
 def _add(session: Session, counter: ColumnElement[int], counts: Mapping[bytes, int]) -> None:
-    session.connection().execute(
+    session.execute(
         update(inbox).where(_IS_INBOX).values({counter: counter + bindparam("added")}),
         [{"owner": owner_id, "added": added} for owner_id, added in sorted(counts.items())],
     )
@@ -255,7 +255,7 @@ def _count(session: Session, backlog: Backlog, limit: int) -> int:
 
 def _query(session: Session, counts: Executable, backlog: Backlog, cap: int) -> Sequence[int]:
     values = {"owner": backlog.owner_id, "project": backlog.project_id, "max_rows": cap}
-    return session.connection().execute(counts, values).one()
+    return session.execute(counts, values).one()
 
 
 def _capped_count(rows: Select[int]) -> Select[int]:

@@ -14,7 +14,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import NAME_INDEX_HINT, ClientStatus
 from restante.accounts.projects import map_receiving_scopes
@@ -23,6 +22,7 @@ from restante.inbox.page_size import ITEM_OVERHEAD_BYTES
 from restante.inbox.publishing.reachability import get_presences
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage import pagination
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.pagination import Page
@@ -81,17 +81,16 @@ def _scan(
     session: Session, producer: Principal, query: DirectoryQuery, position: str | None
 ) -> Iterator[tuple[bytes, DirectoryEntry | None]]:
     """Yield the id of each agent after `position`, with its entry if the query selects it."""
-    connection = session.connection()
     slugs = [project.slug for project in producer.allowed_projects(ScopeAction.PUBLISH)]
     agents = _AGENTS.where(principal.c.tenant_id == producer.tenant_id)
     after = None
     if position is not None:
-        after = connection.execute(
+        after = session.execute(
             select(principal.c.name).where(principal.c.principal_id == bytes.fromhex(position))
         ).scalar()
     while True:
         batch = agents if after is None else agents.where(principal.c.name > after)
-        rows = connection.execute(batch).all()
+        rows = session.execute(batch).all()
         granted = _load_granted_slugs(session, [row.principal_id for row in rows], slugs)
         for row in rows:
             own = granted[row.principal_id]
@@ -115,7 +114,7 @@ def _load_granted_slugs(
     granted: defaultdict[bytes, set[str]] = defaultdict(set)
     # With the scopes in the query, the database could start from every tenant's grants.
     slug_by_scope = map_receiving_scopes(slugs)
-    for agent_id, scope in session.connection().execute(
+    for agent_id, scope in session.execute(
         select(granted_scope).where(granted_scope.c.principal_id.in_(agent_ids))
     ):
         if scope in slug_by_scope:

@@ -12,12 +12,12 @@ from typing import Any, NamedTuple
 
 import orjson
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
 from restante.errors import NotFound
 from restante.inbox import rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.publication import hash_key
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.inbox import event_correlation
 
@@ -56,7 +56,7 @@ def _load_followed(session: Session, event_ids: list[bytes]) -> dict[bytes, Conv
     """Return the conversation of each of these events that is a follow-up, by event id."""
     if not event_ids:
         return {}
-    found = session.connection().execute(
+    found = session.execute(
         select(event_correlation).where(event_correlation.c.event_id.in_(event_ids))
     )
     return {

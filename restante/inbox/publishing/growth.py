@@ -9,7 +9,6 @@ from collections.abc import Collection, Sequence
 from functools import partial
 
 from sqlalchemy import func, select, tuple_
-from sqlalchemy.orm import Session
 
 from restante.inbox.publishing.prepare import EventBatch
 from restante.inbox.publishing.publication import NewEvent
@@ -17,6 +16,7 @@ from restante.inbox.rows import select_by_event_id
 from restante.lifecycle import PENDING_STATES, State
 from restante.permissions.principal import Principal
 from restante.quotas.volume import Growth
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.inbox import agent_inbox, scheduled_event, supersede_key
 
@@ -37,7 +37,7 @@ def sum_dropped_payloads(session: Session, agent: Principal, acked_ids: Collecti
     query = select_by_event_id(func.sum(agent_inbox.c.payload_bytes)).where(
         agent_inbox.c.event_id.in_(acked_ids), agent_inbox.c.project_id.not_in(keeping)
     )
-    return int(session.connection().scalar(query) or 0)
+    return int(session.scalar(query) or 0)
 
 
 def _count_superseded(session: Session, newer: Sequence[NewEvent]) -> int:
@@ -56,4 +56,4 @@ def _count_superseded(session: Session, newer: Sequence[NewEvent]) -> int:
             expiry.is_(None) | (expiry > database_now(session)),
         )
     )
-    return len(newer) - len(keys) + session.connection().execute(older).scalar_one()
+    return len(newer) - len(keys) + session.execute(older).scalar_one()

@@ -13,13 +13,13 @@ from typing import NamedTuple
 
 import orjson
 from sqlalchemy import bindparam, select, union_all
-from sqlalchemy.orm import Session
 
 from restante.inbox.failures import Failure, FailureOutcome
 from restante.inbox.publishing.follow_ups import ConversationKey, can_follow_up, find_conversations
 from restante.inbox.publishing.publication import NewEvent, Publication, hash_key
 from restante.inbox.rows import join_content, select_by_event_id
 from restante.permissions.principal import Principal, PrincipalKind, Project
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import (

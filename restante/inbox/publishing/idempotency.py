@@ -22,7 +22,6 @@ from typing import Any, NamedTuple, Protocol
 import orjson
 from sqlalchemy import bindparam, select, update
 from sqlalchemy.exc import OperationalError
-from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.errors import IdempotencyInFlight, IdempotencyKeyReused, NotFound, ValidationFailed
@@ -37,6 +36,7 @@ from restante.inbox.publishing.publication import (
 )
 from restante.lifecycle import State
 from restante.permissions.principal import Principal
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.mysql.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.inbox import idempotency_key, publication_key
@@ -93,7 +93,7 @@ def find_duplicates(
         publication_key.c.recipient_id.in_(sorted(set().union(*recipients_by_key.values()))),
         publication_key.c.key_hash.in_(sorted(recipients_by_key)),
     )
-    found = map(PublicationKeyRow._make, session.connection().execute(query))
+    found = map(PublicationKeyRow._make, session.execute(query))
     return {(row.recipient_id, row.key_hash): row for row in found}
 
 
@@ -303,7 +303,7 @@ def _update(
     values: dict[str, Any] = {"result_ids": orjson.dumps(result)}
     if latest_at is not None:
         values["expires_at"] = latest_at + _key_lifetime(session)
-    session.connection().execute(
+    session.execute(
         update(idempotency_key)
         .where(
             idempotency_key.c.principal_id == principal_id, idempotency_key.c.key_hash == key_hash

@@ -14,7 +14,6 @@ from typing import Any
 
 import orjson
 from sqlalchemy import select
-from sqlalchemy.orm import Session
 
 from restante.accounts.grants import get_grants
 from restante.accounts.names import MAX_NAME_LENGTH, NO_CONTROLS_MESSAGE, has_no_controls
@@ -27,7 +26,7 @@ from restante.inbox.publishing.recipients import report_addresses_as_given, reso
 from restante.permissions.principal import CLIENT_KINDS, Principal
 from restante.permissions.scopes import SLUG
 from restante.permissions.token_scopes import expand_grants
-from restante.storage.application import join_transaction
+from restante.storage.application import AnySession, join_transaction
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tenant_status import not_suspended
@@ -47,7 +46,7 @@ class Message:
 
 
 def publish(
-    session: Session, producer: Principal, messages: Sequence[Message | Publication]
+    session: AnySession, producer: Principal, messages: Sequence[Message | Publication]
 ) -> list[Published]:
     """Publish events as part of the application's transaction.
 
@@ -84,7 +83,7 @@ def publish(
         return publish_resolved(session, producer, [_resolve(item, agent_ids) for item in messages])
 
 
-def producer_of(session: Session, public_id: str) -> Principal:
+def producer_of(session: AnySession, public_id: str) -> Principal:
     """Load the service or agent that an application publishes as.
 
     The result is a snapshot of its grants, so call this again in every transaction.
@@ -97,12 +96,11 @@ def producer_of(session: Session, public_id: str) -> Principal:
         NotFound: The producer is unknown, disabled or removed, or its tenant is suspended.
     """
     session = join_transaction(session, writes=False)
-    connection = session.connection()
     for kind in CLIENT_KINDS:
         principal_id = decode_id(kind.prefix, public_id)
         if principal_id is None:
             continue
-        row = connection.execute(
+        row = session.execute(
             select(principal).where(
                 principal.c.principal_id == principal_id,
                 principal.c.kind == kind.value,

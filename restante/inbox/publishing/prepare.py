@@ -8,8 +8,6 @@ from datetime import datetime
 from itertools import product
 from typing import NamedTuple
 
-from sqlalchemy.orm import Session
-
 from restante.context import context
 from restante.cooperation import checkpoint
 from restante.inbox import provenance
@@ -26,6 +24,7 @@ from restante.inbox.publishing.publication import (
 from restante.inbox.publishing.recipients import Recipients, authorize_project
 from restante.lifecycle import State
 from restante.permissions.principal import Principal, PrincipalKind
+from restante.session import Session
 from restante.storage.ids import new_ids
 
 

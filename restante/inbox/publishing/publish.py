@@ -14,7 +14,6 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 
 from sqlalchemy import insert
-from sqlalchemy.orm import Session
 
 from restante.inbox import failures
 from restante.inbox.publishing import capacity, idempotency, supersede
@@ -31,6 +30,7 @@ from restante.inbox.publishing.publication import NewEvent, Publication, Publish
 from restante.inbox.publishing.recipients import check_recipients
 from restante.lifecycle import State
 from restante.permissions.principal import Principal
+from restante.session import Session
 from restante.storage.application import join_transaction
 from restante.storage.mysql.statements import BulkInsert
 from restante.storage.tables.inbox import event_correlation, scheduled_event
@@ -150,7 +150,7 @@ def write_batches(
 
 def _schedule(session: Session, events: Sequence[NewEvent]) -> None:
     """Store events that are not due yet. `timers` appends them to their inboxes later."""
-    session.connection().execute(
+    session.execute(
         insert(scheduled_event),
         [
             {

@@ -12,12 +12,12 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from sqlalchemy import ColumnElement, bindparam, exists, func, select
-from sqlalchemy.orm import Session
 
 from restante.cache import LRUCache
 from restante.inbox.indexes import select_in_states
 from restante.inbox.summary import MAX_POLL_MS, STREAM_TIMEOUT
 from restante.lifecycle import PENDING_STATES
+from restante.session import Session
 from restante.storage.clock import clock_offset, format_timestamp, utc_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import principal

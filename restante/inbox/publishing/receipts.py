@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 
 import orjson
 from sqlalchemy import ColumnElement, Table, and_, bindparam, exists, select
-from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.errors import NotFound
@@ -29,6 +28,7 @@ from restante.inbox.waiting import NoOutcome
 from restante.lifecycle import STATUS_BY_STATE, State, effective_state
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import clock_offset, database_now, format_timestamp, utc_now
 from restante.storage.ids import Prefix, encode_id
@@ -222,7 +222,7 @@ def _recipient_source(session: Session, tenant_id: bytes, agent_id: bytes | None
     ids. The archive is read last, so an event that moves there meanwhile is not missed.
     """
     owner = select(inbox.c.tenant_id).where(inbox.c.recipient_id == agent_id)
-    if session.connection().scalar(owner) != tenant_id:
+    if session.scalar(owner) != tenant_id:
         return lambda _after, _limit: []
     scheduled = scheduled_event.c.recipient_id == agent_id
     unnumbered = and_(
@@ -249,7 +249,7 @@ def _list_by_number(
 ) -> list[ReceiptListEntry]:
     number = table.c.sequence_number
     query = select(number, table.c.event_id).where(table.c.recipient_id == agent_id, number > after)
-    found = session.connection().execute(query.order_by(number).limit(limit))
+    found = session.execute(query.order_by(number).limit(limit))
     return [ReceiptListEntry(row.sequence_number, row.event_id) for row in found]
 
 
@@ -258,7 +258,7 @@ def _list_by_id(
 ) -> list[ReceiptListEntry]:
     event_id = table.c.event_id
     query = select(event_id).where(condition, event_id > bytes.fromhex(after or "00"))
-    found = session.connection().execute(query.order_by(event_id).limit(limit))
+    found = session.execute(query.order_by(event_id).limit(limit))
     return [ReceiptListEntry(row.event_id.hex(), row.event_id) for row in found]
 
 

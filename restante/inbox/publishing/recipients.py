@@ -13,7 +13,6 @@ from datetime import datetime
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, select
-from sqlalchemy.orm import Session
 
 from restante.accounts.names import derive_unknown_id
 from restante.accounts.projects import map_receiving_scopes
@@ -23,6 +22,7 @@ from restante.inbox.publishing.publication import Publication
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.quotas.volume import TenantQuotas
+from restante.session import Session
 from restante.storage.clock import clock_offset, utc_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.mysql.statements import CompiledStatement

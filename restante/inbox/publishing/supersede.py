@@ -16,11 +16,11 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from sqlalchemy import delete, insert, select
-from sqlalchemy.orm import Session
 
 from restante.inbox import locks, ordering, rows, transitions
 from restante.inbox.publishing.publication import NewEvent
 from restante.lifecycle import SUPERSEDED, State, Trigger, effective_state
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.prune import retention_cutoff
 from restante.storage.tables.inbox import agent_inbox, scheduled_event, supersede_key
@@ -47,7 +47,7 @@ def cancel_older(session: Session, newer: Sequence[NewEvent], now: datetime) -> 
     """
     older = _lock_links(session, {_get_key(event) for event in newer if not event.quarantined})
     _supersede(session, older, ordering.key_ids(newer))
-    session.connection().execute(
+    session.execute(
         insert(supersede_key),
         [
             {
@@ -75,9 +75,8 @@ def cancel_within_transaction(session: Session, newer: Sequence[NewEvent]) -> No
 
 def prune(session: Session, *, limit: int) -> int:
     """Delete up to `limit` keys of events that retention has archived, and return the count."""
-    connection = session.connection()
     cutoff = retention_cutoff(session)
-    orphans = connection.execute(
+    orphans = session.execute(
         select(supersede_key.c.created_at, supersede_key.c.event_id)
         .where(
             supersede_key.c.created_at < cutoff,
@@ -93,7 +92,7 @@ def prune(session: Session, *, limit: int) -> int:
     ).all()
     if not orphans:
         return 0
-    return connection.execute(
+    return session.execute(
         delete(supersede_key).where(
             supersede_key.c.created_at.between(orphans[0].created_at, orphans[-1].created_at),
             supersede_key.c.event_id.in_(sorted(row.event_id for row in orphans)),
@@ -125,9 +124,7 @@ def _lock_links(session: Session, keys: Collection[_SupersedeKey]) -> list[Any]:
     found: list[Any] = []
     for (project_id, key_hash), recipient_ids in sorted(recipients.items()):
         has_key = (link.project_id == project_id, link.key_hash == key_hash)
-        found += session.connection().execute(
-            query.where(link.recipient_id.in_(recipient_ids), *has_key)
-        )
+        found += session.execute(query.where(link.recipient_id.in_(recipient_ids), *has_key))
     return found
 
 
@@ -145,11 +142,11 @@ def _supersede(
     for row in events.values():
         state = effective_state(row, locked.now)
         if state is State.CLAIMED and not row.superseded:
-            session.connection().execute(_MARK, rows.primary_key(row))
+            session.execute(_MARK, rows.primary_key(row))
         if state in (State.CLAIMED, State.QUARANTINED):
             event_ids.remove(row.event_id)  # After a redrive, it can be superseded again.
     if event_ids:
-        session.connection().execute(
+        session.execute(
             delete(supersede_key).where(
                 supersede_key.c.recipient_id.in_(sorted({link.recipient_id for link in links})),
                 supersede_key.c.event_id.in_(sorted(event_ids)),

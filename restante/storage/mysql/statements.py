@@ -26,9 +26,9 @@ from sqlalchemy import (
     delete,
     insert,
 )
-from sqlalchemy.orm import Session
 
 from restante.cooperation import cooperative
+from restante.session import Session
 from restante.storage.mysql.protocol import StatementResult
 from restante.storage.session import FastSession, execute_raw, get_connection
 from restante.storage.transaction import retry_on_duplicate

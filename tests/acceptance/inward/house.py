@@ -75,7 +75,7 @@ class House:
         """Register a callback, resetting the host's challenge rate limit if necessary."""
         while (got := self.agent("", {"url": url, "secret": SECRET, "mode": "notify"}))[0] == 429:
             with suppress(Overloaded):
-                self._database.run(lambda s: s.connection().execute(delete(callback_challenge)))
+                self._database.run(lambda s: s.execute(delete(callback_challenge)))
         return got
 
     def close(self) -> None:

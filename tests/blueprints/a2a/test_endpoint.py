@@ -119,9 +119,7 @@ def test_browser_login_for_a2a_needs_no_signature_and_keeps_its_audience(
     world: World, client: A2AClient, bob: Caller
 ) -> None:
     url = world.state.settings.public_url
-    world.state.database.run(
-        lambda s: s.connection().execute(tenant.update().values(require_signatures=True))
-    )
+    world.state.database.run(lambda s: s.execute(tenant.update().values(require_signatures=True)))
     assert problem(replace(client, caller=bob).post("ListTasks")) == (401, "signature-missing")
     form = {"grant_type": "client_credentials", "resource": f"{url}/a2a"}
     response = world.client.post("/oauth/token", data=form, auth=(bob.id, bob.secret))

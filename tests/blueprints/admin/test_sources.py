@@ -48,7 +48,7 @@ def world(database: TestDatabase) -> Iterator[World]:
 
 
 def read_rows(world: World, table: Any) -> list[Any]:
-    return world.state.database.run(lambda s: list(s.connection().execute(select(table))))
+    return world.state.database.run(lambda s: list(s.execute(select(table))))
 
 
 def test_create_update_and_delete_are_audited(world: World, alice: Caller, bob: Caller) -> None:

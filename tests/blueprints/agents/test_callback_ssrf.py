@@ -53,7 +53,7 @@ def run_case(world: World, agent: Caller, case: dict[str, Any]) -> tuple[str, li
         assert not [a for one in answers for a in one if a in resp.text and a not in case["url"]]
     if callback_id is not None:
         assert agent.call("DELETE", f"A/callbacks/{callback_id}").status_code == 200
-    world.state.database.run(lambda s: s.connection().execute(delete(callback_challenge)))
+    world.state.database.run(lambda s: s.execute(delete(callback_challenge)))
     return "allow" if resp.status_code == 201 else "reject", receiver.addresses
 
 

@@ -219,8 +219,7 @@ class MemorySyncMachine(RuleBasedStateMachine):
         agent_id = decode_id(Prefix.AGENT, self.agent.id)
         keys = self.world.state.database.run(
             lambda s: (
-                s.connection()
-                .execute(
+                s.execute(
                     select(memory_entry.c.entry_key).where(
                         memory_entry.c.agent_id == agent_id, memory_entry.c.deleted_at.is_(None)
                     )

@@ -38,7 +38,7 @@ def open_stream(caller: Caller, query: str, **kwargs: Any) -> TestResponse:
 
 def count_tickets(world: World) -> int:
     count = select(func.count()).select_from(subscribe_ticket)
-    return int(world.state.database.run(lambda s: s.connection().execute(count).scalar_one()))
+    return int(world.state.database.run(lambda s: s.execute(count).scalar_one()))
 
 
 def comparable_error(response: TestResponse) -> dict[str, Any]:
@@ -68,9 +68,7 @@ def test_ticket_opens_one_stream(world: World, alice: Caller) -> None:
 
 def test_only_the_ticket_hash_is_stored(world: World, alice: Caller) -> None:
     ticket = create_ticket(alice)
-    rows = world.state.database.run(
-        lambda s: s.connection().execute(select(subscribe_ticket)).all()
-    )
+    rows = world.state.database.run(lambda s: s.execute(select(subscribe_ticket)).all())
     assert len(rows) == 1
     assert ticket not in repr(rows)
     assert ticket.removeprefix("rstt_").encode() not in rows[0].ticket_hash
@@ -164,7 +162,7 @@ def test_concurrent_use_of_a_ticket_opens_one_stream(world: World, alice: Caller
 
 def withdraw(world: World, statement: Executable) -> None:
     """Run `statement` in a transaction of its own."""
-    world.state.database.run(lambda s: s.connection().execute(statement))
+    world.state.database.run(lambda s: s.execute(statement))
 
 
 @pytest.mark.parametrize("what", ["disabled", "credential", "token", "grant", "key"])

@@ -130,7 +130,7 @@ def test_every_route_rejects_tokens_whose_grants_were_removed(
         gone = delete(granted_scope).where(
             granted_scope.c.principal_id == decode_id(prefix, caller.id)
         )
-        world.state.database.run(lambda s, gone=gone: s.connection().execute(gone))
+        world.state.database.run(lambda s, gone=gone: s.execute(gone))
     watch = ChangeWatcher(world)
     for route in routes(world.app):
         if not route.access.scopes:

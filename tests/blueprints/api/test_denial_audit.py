@@ -30,7 +30,7 @@ def load_entries(world: World, action: Action = Action.REQUEST_REFUSE) -> list[A
     found = select(audit_entry).where(audit_entry.c.action == action.value)
     assert world.state.database.run(verify) is None
     return world.state.database.run(
-        lambda s: list(s.connection().execute(found.order_by(audit_entry.c.at)).all())
+        lambda s: list(s.execute(found.order_by(audit_entry.c.at)).all())
     )
 
 

@@ -207,7 +207,7 @@ def test_revoked_credential_ends_long_poll_with_401(
     call = held(alice, "POST", "A/inbox/claim", json={"wait_seconds": 30})
     raw = decode_id(Prefix.AGENT, alice.id)
     world.state.database.run(
-        lambda s: s.connection().execute(
+        lambda s: s.execute(
             update(credential)
             .where(credential.c.principal_id == raw)
             .values(revoked_at=credential.c.created_at)
@@ -221,9 +221,7 @@ def test_removed_grant_ends_long_poll_with_401(world: World, alice: Caller, held
     call = held(alice, "POST", "A/inbox/claim", json={"wait_seconds": 30})
     raw = decode_id(Prefix.AGENT, alice.id)
     world.state.database.run(
-        lambda s: s.connection().execute(
-            granted_scope.delete().where(granted_scope.c.principal_id == raw)
-        )
+        lambda s: s.execute(granted_scope.delete().where(granted_scope.c.principal_id == raw))
     )
     response = call.result(timeout=PATIENCE_SECONDS)
     assert (response.status_code, response.json["type"]) == (401, "/problems/unauthenticated")

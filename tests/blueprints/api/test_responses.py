@@ -11,7 +11,7 @@ import pytest
 from blueprints.agents.blueprint import EventConverter
 from restante import __version__
 from restante.errors import Overloaded, RestanteError
-from restante.storage.transaction import Session
+from restante.session import Session
 from tests.blueprints.support.world import Caller, World
 
 

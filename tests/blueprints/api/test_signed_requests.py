@@ -44,7 +44,7 @@ def signer(alice: Caller) -> Signer:
 def require(world: World, *, wanted: bool = True) -> None:
     """Set whether tenants require signatures."""
     world.state.database.run(
-        lambda s: s.connection().execute(tenants.update().values(require_signatures=wanted))
+        lambda s: s.execute(tenants.update().values(require_signatures=wanted))
     )
 
 
@@ -172,9 +172,7 @@ def test_revoking_a_credential_revokes_its_signing_keys(
 
     def revoke(session: Any) -> None:
         mine = credential.c.secret_hash == sha256(alice.secret.encode()).digest()
-        session.connection().execute(
-            credential.update().where(mine).values(revoked_at=database_now(session))
-        )
+        session.execute(credential.update().where(mine).values(revoked_at=database_now(session)))
 
     world.state.database.run(revoke)
     assert status_and_slug(signed(other, signer, "GET", "A/inbox/stats")) == (

@@ -45,7 +45,7 @@ def dump_tables(world: World, *left_out: str) -> dict[str, list[Any]]:
     """Return the rows of every table except those in `left_out`."""
     return world.state.database.run(
         lambda s: {
-            table.name: sorted(map(repr, s.connection().execute(select(table)).all()))
+            table.name: sorted(map(repr, s.execute(select(table)).all()))
             for table in metadata.sorted_tables
             if table.name not in left_out
         }

@@ -15,7 +15,8 @@ from sqlalchemy import event
 from blueprints import console
 from blueprints.console.login import account
 from restante.permissions.roles import Role
-from restante.storage.transaction import RetryTransaction, Session, retry_count
+from restante.session import Session
+from restante.storage.transaction import RetryTransaction, retry_count
 from restante_server.extensions import db
 from tests.blueprints.console.support.browser import SESSION, signed_in
 from tests.blueprints.support.world import Caller, World

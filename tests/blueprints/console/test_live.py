@@ -45,7 +45,7 @@ def reason(stream: Stream[Watcher]) -> EndReason | None:
 
 def count_notifications(world: World) -> int:
     counted = select(func.count()).select_from(notification)
-    found: int = world.state.database.run(lambda s: s.connection().execute(counted).scalar_one())
+    found: int = world.state.database.run(lambda s: s.execute(counted).scalar_one())
     return found
 
 
@@ -117,7 +117,7 @@ def test_stream_ends_at_next_heartbeat_after_session_ends(
     else:
         values = {"role": {"role": "tenant_admin"}, "disabled": {"status": "disabled"}}[what]
         change = update(operator).where(mine).values(values)
-        world.state.database.run(lambda s: s.connection().execute(change))
+        world.state.database.run(lambda s: s.execute(change))
     for item in (stream, theirs):
         item.heartbeat_at = 0.0
     assert beats.run_once() == {"beats": 1, "revoked": 1}

@@ -96,7 +96,7 @@ def test_full_growing_and_abandoned_inboxes_raise_alerts(
 ) -> None:
     database = world.state.database
     limit = update(principal).where(principal.c.name == "bob").values(max_pending=MIN_GROWTH + 20)
-    database.run(lambda s: s.connection().execute(limit))
+    database.run(lambda s: s.execute(limit))
     alice.publish(bob)
     bob.claim(limit=1, lease_seconds=30)
     alice.publish(bob)

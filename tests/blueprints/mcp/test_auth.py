@@ -72,9 +72,7 @@ def test_only_a_browser_login_frees_an_agent_from_signing(
 ) -> None:
     earlier = replace(alice, token=request_token(alice, resource).json["access_token"])
     assert mcp.send(earlier, "tools/list").status_code == 200
-    world.state.database.run(
-        lambda s: s.connection().execute(tenant.update().values(require_signatures=True))
-    )
+    world.state.database.run(lambda s: s.execute(tenant.update().values(require_signatures=True)))
     for caller in (alice, earlier):
         assert problem(mcp.send(caller, "tools/list")) == (401, "signature-missing")
     response = request_token(alice, resource)

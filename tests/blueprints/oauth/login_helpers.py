@@ -94,4 +94,4 @@ class Login:
 
     def audited(self, action: str) -> int:
         query = select(func.count()).where(audit_entry.c.action == action)
-        return self.run(lambda s: s.connection().execute(query).scalar_one())
+        return self.run(lambda s: s.execute(query).scalar_one())

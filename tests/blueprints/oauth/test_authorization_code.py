@@ -49,9 +49,7 @@ def test_rejected_redemption_changes_nothing(
     world: World, client: McpClient, alice: Caller
 ) -> None:
     code = client.approve(alice)
-    rows = world.state.database.run(
-        lambda s: s.connection().execute(select(authorization_code)).all()
-    )
+    rows = world.state.database.run(lambda s: s.execute(select(authorization_code)).all())
     assert code not in repr(rows)
     attempts: list[dict[str, Any]] = [
         *({"code_verifier": verifier} for verifier in ("w" * 43, "é", None)),
@@ -87,11 +85,9 @@ def test_code_stops_working(world: World, client: McpClient, alice: Caller, caus
     if cause == "expired":
         world.pass_time(300)
     elif cause == "agent disabled":
-        run(lambda s: s.connection().execute(principal.update().values(status="disabled")))
+        run(lambda s: s.execute(principal.update().values(status="disabled")))
     elif cause == "approver removed":
-        approver = run(
-            lambda s: s.connection().execute(select(operator.c.operator_id)).scalar_one()
-        )
+        approver = run(lambda s: s.execute(select(operator.c.operator_id)).scalar_one())
         run(lambda s: revoke_approved_logins(s, approver, audit=IN_PROCESS))
     else:
         run(end_logins)

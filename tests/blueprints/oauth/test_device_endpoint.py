@@ -65,7 +65,7 @@ def audited(login: Login, action: str) -> list[tuple[str, str | None, str | None
         audit_entry.c.target,
         audit_entry.c.reason,
     ).where(audit_entry.c.action == action)
-    rows = login.run(lambda s: s.connection().execute(wanted.order_by(audit_entry.c.at)).all())
+    rows = login.run(lambda s: s.execute(wanted.order_by(audit_entry.c.at)).all())
     return [tuple(row) for row in rows]
 
 

@@ -151,13 +151,13 @@ def test_refresh_returns_only_scopes_that_are_still_granted(login: Login) -> Non
     first = login.log_in().refresh_token
     mine = granted_scope.c.principal_id == login.bob.id
     one = granted_scope.delete().where(mine, granted_scope.c.scope == "agent:p1:claim")
-    login.run(lambda s: s.connection().execute(one))
+    login.run(lambda s: s.execute(one))
     with pytest.raises(InvalidScope):  # this does not consume the token
         login.refresh(first, "agent:p1:claim")
     left = login.refresh(first)
     assert left
     assert set(map(str, left.scopes)) == {"agent:p1:read"}
-    login.run(lambda s: s.connection().execute(granted_scope.delete().where(mine)))
+    login.run(lambda s: s.execute(granted_scope.delete().where(mine)))
     assert login.refresh(left.refresh_token) is None
     assert login.audited("token.refuse") == 1
 
@@ -165,12 +165,12 @@ def test_refresh_returns_only_scopes_that_are_still_granted(login: Login) -> Non
 def test_refresh_fails_for_a_disabled_agent_or_expired_family(login: Login) -> None:
     """JO-071, JO-072, JO-073."""
     first = login.log_in().refresh_token
-    kept = login.run(lambda s: s.connection().execute(select(refresh_token)).all())
+    kept = login.run(lambda s: s.execute(select(refresh_token)).all())
     assert first not in str(kept)
     disabled = principal.update().where(principal.c.principal_id == login.bob.id)
-    login.run(lambda s: s.connection().execute(disabled.values(status="disabled")))
+    login.run(lambda s: s.execute(disabled.values(status="disabled")))
     assert login.refresh(first) is None
-    login.run(lambda s: s.connection().execute(disabled.values(status="active")))
+    login.run(lambda s: s.execute(disabled.values(status="active")))
     token = login.child(first)
     for _ in range(4):
         login.pass_time(20 * 86_400)
@@ -190,7 +190,7 @@ def test_revoking_an_access_token_leaves_others_valid(login: Login) -> None:
         token_id=claims[0].token_id,
         expires_at=login.run(database_now) + timedelta(seconds=600),
     )
-    login.run(lambda s: s.connection().execute(row))
+    login.run(lambda s: s.execute(row))
     assert [server.call(token).status_code for token in (one, other)] == [401, 200]
     readable = login.run(lambda s: reauthorize_streams(s, claims))
     assert [bool(readable[c]) for c in claims] == [False, True]

@@ -74,7 +74,7 @@ def test_restore_ends_operator_sessions_and_sign_in_links(login: Login) -> None:
 def test_restore_deletes_stream_tickets_and_oidc_transactions(login: Login) -> None:
     def fill(session: Any) -> None:
         now = database_now(session)
-        session.connection().execute(
+        session.execute(
             insert(subscribe_ticket).values(
                 ticket_hash=bytes(32),
                 recipient_id=login.bob.id,
@@ -87,7 +87,7 @@ def test_restore_deletes_stream_tickets_and_oidc_transactions(login: Login) -> N
                 expires_at=now,
             )
         )
-        session.connection().execute(
+        session.execute(
             insert(oidc_transaction).values(
                 state_hash=bytes(32),
                 browser_hash=bytes(32),
@@ -103,4 +103,4 @@ def test_restore_deletes_stream_tickets_and_oidc_transactions(login: Login) -> N
     login.run(end_logins)
     for table in (subscribe_ticket, oidc_transaction):
         counted = select(func.count()).select_from(table)
-        assert login.run(lambda s, c=counted: s.connection().execute(c).scalar()) == 0
+        assert login.run(lambda s, c=counted: s.execute(c).scalar()) == 0

@@ -20,7 +20,7 @@ from tests.support.serving import SECRET_KEY
 
 
 def change(server: Server, statement: Executable) -> None:
-    server.database.run(lambda s: s.connection().execute(statement))
+    server.database.run(lambda s: s.execute(statement))
 
 
 def create_agent_with_token(server: Server) -> tuple[object, str]:
@@ -35,7 +35,7 @@ def create_agent_with_token(server: Server) -> tuple[object, str]:
 def test_new_token_sees_grants_and_credentials_newer_than_the_cache(server: Server) -> None:
     bob, token = create_agent_with_token(server)
     grant = insert(granted_scope).values(principal_id=bob.id, scope="agent:p1:publish")
-    server.database.run(lambda s: s.connection().execute(grant))
+    server.database.run(lambda s: s.execute(grant))
     newer = server.token(bob, scope="agent:p1:publish")
     assert server.call(newer).json["scopes"] == ["agent:p1:publish"]
     other = replace(bob, client_secret=server.database.run(lambda s: add_client_secret(s, bob.id)))

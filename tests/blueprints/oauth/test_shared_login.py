@@ -83,7 +83,7 @@ class SharedLogin:
 
     def spent(self) -> int:
         query = select(func.count()).where(refresh_token.c.used_at.is_not(None))
-        return int(self.login.run(lambda s: s.connection().execute(query).scalar_one()))
+        return int(self.login.run(lambda s: s.execute(query).scalar_one()))
 
 
 @contextmanager

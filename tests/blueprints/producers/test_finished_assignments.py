@@ -36,7 +36,7 @@ def two(world: World) -> Caller:
 
 def count_rows(world: World, table: Table) -> int:
     counted = select(func.count()).select_from(table)
-    return int(world.state.database.run(lambda s: s.connection().execute(counted).scalar_one()))
+    return int(world.state.database.run(lambda s: s.execute(counted).scalar_one()))
 
 
 def test_payload_is_dropped_when_the_assignment_ends(
@@ -47,7 +47,7 @@ def test_payload_is_dropped_when_the_assignment_ends(
     def kept(made: dict[str, Any]) -> bytes:
         assignment_id = decode_id(Prefix.ASSIGNMENT, made["assignment_id"])
         query = select(assignment.c.payload).where(assignment.c.assignment_id == assignment_id)
-        found: bytes = world.state.database.run(lambda s: s.connection().execute(query).scalar())
+        found: bytes = world.state.database.run(lambda s: s.execute(query).scalar())
         return found
 
     open_one = assign(producer, two)

@@ -10,8 +10,8 @@ import pytest
 
 from restante.errors import ValidationFailed
 from restante.inbox import message, producer_of, publish
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.transaction import Session
 from tests.blueprints.api.test_validation import JSON, pointers
 from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
 from tests.support.databases import TestDatabase

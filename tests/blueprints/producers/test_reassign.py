@@ -190,9 +190,7 @@ def test_missing_payload_is_taken_from_the_last_event(
 ) -> None:
     failed, never = assign(boss, one, max_candidates=1), assign(boss, capability="none")
     settle(one, "reject", reason="cannot")
-    world.state.database.run(
-        lambda s: s.connection().execute(assignment.update().values(payload=b""))
-    )
+    world.state.database.run(lambda s: s.execute(assignment.update().values(payload=b"")))
     assert reassign(boss, failed, agent_id=two.id).status_code == 200
     assert [event["payload"] for event in two.claim()] == [{"ref": "main"}]
     assert "payload has been deleted" in error_detail(reassign(boss, never, agent_id=two.id), "")

@@ -199,7 +199,7 @@ def test_member_without_project_access_does_not_block_posts(
     lost = granted_scope.delete().where(
         granted_scope.c.principal_id == decode_id(Prefix.AGENT, bob.id)
     )
-    world.state.database.run(lambda s: s.connection().execute(lost))
+    world.state.database.run(lambda s: s.execute(lost))
     post(alice, room)
     assert len(carol.claim()) == 1
 

@@ -15,7 +15,7 @@ from tests.blueprints.support.world import Caller, World, verbs
 def set_agent(world: World, agent: Caller, **columns: Any) -> None:
     id_ = decode_id(Prefix.AGENT, agent.id)
     changed = principal.update().where(principal.c.principal_id == id_).values(columns)
-    world.state.database.run(lambda s: s.connection().execute(changed))
+    world.state.database.run(lambda s: s.execute(changed))
 
 
 @pytest.fixture

@@ -46,7 +46,7 @@ def run_later(world: World, seconds: float, agent: Caller, *jobs: Callable[..., 
 
 def count_outcome_notifications(world: World) -> int:
     query = select(func.count()).where(notification.c.project_id == OUTCOME)
-    return int(world.state.database.run(lambda s: s.connection().execute(query).scalar_one()))
+    return int(world.state.database.run(lambda s: s.execute(query).scalar_one()))
 
 
 def test_every_way_to_end_an_event_ends_the_wait(

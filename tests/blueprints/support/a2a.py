@@ -33,7 +33,7 @@ def turn_on_a2a(world: World, agent: Caller) -> None:
     """Give an agent an A2A endpoint."""
     is_agent = principal.c.principal_id == decode_id(Prefix.AGENT, agent.id)
     statement = update(principal).where(is_agent).values(a2a=True)
-    world.state.database.run(lambda session: session.connection().execute(statement))
+    world.state.database.run(lambda session: session.execute(statement))
 
 
 def build_message(text: str = "Review this.", **fields: Any) -> Json:

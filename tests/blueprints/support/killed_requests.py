@@ -105,10 +105,10 @@ def restore_snapshot(database: Database, rows: Rows, now: Rows) -> None:
         for name, key in changed:
             table = metadata.tables[name]
             named = zip(table.primary_key, key, strict=True)
-            session.connection().execute(delete(table).where(*(c == v for c, v in named)))
+            session.execute(delete(table).where(*(c == v for c, v in named)))
         for name, key in changed & rows.keys():
             table = metadata.tables[name]
             row = dict(zip(table.c.keys(), rows[name, key], strict=True))
-            session.connection().execute(insert(table), row)
+            session.execute(insert(table), row)
 
     database.run(work)

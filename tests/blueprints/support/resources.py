@@ -46,7 +46,7 @@ def expire_by_retention(world: World, agent: Caller) -> None:
         .values(available_at=datetime(2000, 1, 1))
     )
     run = world.state.database.run
-    run(lambda s: s.connection().execute(backdate))
+    run(lambda s: s.execute(backdate))
     run(lambda s: retention.advance_oldest_cursor(s, recipient_id))
     run(lambda s: retention.archive(s, recipient_id))
 

@@ -45,7 +45,7 @@ class ChangeWatcher:
 
     def _entries(self) -> int:
         count: int = self.world.state.database.run(
-            lambda s: s.connection().execute(select(func.count()).select_from(audit_entry)).scalar()
+            lambda s: s.execute(select(func.count()).select_from(audit_entry)).scalar()
         )
         return count
 

@@ -55,7 +55,7 @@ def expire_without_recheck(timers: Any) -> None:
 
     def lock_late(session: Any, events: Any, *, skip_locked: bool) -> Any:
         listed = query.where(timers.agent_inbox.c.event_id.in_([e.event_id for e in events]))
-        earlier = session.connection().execute(listed).all()
+        earlier = session.execute(listed).all()
         time.sleep(WINDOW_SECONDS)
         locked = locks.lock_rows(session, events, skip_locked=skip_locked)
         return {row.event_id: locks.LockedEvent(*row) for row in earlier if row.event_id in locked}
@@ -75,14 +75,14 @@ def late_oldest_cursor(retention: Any) -> None:
 
         def purge(session: Any) -> tuple[int | None, int]:
             held = select(inbox.c.oldest_cursor).where(of_it)
-            was = session.connection().execute(held).scalar_one()
+            was = session.execute(held).scalar_one()
             floor = retention.advance_oldest_cursor(session, recipient_id)
             moved = retention.archive(session, recipient_id)
-            session.connection().execute(update(inbox).where(of_it).values(oldest_cursor=was))
+            session.execute(update(inbox).where(of_it).values(oldest_cursor=was))
             return floor, moved
 
         def raise_late(session: Any) -> None:
-            session.connection().execute(update(inbox).where(of_it).values(oldest_cursor=floor))
+            session.execute(update(inbox).where(of_it).values(oldest_cursor=floor))
 
         floor, moved = job.database.run(purge)
         if floor is not None:

@@ -256,12 +256,12 @@ def test_only_idle_tasks_are_pruned_after_the_retention_period(
     assert mail.run(prune_tasks) == 1
     for table in (a2a_task, a2a_entry, a2a_message):
         count = select(func.count()).select_from(table)
-        assert mail.run(lambda s, count=count: s.connection().execute(count).scalar()) == 0
+        assert mail.run(lambda s, count=count: s.execute(count).scalar()) == 0
 
 
 def list_key_hashes(mail: Mailbox) -> set[bytes]:
     query = select(ordering_key.c.key_hash).where(ordering_key.c.recipient_id == mail.id)
-    return mail.run(lambda session: set(session.connection().scalars(query)))
+    return mail.run(lambda session: set(session.scalars(query)))
 
 
 def test_ordering_key_is_pruned_with_the_archive(mail: Mailbox, tasks: A2ATasks) -> None:

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from sqlalchemy.orm import Session
 
 from restante.accounts.clients import ClientStatus, set_status
 from restante.accounts.operators import Administrator
@@ -24,6 +23,7 @@ from restante.audit.listing import list_entries
 from restante.errors import RestanteError
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import PermissionDenied, Role, SudoRequired
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from tests.support.databases import TestDatabase
 

@@ -60,7 +60,7 @@ def effects(mail: Mailbox, *changes: ScopeChange) -> GrantImpact:
 
 def reasons(mail: Mailbox) -> list[str]:
     query = select(audit_entry.c.reason).where(audit_entry.c.chain_id == mail.tenant.id)
-    rows = mail.run(lambda s: s.connection().execute(query.order_by(audit_entry.c.number)).all())
+    rows = mail.run(lambda s: s.execute(query.order_by(audit_entry.c.number)).all())
     return [row.reason for row in rows]
 
 

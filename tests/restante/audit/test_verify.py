@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 from sqlalchemy import delete, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.projects import create_project
 from restante.accounts.tenants import create_tenant
 from restante.audit.chain import PLATFORM_CHAIN_ID, entry_hash
 from restante.audit.verify import ChainBreak, VerificationProgress, begin_chain, verify_batch
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.audit import audit_chain, audit_entry
 from tests.restante.audit.test_chain import TENANT, add, rows
@@ -25,16 +25,16 @@ def change_reason(session: Session) -> None:
 
 
 def change_and_rehash(session: Session) -> None:
-    row = dict(session.connection().execute(_third()).mappings().one()) | {"reason": "another"}
+    row = dict(session.execute(_third()).mappings().one()) | {"reason": "another"}
     _update(session, 3, reason="another", entry_hash=entry_hash(row))
 
 
 def remove_one(session: Session) -> None:
-    session.connection().execute(delete(audit_entry).where(*_is(3)))
+    session.execute(delete(audit_entry).where(*_is(3)))
 
 
 def remove_the_last(session: Session) -> None:
-    session.connection().execute(delete(audit_entry).where(*_is(5)))
+    session.execute(delete(audit_entry).where(*_is(5)))
 
 
 def exchange_two(session: Session) -> None:
@@ -43,18 +43,18 @@ def exchange_two(session: Session) -> None:
 
 
 def insert_one(session: Session) -> None:
-    row = dict(session.connection().execute(_third()).mappings().one())
+    row = dict(session.execute(_third()).mappings().one())
     for old in (5, 4):
         _update(session, old, number=old + 1)
     row |= {"number": 4, "entry_id": new_id(), "previous_hash": row["entry_hash"]}
     row["entry_hash"] = entry_hash(row)
-    session.connection().execute(audit_entry.insert().values(row))
+    session.execute(audit_entry.insert().values(row))
 
 
 def add_at_the_end(session: Session) -> None:
-    row = dict(session.connection().execute(_third()).mappings().one())
+    row = dict(session.execute(_third()).mappings().one())
     row |= {"number": 6, "entry_id": new_id()}
-    session.connection().execute(audit_entry.insert().values(row | {"entry_hash": entry_hash(row)}))
+    session.execute(audit_entry.insert().values(row | {"entry_hash": entry_hash(row)}))
 
 
 def append_valid_entry(session: Session) -> None:
@@ -65,11 +65,11 @@ def append_valid_entry(session: Session) -> None:
 
 
 def remove_the_end(session: Session) -> None:
-    session.connection().execute(delete(audit_chain).where(audit_chain.c.chain_id == TENANT))
+    session.execute(delete(audit_chain).where(audit_chain.c.chain_id == TENANT))
 
 
 def remove_the_beginning(session: Session) -> None:
-    session.connection().execute(delete(audit_entry).where(*_is(1)))
+    session.execute(delete(audit_entry).where(*_is(1)))
 
 
 def _is(number: int) -> tuple[Any, ...]:
@@ -81,7 +81,7 @@ def _third() -> Any:
 
 
 def _update(session: Session, where: int, **values: Any) -> None:
-    session.connection().execute(update(audit_entry).where(*_is(where)).values(**values))
+    session.execute(update(audit_entry).where(*_is(where)).values(**values))
 
 
 @pytest.mark.parametrize(
@@ -138,7 +138,7 @@ def test_single_chain_can_be_verified(database: TestDatabase) -> None:
     foreign = new_id()
     add(database, *"de", tenant_id=foreign)
     database.run(
-        lambda s: s.connection().execute(
+        lambda s: s.execute(
             update(audit_entry)
             .where(audit_entry.c.chain_id == foreign, audit_entry.c.number == 1)
             .values(reason="another")
@@ -163,7 +163,7 @@ def test_deleted_chain_is_detected(database: TestDatabase, whose: str) -> None:
 
     def remove(session: Session) -> None:
         for table in (audit_entry, audit_chain):
-            session.connection().execute(delete(table).where(table.c.chain_id == chain_id))
+            session.execute(delete(table).where(table.c.chain_id == chain_id))
 
     database.run(remove)
     assert database.run(verify) == ChainBreak(chain_id, 1, "the whole audit log is missing")

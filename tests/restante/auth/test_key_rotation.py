@@ -67,10 +67,7 @@ def remove_key(database: TestDatabase, kid: str) -> RotationResult:
 
 def audited(database: TestDatabase) -> list[tuple[str, str]]:
     query = select(audit_entry.c.action, audit_entry.c.target).order_by(audit_entry.c.number)
-    return [
-        (row.action, row.target)
-        for row in database.run(lambda s: s.connection().execute(query).all())
-    ]
+    return [(row.action, row.target) for row in database.run(lambda s: s.execute(query).all())]
 
 
 def test_key_is_published_before_and_after_its_signing_period(
@@ -102,7 +99,7 @@ def test_expired_keys_are_pruned(database: TestDatabase, keys: TokenKeys) -> Non
     assert pruner.run_once()["server_key"] == 1
     pass_time(database, days=400)
     assert pruner.run_once()["server_key"] == 0
-    kids = database.run(lambda s: s.connection().execute(select(server_key.c.kid)).scalars().all())
+    kids = database.run(lambda s: s.execute(select(server_key.c.kid)).scalars().all())
     assert kids == [new]
     assert signing_kid(database, keys) == new
 
@@ -236,6 +233,6 @@ def test_other_purpose_keys_rotate_and_verify_no_tokens(
 
 
 def test_private_key_decrypts_only_for_its_purpose(database: TestDatabase, keys: TokenKeys) -> None:
-    row = database.run(lambda s: s.connection().execute(select(server_key)).one())
+    row = database.run(lambda s: s.execute(select(server_key)).one())
     with pytest.raises(DecryptionFailed):
         ServerKeys(SECRETS, KeyPurpose.WEBHOOK)._encryptor.decrypt(row.private_encrypted, row.kid)

@@ -119,8 +119,8 @@ def test_secrets_are_stored_as_hashes(database: TestDatabase, who: Operator) -> 
     token = signed_in(database, who)
     hashes = database.run(
         lambda s: [
-            *s.connection().execute(select(sign_in_link.c.link_hash)).scalars(),
-            *s.connection().execute(select(operator_session.c.token_hash)).scalars(),
+            *s.execute(select(sign_in_link.c.link_hash)).scalars(),
+            *s.execute(select(operator_session.c.token_hash)).scalars(),
         ]
     )
     assert {hashlib.sha256(text.encode()).digest() for text in (secret, token)} <= set(hashes)
@@ -189,9 +189,7 @@ def test_last_seen_is_written_once_a_minute(database: TestDatabase, who: Operato
     token = signed_in(database, who)
 
     def seen() -> object:
-        return database.run(
-            lambda s: s.connection().execute(select(operator_session.c.seen_at)).scalar_one()
-        )
+        return database.run(lambda s: s.execute(select(operator_session.c.seen_at)).scalar_one())
 
     first = seen()
     later(database, seconds=50)

@@ -52,7 +52,7 @@ def mail(tenant: Tenant) -> Mailbox:
 
 def rows(mail: Mailbox) -> int:
     counted = select(func.count()).select_from(memory_entry)
-    return mail.run(lambda session: session.connection().execute(counted).scalar_one())
+    return mail.run(lambda session: session.execute(counted).scalar_one())
 
 
 @pytest.mark.parametrize(
@@ -271,7 +271,7 @@ def test_write_to_an_inaccessible_agent_raises_not_found(mail: Mailbox, tenant: 
                 put(other, "k", by=writer, expect=version(9))
     assert get(foreign, "k").version == 1
     query = select(func.count()).select_from(agent_memory)
-    assert mail.run(lambda s: s.connection().execute(query).scalar_one()) == 2
+    assert mail.run(lambda s: s.execute(query).scalar_one()) == 2
 
 
 def test_read_requires_scope_for_the_project(mail: Mailbox) -> None:
@@ -284,5 +284,5 @@ def test_read_requires_scope_for_the_project(mail: Mailbox) -> None:
 def test_entry_records_its_writer(mail: Mailbox, tenant: Tenant) -> None:
     service = make_memory_service(tenant)
     write(mail, "k", Put(b"1"), by=service)
-    row = mail.run(lambda s: s.connection().execute(select(memory_entry)).one())
+    row = mail.run(lambda s: s.execute(select(memory_entry)).one())
     assert (row.writer, row.entry_key, row.value_bytes) == (service.public_id, "k", 1)

@@ -198,11 +198,11 @@ def test_restoring_a_backup_twice_does_not_reuse_versions(mail: Mailbox, *, rest
     if restored:  # the backup was made after another restore
         restore(mail)
         pass_time(mail.database, 1)
-    rows = mail.run(lambda s: s.connection().execute(select(agent_memory)).mappings().all())
+    rows = mail.run(lambda s: s.execute(select(agent_memory)).mappings().all())
     restore(mail)
     first = put(mail, "b").version
     # the backup again, a second later
-    mail.run(lambda s: s.connection().execute(update(agent_memory).values(dict(rows[0]))))
+    mail.run(lambda s: s.execute(update(agent_memory).values(dict(rows[0]))))
     pass_time(mail.database, 1)
     restore(mail)
     with pytest.raises(CursorGone):

@@ -72,7 +72,7 @@ def test_cancel_removes_the_event_from_quarantine(mail: Mailbox, gallery: dict[s
     error = mail.read(gallery["quarantined"])["last_error"]
     assert error["code"] == "boom"
     lies_there = select(event_failure.c.event_id).where(event_failure.c.quarantined_at.is_not(None))
-    assert mail.run(lambda s: s.connection().execute(lies_there).all()) == []
+    assert mail.run(lambda s: s.execute(lies_there).all()) == []
     with pytest.raises(Exception, match="not in quarantine"):
         mail.redrive(gallery["quarantined"])
 

@@ -33,7 +33,7 @@ def set_policy(
     statement = update(project).where(project.c.project_id == tenant.projects[slug].id)
     escalated = None if boss is None else boss.id
     values = {"unread_after_seconds": seconds, "unread_escalate_to": escalated}
-    tenant.database.run(lambda s: s.connection().execute(statement.values(values)))
+    tenant.database.run(lambda s: s.execute(statement.values(values)))
 
 
 def run_escalations(tenant: Tenant) -> dict[str, int]:
@@ -168,7 +168,7 @@ def test_unavailable_target_falls_back_to_operators(
     if lost == "removed":
         gone = update(principal).where(principal.c.principal_id == boss.id)
         gone = gone.values(status="removed")
-    mail.run(lambda s: s.connection().execute(gone))
+    mail.run(lambda s: s.execute(gone))
     assert run_escalations(tenant)["escalated"] == 1
     assert boss.inbox_row().head == 0
     assert len(load_escalations(tenant, for_operators=True)) == 1

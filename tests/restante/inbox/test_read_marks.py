@@ -23,7 +23,7 @@ def read_at(mail: Mailbox, event_id: bytes) -> Any:
 
 def stored(mail: Mailbox) -> int:
     query = select(func.count()).select_from(read_mark)
-    return mail.run(lambda s: s.connection().execute(query).scalar_one())
+    return mail.run(lambda s: s.execute(query).scalar_one())
 
 
 def test_reading_one_project_does_not_silence_the_escalation_of_another(

@@ -3,12 +3,12 @@ from __future__ import annotations
 import orjson
 import pytest
 from sqlalchemy import insert, update
-from sqlalchemy.orm import Session
 
 from restante.context import PAGE_BYTES
 from restante.errors import CursorGone
 from restante.inbox import read, timers
 from restante.lifecycle import State
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.inbox import inbox
@@ -166,7 +166,7 @@ def test_retention_during_a_read_is_detected(
         chosen = choose(session, *rest)
         if not raised:
             raised.append(True)
-            session.connection().execute(update(inbox).values(oldest_cursor=2))
+            session.execute(update(inbox).values(oldest_cursor=2))
         return chosen
 
     monkeypatch.setattr(read, "_scan_page", and_then)
@@ -195,9 +195,9 @@ def test_poll_interval_grows_when_idle_or_streaming(mail: Mailbox) -> None:
 
     def stream(session: Session) -> None:
         here, now = new_id(), database_now(session)
-        session.connection().execute(insert(node), {"node_id": here, "seen_at": now})
+        session.execute(insert(node), {"node_id": here, "seen_at": now})
         row = {"stream_id": new_id(), "recipient_id": mail.id, "node_id": here, "opened_at": now}
-        session.connection().execute(insert(open_stream), row)
+        session.execute(insert(open_stream), row)
 
     mail.publish()
     assert within(1000, 1000)

@@ -23,7 +23,7 @@ from tests.restante.snapshot import only_changing, unchanged
 
 
 def archived(mail: Mailbox) -> dict[bytes, object]:
-    rows = mail.run(lambda s: s.connection().execute(select(archived_event)).all())
+    rows = mail.run(lambda s: s.execute(select(archived_event)).all())
     return {row.event_id: row for row in rows}
 
 
@@ -70,7 +70,7 @@ def test_old_events_are_archived_unless_quarantined(mail: Mailbox) -> None:
     assert (oldest_cursor(mail), mail.state(kept)) == (6, State.QUARANTINED)
     assert mail.take_one().id == fresh
     numbers = select(event_content.c.sequence_number).order_by(event_content.c.sequence_number)
-    assert mail.run(lambda s: s.connection().execute(numbers).scalars().all()) == [1, 7]
+    assert mail.run(lambda s: s.execute(numbers).scalars().all()) == [1, 7]
 
 
 def test_archived_event_is_still_readable(mail: Mailbox) -> None:

@@ -61,11 +61,11 @@ class PlainEvent:
         ).event_id
 
     def read(self, query: Any) -> list[Any]:
-        return self.inbox.run(lambda session: session.connection().scalars(query).all())
+        return self.inbox.run(lambda session: session.scalars(query).all())
 
     def set_columns(self, **columns: Any) -> None:
         statement = update(agent_inbox).filter_by(event_id=self.id).values(columns)
-        self.inbox.run(lambda session: session.connection().execute(statement))
+        self.inbox.run(lambda session: session.execute(statement))
 
     def check(self, target: Status) -> None:
         """Check the consequences of the feature."""

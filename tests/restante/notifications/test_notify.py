@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 from sqlalchemy import func, select
-from sqlalchemy.orm import Session
 
 from restante.inbox.publishing.publish import publish
 from restante.notifications.hub import Hub
 from restante.notifications.notify import Notification
+from restante.session import Session
 from restante.storage.tables.notifications import notification
 from tests.factories import Mailbox, Tenant, pass_time
 from tests.support.databases import TestDatabase
@@ -23,7 +23,7 @@ def hub(database: TestDatabase) -> Hub:
 
 def wakes(database: TestDatabase) -> int:
     count = select(func.count()).select_from(notification)
-    return database.run(lambda session: session.connection().execute(count).scalar_one())
+    return database.run(lambda session: session.execute(count).scalar_one())
 
 
 def test_publish_notifies_each_recipient_once(

@@ -28,7 +28,7 @@ class Clock:
 
 def row(database: TestDatabase, recipient_id: bytes) -> Any:
     statement = select(presence).where(presence.c.recipient_id == recipient_id)
-    return database.run(lambda session: session.connection().execute(statement).one())
+    return database.run(lambda session: session.execute(statement).one())
 
 
 def write(database: TestDatabase, seen: list[bytes]) -> None:

@@ -25,10 +25,7 @@ def write(
 def rows(database: TestDatabase) -> dict[bytes, bytes]:
     """Stream id → node id."""
     found = select(open_stream.c.stream_id, open_stream.c.node_id)
-    return {
-        row.stream_id: row.node_id
-        for row in database.run(lambda s: s.connection().execute(found).all())
-    }
+    return {row.stream_id: row.node_id for row in database.run(lambda s: s.execute(found).all())}
 
 
 def streams(count: int, recipient_id: bytes = ME, *, age: float = 0) -> list[StreamRegistration]:
@@ -76,7 +73,7 @@ def test_node_is_pruned_after_a_silent_minute(database: TestDatabase) -> None:
     pass_time(database, 30)
     assert database.run(registry.prune_nodes) == 1
     assert set(rows(database).values()) == {THERE}
-    left = database.run(lambda s: s.connection().execute(select(node.c.node_id)).scalars().all())
+    left = database.run(lambda s: s.execute(select(node.c.node_id)).scalars().all())
     assert left == [THERE]
 
 

@@ -35,7 +35,7 @@ def clock() -> Clock:
 def put(database: TestDatabase, *ids: int) -> None:
     """Insert notification rows with these IDs, using each ID as the head."""
     rows = [{"notification_id": i, "recipient_id": ME, "project_id": P, "head": i} for i in ids]
-    database.run(lambda session: session.connection().execute(insert(notification), rows))
+    database.run(lambda session: session.execute(insert(notification), rows))
 
 
 def read(database: TestDatabase, tailer: Tailer) -> list[int | None]:
@@ -118,7 +118,7 @@ def test_restarted_id_sequence_is_followed(database: TestDatabase) -> None:
     tailer = Tailer()
     put(database, 1000)
     read(database, tailer)
-    database.run(lambda session: session.connection().execute(delete(notification)))
+    database.run(lambda session: session.execute(delete(notification)))
     put(database, 3)
     assert read(database, tailer) == []
     put(database, 4)
@@ -129,7 +129,7 @@ def test_unknown_head_stays_none(database: TestDatabase) -> None:
     tailer = Tailer()
     database.run(tailer.read)
     row = {"recipient_id": ME, "project_id": P, "head": None}
-    database.run(lambda session: session.connection().execute(insert(notification), row))
+    database.run(lambda session: session.execute(insert(notification), row))
     assert tailer.advance(database.run(tailer.read)) == [Notification(ME, P, None)]
 
 

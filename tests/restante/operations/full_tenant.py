@@ -65,7 +65,7 @@ def dump(database: Database) -> Dump:
     """Return all rows of all tables."""
     return database.run(
         lambda session: {
-            table: set(map(tuple, session.connection().execute(select(table))))
+            table: set(map(tuple, session.execute(select(table))))
             for table in metadata.sorted_tables
         }
     )
@@ -106,7 +106,7 @@ class FullTenant:
                 row = {column.name: self._generate(column, now) for column in table.c} | variant
                 if owner is not None:
                     row[owner.column] = self._find_owner(owner)
-                self.database.run(lambda s, row=row: s.connection().execute(insert(table), row))
+                self.database.run(lambda s, row=row: s.execute(insert(table), row))
                 for column in table.c:
                     self.ids.setdefault(column, row[column.name])
 
@@ -155,7 +155,7 @@ def start_full_tenant(database: Database, marker: str) -> FullTenant:
     """Create a tenant with events in every state. This advances the clock by 31 days."""
     full = FullTenant(database, marker, make_tenant(database).agent())
     rename = update(tenant).where(tenant.c.tenant_id == full.id).values(name=marker)
-    database.run(lambda session: session.connection().execute(rename))
+    database.run(lambda session: session.execute(rename))
     created = AuditEntry(full.id, IN_PROCESS, Action.AGENT_CREATE, reason=marker)
     database.run(lambda session: record_entry(session, created))
     _add_events(full)

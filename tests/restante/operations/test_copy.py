@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 from sqlalchemy import delete, inspect, select, update
-from sqlalchemy.orm import Session
 
 from restante.operations import copy as copying
 from restante.operations import incarnation
 from restante.operations.copy import SKIPPED_TABLES, CopyError, copied_tables, copy
 from restante.operations.incarnation import HalfCopied
+from restante.session import Session
 from restante.storage.engine import make_engine
 from restante.storage.tables import metadata
 from restante.storage.tables.coordination import memory_entry
@@ -92,7 +92,7 @@ def test_every_table_is_copied_unchanged(old: TestDatabase, database: TestDataba
     assert (
         database.run(lambda s: copying.checksum_table(s, sample)).rows == counts[sample.name] == 1
     )
-    entry = database.run(lambda s: s.connection().execute(select(memory_entry)).one())
+    entry = database.run(lambda s: s.execute(select(memory_entry)).one())
     assert (entry.value, entry.entry_key) == (BYTES, TEXT[:200])
     assert entry.updated_at.microsecond != INSTANT.microsecond
 
@@ -179,9 +179,9 @@ def test_row_added_during_copy_is_detected(old: TestDatabase, database: TestData
     mail.publish()
     old.run(lambda session: copy(session, database, lambda _: None))
     gone = delete(event_content)
-    database.run(lambda session: session.connection().execute(gone))
+    database.run(lambda session: session.execute(gone))
     changed = update(agent_inbox).values(attempts=3)
-    old.run(lambda session: session.connection().execute(changed))
+    old.run(lambda session: session.execute(changed))
     with pytest.raises(CopyError, match="restante_agent_inbox has different contents"):
         move(old, database)
 

@@ -91,7 +91,7 @@ def test_server_advances_checkpoint_and_stops_on_older_database(
     (file,) = tmp_path.iterdir()
     seen = file.read_text()
     table = incarnation.incarnation
-    database.run(lambda s: s.connection().execute(table.update().values(checkpoint=0)))
+    database.run(lambda s: s.execute(table.update().values(checkpoint=0)))
     with pytest.raises(DatabaseOlderThanSeen):
         watermark.run_once()
     assert file.read_text() == seen

@@ -7,7 +7,6 @@ from functools import partial
 
 import pytest
 from sqlalchemy import delete, func, insert, select, update
-from sqlalchemy.orm import Session
 
 from restante.auth.login import oidc_state
 from restante.auth.login.oidc_state import (
@@ -26,6 +25,7 @@ from restante.operations.reencrypt import (
     ReencryptResult,
     reencrypt_batch,
 )
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables import metadata
@@ -53,9 +53,7 @@ def create_encrypted_key(mail: Mailbox, secret_key: str) -> str:
     def work(session: Session) -> str:
         credential_id = new_id()
         row = {"credential_id": credential_id, "principal_id": mail.id, "kind": "client_secret"}
-        session.connection().execute(
-            insert(credential), row | {"created_at": database_now(session)}
-        )
+        session.execute(insert(credential), row | {"created_at": database_now(session)})
         keys = SigningKeys([secret_key])
         return keys.mint(session, mail.id, credential_id=credential_id).key_id
 
@@ -139,9 +137,9 @@ def test_pending_sign_ins_are_reencrypted(database: TestDatabase) -> None:
 def test_undecryptable_row_is_reported_and_unchanged(database: TestDatabase, mail: Mailbox) -> None:
     lost, retained = create_encrypted_key(mail, LOST), create_encrypted_key(mail, OLD)
     column = select(signing_key.c.secret_encrypted).order_by(signing_key.c.key_id)
-    before = database.run(lambda s: s.connection().execute(column).scalars().all())
+    before = database.run(lambda s: s.execute(column).scalars().all())
     assert reencrypt_all(database, SIGNING_KEYS) == ReencryptResult(None, 1, 0, (lost,))
-    after = database.run(lambda s: s.connection().execute(column).scalars().all())
+    after = database.run(lambda s: s.execute(column).scalars().all())
     assert before[0] == after[0]
     assert before[1] != after[1]
     assert reencrypt_all(database, SIGNING_KEYS, NEW, LOST) == ReencryptResult(None, 1, 1, ())
@@ -176,7 +174,7 @@ def test_concurrently_changed_ciphertext_is_not_overwritten(database: TestDataba
     for _ in range(2):
         begin_sign_in(database, OLD)
     column = select(oidc_transaction.c.state_hash)
-    retained, _ = database.run(lambda s: s.connection().execute(column).scalars().all())
+    retained, _ = database.run(lambda s: s.execute(column).scalars().all())
 
     def work(session: Session) -> ReencryptResult:
         original = Encryptor.reencrypt
@@ -189,7 +187,7 @@ def test_concurrently_changed_ciphertext_is_not_overwritten(database: TestDataba
                 else delete(oidc_transaction)
             )
             mine = oidc_transaction.c.state_hash == bytes.fromhex(context)
-            session.connection().execute(change.where(mine))
+            session.execute(change.where(mine))
             return newer
 
         with pytest.MonkeyPatch.context() as patch:
@@ -198,7 +196,7 @@ def test_concurrently_changed_ciphertext_is_not_overwritten(database: TestDataba
 
     assert database.run(work) == ReencryptResult(None, 0, 0, ())
     column = select(oidc_transaction.c.verifier_encrypted)
-    assert database.run(lambda s: s.connection().execute(column).scalars().all()) == [b"other"]
+    assert database.run(lambda s: s.execute(column).scalars().all()) == [b"other"]
 
 
 @pytest.mark.all_databases
@@ -221,7 +219,7 @@ def test_concurrent_runs_reencrypt_each_row_once(database: TestDatabase) -> None
 def test_a_removed_key_is_not_brought_back(database: TestDatabase) -> None:
     database.run(incarnation.current)
     database.run(TokenKeys("https://mail.example", [OLD]).ensure_signing_key)
-    database.run(lambda s: s.connection().execute(delete(server_key)))
+    database.run(lambda s: s.execute(delete(server_key)))
     assert reencrypt_all(database, TOKEN_KEYS) == ReencryptResult(None, 0, 0, ())
     count = select(func.count()).select_from(server_key)
-    assert database.run(lambda s: s.connection().execute(count).scalar_one()) == 0
+    assert database.run(lambda s: s.execute(count).scalar_one()) == 0

@@ -28,7 +28,7 @@ SECRET_NAME = re.compile("secret_hash|encrypted|password|(token|code|link|ticket
 
 
 def count_rows(database: TestDatabase) -> dict[Table, int]:
-    counts = database.run(lambda session: session.connection().execute(COUNTS).one())
+    counts = database.run(lambda session: session.execute(COUNTS).one())
     return dict(zip(POLICIES, counts, strict=True))
 
 
@@ -109,7 +109,7 @@ def test_the_job_that_a_policy_names_deletes_the_tables_rows(
     } == {}
     for table in (agent_inbox, event_failure, event_history):
         query = select(table.c.event_id)
-        left = database.run(lambda s, query=query: set(s.connection().scalars(query)))
+        left = database.run(lambda s, query=query: set(s.scalars(query)))
         assert left == {full.quarantined_id}, table.name
     assert before[ordering_key] == 1
 

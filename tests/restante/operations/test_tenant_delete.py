@@ -112,7 +112,7 @@ def test_rows_that_are_written_during_or_after_the_deletion_do_not_stay(
         if table is agent_inbox:
             row = {"event_id": full.quarantined_id, "entry_id": new_id(), "generation": 1}
             row |= {"kind": "released", "at": sqlite_database.run(database_now)}
-            sqlite_database.run(lambda s: s.connection().execute(insert(event_history), row))
+            sqlite_database.run(lambda s: s.execute(insert(event_history), row))
 
     def delete_after_measuring(job: Job) -> Any:
         depths = measure(job)

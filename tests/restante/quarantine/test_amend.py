@@ -218,7 +218,7 @@ def test_amended_event_does_not_make_its_key_out_of_order(mail: Mailbox) -> None
 def test_amending_beyond_dedup_horizon_needs_force(mail: Mailbox) -> None:
     poison(mail, 1)
     moved = inbox.update().where(inbox.c.recipient_id == mail.id).values(head=DEDUP_HORIZON + 2)
-    mail.run(lambda s: s.connection().execute(moved))
+    mail.run(lambda s: s.execute(moved))
     for force in (False, True):
         wanted = patch_of(EVERYTHING, force=force)
         result = mail.run(lambda s, w=wanted: jobs.preview_job(s, admin_of(mail.tenant), w))
@@ -229,7 +229,7 @@ def test_caller_cannot_patch_values_redacted_for_them(mail: Mailbox) -> None:
     ids = poison(mail, 1)
     ruled = tenant.update().where(tenant.c.tenant_id == mail.tenant.id)
     ruled = ruled.values(redacted_paths='["/customer/iban"]')
-    mail.run(lambda s: s.connection().execute(ruled))
+    mail.run(lambda s: s.execute(ruled))
     operator = replace(admin_of(mail.tenant), role=Role.OPERATOR)
     guess = patch_of(EVERYTHING, b'{"customer":{"iban":"DE02"}}')
     whole = order(ids, TriageAction.AMEND, amended_payload=b"{}")

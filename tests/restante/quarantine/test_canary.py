@@ -217,4 +217,4 @@ def test_old_job_is_pruned_with_its_remaining_events(mail: Mailbox) -> None:
         pass_time(mail.database, days=days)
         assert make_job("pruner", mail.database).run_once()["triage_job"] == expected
     for table in (triage_job, triage_item):
-        assert mail.run(lambda s, table=table: s.connection().execute(select(table)).all()) == []
+        assert mail.run(lambda s, table=table: s.execute(select(table)).all()) == []

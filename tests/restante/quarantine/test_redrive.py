@@ -201,7 +201,7 @@ def test_redrive_beyond_dedup_horizon_needs_force(mail: Mailbox) -> None:
     event = mail.publish().event_id
     quarantine_head(mail)
     far = inbox.update().where(inbox.c.recipient_id == mail.id)
-    mail.run(lambda s: s.connection().execute(far.values(head=DEDUP_HORIZON + 2)))
+    mail.run(lambda s: s.execute(far.values(head=DEDUP_HORIZON + 2)))
     with unchanged(mail.database), pytest.raises(BeyondDedupHorizon):
         mail.redrive(event)
     mail.redrive(event, force=True)
@@ -212,7 +212,7 @@ def test_redrive_within_dedup_horizon_needs_no_force(mail: Mailbox) -> None:
     event = mail.publish().event_id
     quarantine_head(mail)
     near = inbox.update().where(inbox.c.recipient_id == mail.id)
-    mail.run(lambda s: s.connection().execute(near.values(head=DEDUP_HORIZON + 1)))
+    mail.run(lambda s: s.execute(near.values(head=DEDUP_HORIZON + 1)))
     mail.redrive(event)
     assert mail.state(event) is State.CLAIMABLE
 

@@ -52,7 +52,7 @@ def test_events_beyond_dedup_horizon_need_force(mail: Mailbox) -> None:
     head = DEDUP_HORIZON + 1
     for more, forgotten in ((0, 0), (1, 1)):
         moved = inbox.update().where(inbox.c.recipient_id == mail.id).values(head=head + more)
-        mail.run(lambda s, moved=moved: s.connection().execute(moved))
+        mail.run(lambda s, moved=moved: s.execute(moved))
         result = mail.run(lambda s: jobs.preview_job(s, admin_of(mail.tenant), order(EVERYTHING)))
         assert (result.beyond_dedup_horizon, result.total) == (forgotten, 1 - forgotten)
     job_id = start(mail, order(EVERYTHING))
@@ -91,7 +91,7 @@ def test_superseded_events_are_excluded_from_redrive(mail: Mailbox) -> None:
 
 def remove(mail: Mailbox) -> None:
     gone = update(principal).where(principal.c.principal_id == mail.id).values(status="removed")
-    mail.run(lambda s: s.connection().execute(gone))
+    mail.run(lambda s: s.execute(gone))
 
 
 def test_events_of_removed_agent_are_not_redriven(mail: Mailbox) -> None:

@@ -48,7 +48,7 @@ def find(mail: Mailbox, **filters: Any) -> list[bytes | None]:
 
 
 def read_column(mail: Mailbox, column: Any) -> list[Any]:
-    return mail.run(lambda session: list(session.connection().scalars(select(column))))
+    return mail.run(lambda session: list(session.scalars(select(column))))
 
 
 def test_indexed_and_new_events_are_each_listed_once(database: TestDatabase, mail: Mailbox) -> None:

@@ -43,7 +43,7 @@ def seen(mail: Mailbox, ago: timedelta) -> None:
         "tenant_id": mail.tenant.id,
         "last_seen_at": mail.run(database_now) - ago,
     }
-    mail.run(lambda s: s.connection().execute(insert(presence), values))
+    mail.run(lambda s: s.execute(insert(presence), values))
 
 
 @pytest.fixture
@@ -209,12 +209,10 @@ def test_inbox_history_covers_a_day_in_half_hours(mail: Mailbox, database: TestD
     assert (trail(mail)[-3:], trail(quiet)[-3:]) == ([None, 1, 0], [None, 0, 0])
     assert len(trail(mail)) == SLOTS
     rows = select(inbox_history.c.recipient_id)
-    assert {row.recipient_id for row in mail.run(lambda s: s.connection().execute(rows).all())} == {
-        mail.id
-    }
+    assert {row.recipient_id for row in mail.run(lambda s: s.execute(rows).all())} == {mail.id}
     pass_time(database, max(RETENTION_BY_SPAN.values()).total_seconds() + 1)
     assert trail(mail)[-1] is None, "nobody is there to tell"
     while make_job("pruner", database).run_once()["inbox_history"]:
         pass
-    assert mail.run(lambda s: s.connection().execute(rows).all()) == []
+    assert mail.run(lambda s: s.execute(rows).all()) == []
     assert mail.run(lambda s: write_depth_history(s, database_now(s), [])) == 0

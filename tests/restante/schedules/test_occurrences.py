@@ -50,12 +50,12 @@ def tick(mail: Mailbox, hours: float = 1) -> int:
 
 def list_statuses(mail: Mailbox) -> list[str]:
     query = select(agent_inbox.c.event_id).where(agent_inbox.c.recipient_id == mail.id)
-    ids = mail.run(lambda s: s.connection().execute(query).scalars().all())
+    ids = mail.run(lambda s: s.execute(query).scalars().all())
     return [mail.read(event_id)["status"] for event_id in sorted(ids)]
 
 
 def execute(mail: Mailbox, statement: Any) -> None:
-    mail.run(lambda s: s.connection().execute(statement))
+    mail.run(lambda s: s.execute(statement))
 
 
 def as_admin(tenant: Tenant, role: Role = Role.TENANT_ADMIN) -> Administrator:
@@ -126,7 +126,7 @@ def test_coalesce_supersedes_only_its_own_unclaimed_events(mail: Mailbox) -> Non
 
 def test_producer_cannot_use_the_key_of_a_schedule(mail: Mailbox) -> None:
     add_schedule(mail, coalesce=True)
-    row = mail.run(lambda s: s.connection().execute(select(schedule)).one())
+    row = mail.run(lambda s: s.execute(select(schedule)).one())
     key = occurrences._build_publication(row).supersedes_key
     with pytest.raises(ValidationFailed, match="supersedes_key"):
         message(["agent"], project="p", type="t", payload={}, supersedes_key=key)
@@ -221,7 +221,7 @@ def test_refused_occurrence_pauses_the_schedule(
     query = select(audit_entry.c.actor_kind, audit_entry.c.target, audit_entry.c.reason).where(
         audit_entry.c.action == "schedule.pause"
     )
-    entries = mail.run(lambda s: s.connection().execute(query).all())
+    entries = mail.run(lambda s: s.execute(query).all())
     assert entries == [("server", paused.public_id, paused.paused_reason)]
     resumed = mail.run(lambda s: manage.resume_schedule(s, admin, IN_PROCESS, schedule_id))
     assert (resumed.paused_reason, resumed.next_at) == (None, datetime(2031, 1, 1, 2))

@@ -71,7 +71,7 @@ def count_rows(mail: Mailbox, span_seconds: int) -> tuple[int, ...]:
         select(func.count()).select_from(table).where(table.c.span_seconds == span_seconds)
         for table in (inbox_history, tenant_history)
     ]
-    return mail.run(lambda s: tuple(s.connection().execute(q).scalar_one() for q in queries))
+    return mail.run(lambda s: tuple(s.execute(q).scalar_one() for q in queries))
 
 
 def test_counts_and_depths_match_the_events(mail: Mailbox, database: TestDatabase) -> None:
@@ -184,7 +184,7 @@ def test_late_arrivals_are_not_written_to_expired_slots(mail: Mailbox) -> None:
     pass_time(mail.database, days=2)
     record_arrivals(make_job("sampler", mail.database))
     spans = select(inbox_history.c.span_seconds)
-    assert mail.run(lambda s: s.connection().scalars(spans).all()) == [TWO_HOURS]
+    assert mail.run(lambda s: s.scalars(spans).all()) == [TWO_HOURS]
 
 
 def test_failed_flush_keeps_its_counts(mail: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -39,7 +39,7 @@ def paged(mail: Mailbox, limit: int, **asked: Any) -> list[bytes]:
 
 
 def stored_depths(mail: Mailbox) -> dict[bytes, tuple[int, ...]]:
-    rows = mail.run(lambda s: s.connection().execute(select(inbox_depth)).all())
+    rows = mail.run(lambda s: s.execute(select(inbox_depth)).all())
     return {
         row.recipient_id: (row.pending, row.scheduled, row.claimed, row.quarantined, row.unsettled)
         for row in rows

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from sqlalchemy import insert
 from sqlalchemy.exc import IntegrityError
-from sqlalchemy.orm import Session
 
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.mysql.statements import BulkInsert
@@ -28,7 +28,7 @@ def row(session: Session) -> tuple[Any, ...]:
 
 def by_core(session: Session) -> None:
     values = dict(zip(COLUMNS, row(session), strict=True))
-    session.connection().execute(insert(room_post).values(values))
+    session.execute(insert(room_post).values(values))
 
 
 def as_text(session: Session) -> None:

@@ -68,7 +68,7 @@ def stored(database: Database) -> Database:
         created_at=AT,
         updated_at=AT,
     )
-    database.run(lambda session: session.connection().execute(statement))
+    database.run(lambda session: session.execute(statement))
     return database
 
 

@@ -15,8 +15,9 @@ from restante.egress.client import Egress
 from restante.egress.policy import Policy
 from restante.permissions.roles import Role
 from restante.permissions.scopes import ScopeAction
+from restante.session import Session
 from restante.storage.tables.webhooks import callback, callback_attempt
-from restante.storage.transaction import Database, Session
+from restante.storage.transaction import Database
 from restante.webhooks.approval import apply_decision
 from restante.webhooks.callbacks import Callback, CallbackMode, CallbackTransition, lock_callback
 from restante.webhooks.challenger import Challenger
@@ -94,7 +95,7 @@ class Hooks:
     def row(self, one: Callback) -> Any:
         """Return the callback's database row."""
         found = select(callback).where(callback.c.callback_id == one.id)
-        return self.database.run(lambda s: s.connection().execute(found).one())
+        return self.database.run(lambda s: s.execute(found).one())
 
     def attempts(self, one: Callback) -> list[tuple[str, int | None]]:
         """Return (outcome, status) for each delivery attempt, in order."""
@@ -103,14 +104,14 @@ class Hooks:
             .where(callback_attempt.c.callback_id == one.id)
             .order_by(callback_attempt.c.attempt_id)
         )
-        rows = self.database.run(lambda s: s.connection().execute(found).all())
+        rows = self.database.run(lambda s: s.execute(found).all())
         return [(row.outcome, row.status) for row in rows]
 
     def make_due(self, one: Callback) -> None:
         """End the callback's backoff."""
         statement = update(callback).where(callback.c.callback_id == one.id)
         row = self.row(one)
-        self.database.run(lambda s: s.connection().execute(statement.values(due_at=row.created_at)))
+        self.database.run(lambda s: s.execute(statement.values(due_at=row.created_at)))
 
     def pass_once(self, relay: Relay | None = None) -> int:
         """Run one relay pass and return the number of deliveries."""

@@ -10,7 +10,7 @@ import pytest
 
 from restante.egress.errors import FailureCause
 from restante.errors import Overloaded
-from restante.storage.transaction import Session
+from restante.session import Session
 from restante.webhooks.callbacks import Callback, CallbackMode, CallbackTransition
 from restante.webhooks.delivery import Delivery
 from restante.webhooks.relay import LeaseProgress

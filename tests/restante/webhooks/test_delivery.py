@@ -244,7 +244,7 @@ def test_revoked_access_stops_deliveries(hooks: Hooks, mail: Mailbox) -> None:
     mail.publish()
     callback = hooks.active(mail)
     scope = granted_scope.c.scope.in_([f"agent:{p}:{ScopeAction.CALLBACK}" for p in "pq"])
-    hooks.database.run(lambda s: s.connection().execute(delete(granted_scope).where(scope)))
+    hooks.database.run(lambda s: s.execute(delete(granted_scope).where(scope)))
     assert hooks.pass_once() == 0
     assert hooks.row(callback).due_at is not None
     assert states(mail) == [("pending", 0)]

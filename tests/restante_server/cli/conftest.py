@@ -47,7 +47,7 @@ class Cli:
         )
         ordered = query.order_by(audit_entry.c.number)
         return self.world.state.database.run(
-            lambda session: list(session.connection().execute(ordered).scalars())
+            lambda session: list(session.execute(ordered).scalars())
         )
 
 

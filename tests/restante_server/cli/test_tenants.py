@@ -68,8 +68,5 @@ def test_suspension_records_its_reason_and_creating_warns(cli: Cli) -> None:
     assert not cli.run("project create --tenant acme early").stderr
     cli.json("tenant suspend acme --reason Unpaid")
     query = select(audit_entry.c.reason).filter_by(action="tenant.suspend")
-    assert (
-        cli.world.state.database.run(lambda s: s.connection().scalars(query).all())
-        == ["Unpaid"] * 2
-    )
+    assert cli.world.state.database.run(lambda s: s.scalars(query).all()) == ["Unpaid"] * 2
     assert "is suspended" in cli.run("project create --tenant acme late").stderr

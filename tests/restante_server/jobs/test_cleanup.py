@@ -66,7 +66,7 @@ ROWS: dict[str, dict[str, Any]] = {
 
 def count(database: TestDatabase, table: Table) -> int:
     query = select(func.count()).select_from(table)
-    return int(database.run(lambda s: s.connection().execute(query).scalar_one()))
+    return int(database.run(lambda s: s.execute(query).scalar_one()))
 
 
 def put(database: TestDatabase, table: Table, row: dict[str, Any]) -> None:
@@ -77,7 +77,7 @@ def put(database: TestDatabase, table: Table, row: dict[str, Any]) -> None:
         if name in table.c and name not in row
     }
     row = row | instants | {"expires_at": now + timedelta(hours=1)}
-    database.run(lambda s: s.connection().execute(insert(table).values(row)))
+    database.run(lambda s: s.execute(insert(table).values(row)))
 
 
 @pytest.mark.parametrize("name", ROWS)
@@ -105,7 +105,7 @@ def test_expired_refresh_family_deletes_only_its_own_credential(database: TestDa
             "created_at": now,
         },
     ]
-    database.run(lambda s: s.connection().execute(insert(credential), rows))
+    database.run(lambda s: s.execute(insert(credential), rows))
     reported = {"family_id": family, "principal_id": bytes(16), "tenant_id": bytes(16)}
     put(database, refresh_family, reported | {"client": "restante-agent", "scopes": ""})
     cleanup = make_job("pruner", database)
@@ -114,7 +114,7 @@ def test_expired_refresh_family_deletes_only_its_own_credential(database: TestDa
     pass_time(database, days=8)
     assert cleanup.run_once()["refresh_family"] == 1
     left = select(credential.c.credential_id)
-    assert database.run(lambda s: s.connection().execute(left).scalars().all()) == [secret]
+    assert database.run(lambda s: s.execute(left).scalars().all()) == [secret]
     assert count(database, refresh_family) == 0
 
 

@@ -55,7 +55,7 @@ def reason(stream: Stream[Claims]) -> EndReason | None:
 
 
 def change(database: TestDatabase, statement: Executable) -> None:
-    database.run(lambda session: session.connection().execute(statement))
+    database.run(lambda session: session.execute(statement))
 
 
 def test_a_stream_that_is_due_gets_its_heartbeat(

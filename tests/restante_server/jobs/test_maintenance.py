@@ -92,14 +92,14 @@ def test_old_records_are_deleted_in_bounded_batches(database: TestDatabase) -> N
         for n in range(BATCH_SIZE + 10)
     ]
 
-    database.run(lambda session: session.connection().execute(insert(claim_record), rows))
+    database.run(lambda session: session.execute(insert(claim_record), rows))
     cleanup = make_job("pruner", database)
     assert cleanup.run_once()["claim_record"] == 0
     pass_time(database, days=2.1)
     assert cleanup.run_once()["claim_record"] >= BATCH_SIZE
     cleanup.run_once()
     count = select(func.count()).select_from(claim_record)
-    assert database.run(lambda s: s.connection().execute(count).scalar_one()) == 0
+    assert database.run(lambda s: s.execute(count).scalar_one()) == 0
 
 
 def test_prune_deletes_only_rows_before_the_cutoff(database: TestDatabase) -> None:
@@ -112,7 +112,7 @@ def test_prune_deletes_only_rows_before_the_cutoff(database: TestDatabase) -> No
         }
         for n in range(5)
     ]
-    database.run(lambda s: s.connection().execute(insert(claim_record), rows))
+    database.run(lambda s: s.execute(insert(claim_record), rows))
     pass_time(database, 3.5)
     kept = timedelta(seconds=1.5)
     assert database.run(lambda s: prune(s, claim_record.c.created_at, kept)) in (2, 3)
@@ -236,7 +236,7 @@ def test_busy_inboxes_do_not_starve_the_escalations_of_others(
     database: TestDatabase, tenant: Tenant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("restante_server.jobs.passes.BATCH_SIZE", 2)
-    database.run(lambda s: s.connection().execute(update(project).values(unread_after_seconds=60)))
+    database.run(lambda s: s.execute(update(project).values(unread_after_seconds=60)))
     *busy, last = sorted((tenant.agent() for _ in range(3)), key=lambda mail: mail.id)
     event = last.publish()
     escalations = make_job("escalations", database)
@@ -246,4 +246,4 @@ def test_busy_inboxes_do_not_starve_the_escalations_of_others(
         pass_time(database, 61)
         escalations.run_once()
     noted = select(unread_escalation.c.event_id)
-    assert event.event_id in database.run(lambda s: s.connection().execute(noted).scalars().all())
+    assert event.event_id in database.run(lambda s: s.execute(noted).scalars().all())

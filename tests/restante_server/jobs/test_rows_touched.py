@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 from sqlalchemy import insert, text
-from sqlalchemy.orm import Session
 
 from restante.inbox.timers import due_inboxes, oldest_due
 from restante.lifecycle import State
 from restante.notifications.tailer import sweep_inboxes
+from restante.session import Session
 from restante.stats.depths import measure_depths
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
@@ -27,7 +27,7 @@ def touched(database: TestDatabase, work: Callable[[Session], Any]) -> int:
     """Rows and index entries that the statements of `work` read."""
 
     def count(session: Session) -> int:
-        rows = session.connection().execute(text("SHOW SESSION STATUS LIKE 'Handler_read%'"))
+        rows = session.execute(text("SHOW SESSION STATUS LIKE 'Handler_read%'"))
         return sum(int(row[1]) for row in rows if row[0] != "Handler_read_rnd_next")
 
     def counted(session: Session) -> int:
@@ -60,9 +60,9 @@ def full(database: TestDatabase, tenant: Tenant) -> list[Mailbox]:
             }
             for number in range(COMPLETED // len(agents))
         ]
-        database.run(lambda s, rows=rows: s.connection().execute(insert(agent_inbox), rows))
+        database.run(lambda s, rows=rows: s.execute(insert(agent_inbox), rows))
         agent.publish_many([agent.publication(project=slug) for slug in ("p", "q", "p")])
-    database.run(lambda s: s.connection().execute(text("ANALYZE TABLE restante_agent_inbox")).all())
+    database.run(lambda s: s.execute(text("ANALYZE TABLE restante_agent_inbox")).all())
     return agents
 
 

@@ -27,7 +27,7 @@ def registrar(database: TestDatabase, streams: OpenStreams[Claims]) -> StreamReg
 
 def rows(database: TestDatabase) -> set[bytes]:
     found = select(open_stream.c.stream_id)
-    return set(database.run(lambda session: session.connection().execute(found).scalars().all()))
+    return set(database.run(lambda session: session.execute(found).scalars().all()))
 
 
 def test_rows_follow_streams(
@@ -80,8 +80,8 @@ def test_process_presumed_dead_registers_its_streams_again(
 ) -> None:
     stream = subscribe(mail)
     registrar.run_once()
-    database.run(lambda session: session.connection().execute(delete(open_stream)))
-    database.run(lambda session: session.connection().execute(delete(node)))
+    database.run(lambda session: session.execute(delete(open_stream)))
+    database.run(lambda session: session.execute(delete(node)))
     pass_time(database, 100)
     for _ in range(LIVENESS_UPDATE_PASSES):
         registrar.run_once()

@@ -37,7 +37,7 @@ def fail_delivery(setup: CallbackSetup) -> tuple[str, str]:
 
 def count_excerpts(world: World) -> int:
     query = select(callback_response)
-    return len(world.state.database.run(lambda s: s.connection().execute(query).all()))
+    return len(world.state.database.run(lambda s: s.execute(query).all()))
 
 
 def erase_event(world: World, event_id: str) -> None:

@@ -32,7 +32,7 @@ def setup(world: World) -> CallbackSetup:
 
 
 def update_callbacks(world: World, **values: Any) -> None:
-    world.state.database.run(lambda s: s.connection().execute(update(callback).values(values)))
+    world.state.database.run(lambda s: s.execute(update(callback).values(values)))
 
 
 def test_test_delivery_reaches_an_https_receiver_with_valid_signatures(

@@ -175,9 +175,7 @@ def test_challenge_is_resent_outside_a_transaction(hooked: CallbackSetup) -> Non
     def look(told: dict[str, Any]) -> bytes:
         # SQLite has one writer, so this would block if a transaction were open.
         hooked.world.state.database.run(
-            lambda s: s.connection().execute(
-                update(callback).values(max_in_flight=callback.c.max_in_flight)
-            )
+            lambda s: s.execute(update(callback).values(max_in_flight=callback.c.max_in_flight))
         )
         return answering(told)
 
@@ -227,7 +225,7 @@ def test_attempts_show_their_outcome_and_are_paginated(hooked: CallbackSetup) ->
         now = database_now(session)
         for number in range(20):
             outcome = ("delivered", "refused", "failed", "gone")[number % 4]
-            session.connection().execute(
+            session.execute(
                 insert(callback_attempt).values(
                     attempt_id=new_id(),
                     callback_id=raw,
@@ -305,7 +303,7 @@ def test_wu_039_callbacks_of_other_tenants_return_404(hooked: CallbackSetup) -> 
     assert "No webhooks yet" in rival.page.text
     assert len(hooked.outside.receiver.requests) == sent
     secrets = select(callback_secret.c.secret_id)
-    found = hooked.world.state.database.run(lambda s: s.connection().execute(secrets).all())
+    found = hooked.world.state.database.run(lambda s: s.execute(secrets).all())
     assert len(found) == 1
 
 

@@ -163,7 +163,7 @@ def test_jo_082_all_invalid_codes_get_the_same_page(
         assert browser.answer.status_code == 404
         pages.append(normalize_page(browser, code))
     expired = update(device_authorization).values(expires_at=datetime(2000, 1, 1))
-    world.state.database.run(lambda s: s.connection().execute(expired))
+    world.state.database.run(lambda s: s.execute(expired))
     submit_code(browser, over.user_code)
     pages.append(normalize_page(browser, over.user_code))
     assert set(pages) == {pages[0]}

@@ -278,7 +278,7 @@ def test_disabled_operator_and_suspended_tenant_cannot_sign_in(
     assert refusal(visitor) == PasskeyFailure.LOCKED_OUT
     run(lambda s: enable_operator(s, get_operator(s, admin.id)))
     assert present(visitor, key).status_code == 303
-    run(lambda s: s.connection().execute(update(tenant).values(status="suspended")))
+    run(lambda s: s.execute(update(tenant).values(status="suspended")))
     world.state.audit_repeats.end_window(world.state.database)
     present(visitor, key)
     assert refusal(visitor) == PasskeyFailure.LOCKED_OUT

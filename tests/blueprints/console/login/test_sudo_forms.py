@@ -119,13 +119,13 @@ def test_form_with_possibly_secret_field_is_not_saved(
     path = f"/inboxes/{world.agent('acme', 'anna', verbs('main')).id}/credentials/key"
     late.post(path, {"csrf": late.token(), **secret})
     assert "kept" not in late.answer.headers["Location"]
-    rows = world.state.database.run(lambda s: s.connection().execute(select(form_draft)).all())
+    rows = world.state.database.run(lambda s: s.execute(select(form_draft)).all())
     assert rows == []
 
 
 def test_draft_is_private_and_omits_the_csrf_token(late: Browser, world: World) -> None:
     late.send(INVITE, email="new@example.com")
-    (row,) = world.state.database.run(lambda s: s.connection().execute(select(form_draft)).all())
+    (row,) = world.state.database.run(lambda s: s.execute(select(form_draft)).all())
     assert late.token().encode() not in row.fields
     path = f"/sign-in/again/kept/{row.draft_id.hex()}"
     assert late.get(path).status_code == 200
@@ -135,10 +135,7 @@ def test_draft_is_private_and_omits_the_csrf_token(late: Browser, world: World) 
     assert late.post(INVITE, {"email": "c@example.com"}).status_code == 403, (
         "the CSRF token is required"
     )
-    assert (
-        len(world.state.database.run(lambda s: s.connection().execute(select(form_draft)).all()))
-        == 1
-    )
+    assert len(world.state.database.run(lambda s: s.execute(select(form_draft)).all())) == 1
 
 
 def test_form_is_restored_after_oidc_reauthentication(visitor: Visitor, world: World) -> None:

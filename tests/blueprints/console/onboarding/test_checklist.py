@@ -36,8 +36,8 @@ def test_checklist_follows_the_setup_and_stays_away(world: World, admin: Browser
     assert "3 of 4" in read_checklist(admin)
     agent.post(f"A/inbox/{event['event_id']}/ack", {"claim_generation": 1})
     assert read_checklist(admin) == ""
-    run(lambda s: s.connection().execute(delete(agent_inbox)))  # As retention does.
-    run(lambda s: s.connection().execute(update(inbox).values(oldest_cursor=1)))
+    run(lambda s: s.execute(delete(agent_inbox)))  # As retention does.
+    run(lambda s: s.execute(update(inbox).values(oldest_cursor=1)))
     assert read_checklist(admin) == ""
 
 

@@ -48,7 +48,7 @@ def list_projects(world: World) -> list[str]:
 
 def count_credentials(world: World) -> int | None:
     count = select(func.count()).select_from(credential)
-    return world.state.database.run(lambda s: s.connection().scalar(count))
+    return world.state.database.run(lambda s: s.scalar(count))
 
 
 def follow_new_agent_link(browser: Browser) -> None:

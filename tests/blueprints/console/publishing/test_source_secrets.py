@@ -25,7 +25,7 @@ def admin(world: World) -> Browser:
 
 def dump_database(world: World) -> str:
     return world.state.database.run(
-        lambda s: repr([s.connection().execute(select(t)).all() for t in metadata.sorted_tables])
+        lambda s: repr([s.execute(select(t)).all() for t in metadata.sorted_tables])
     )
 
 

@@ -137,7 +137,7 @@ def audit_entries(world: World) -> list[Any]:
     """Return all audit entries, oldest first."""
     return list(
         world.state.database.run(
-            lambda s: s.connection().execute(select(audit_entry).order_by(audit_entry.c.at)).all()
+            lambda s: s.execute(select(audit_entry).order_by(audit_entry.c.at)).all()
         )
     )
 

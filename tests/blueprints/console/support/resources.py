@@ -27,7 +27,7 @@ def seed_resources(
     who = make_operator(world, tenant, email=f"{name}@example.com")
     signed_in(world, who)
     session = select(operator_session.c.session_id).where(operator_session.c.operator_id == who.id)
-    raw = world.state.database.run(lambda s: s.connection().execute(session).scalar_one())
+    raw = world.state.database.run(lambda s: s.execute(session).scalar_one())
     return home, {
         "session_id": encode_id(Prefix.SESSION, raw),
         "passkey_id": make_passkey(world, who),

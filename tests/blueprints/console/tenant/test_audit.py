@@ -107,7 +107,7 @@ def test_entry_page_shows_details_and_detects_tampering(world: World) -> None:
     browser.get(before)
     assert browser.page.one("a", rel="next").attributes["href"] == link
     world.state.database.run(
-        lambda s: s.connection().execute(
+        lambda s: s.execute(
             update(audit_entry).where(audit_entry.c.reason == "because").values(reason="another")
         )
     )
@@ -136,7 +136,7 @@ def test_chain_is_verified_in_batches(world: World, monkeypatch: pytest.MonkeyPa
     assert browser.get("/audit/verification", headers={"Restante-Live": "1"}).status_code == 204
     assert len(audit_entries(world)) == before
     world.state.database.run(
-        lambda s: s.connection().execute(
+        lambda s: s.execute(
             update(audit_entry).where(audit_entry.c.reason == "h").values(reason="H")
         )
     )

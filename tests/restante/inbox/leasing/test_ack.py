@@ -44,10 +44,10 @@ def test_ack_drops_the_payload_and_writes_no_history(mail: Mailbox) -> None:
     mail.ack(one)
     mail.ack(two, b"{}")
     query = select(event_content.c.payload, event_content.c.result)
-    rows = mail.run(lambda s: s.connection().execute(query).all())
+    rows = mail.run(lambda s: s.execute(query).all())
     assert sorted(rows, key=lambda row: row.result or b"") == [(None, None), (None, b"{}")]
     for table in (event_history, event_failure):
-        assert mail.run(lambda s, t=table: s.connection().execute(select(t)).all()) == []
+        assert mail.run(lambda s, t=table: s.execute(select(t)).all()) == []
 
 
 def test_repeated_ack_returns_the_first_result(mail: Mailbox) -> None:

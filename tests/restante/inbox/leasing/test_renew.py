@@ -69,7 +69,7 @@ def test_renew_keeps_the_latest_progress(mail: Mailbox) -> None:
     mail.renew(event, progress=b'{"done":2}')
     mail.renew(event)
     query = select(event_content.c.progress)
-    assert mail.run(lambda s: s.connection().execute(query).scalar()) == b'{"done":2}'
+    assert mail.run(lambda s: s.execute(query).scalar()) == b'{"done":2}'
 
 
 def test_renew_reports_cancel_request_and_passed_deadline(mail: Mailbox) -> None:

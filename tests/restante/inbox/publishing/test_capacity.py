@@ -99,7 +99,7 @@ def test_default_limit_applies_when_the_agent_has_none(mail: Mailbox) -> None:
 
 def test_tenant_limit_applies_across_agents(mail: Mailbox, tenant: Tenant) -> None:
     limit = update(tenants).values(max_pending=3)
-    mail.run(lambda s: s.connection().execute(limit))
+    mail.run(lambda s: s.execute(limit))
     other = tenant.agent()
     mail.publish()
     other.publish()
@@ -116,7 +116,7 @@ def limit_to(mail: Mailbox, owner: str, limit: int) -> None:
     if owner == "agent":
         mail.set_limits(max_pending=limit)
     else:
-        mail.run(lambda s: s.connection().execute(update(tenants).values(max_pending=limit)))
+        mail.run(lambda s: s.execute(update(tenants).values(max_pending=limit)))
 
 
 @pytest.mark.parametrize("owner", ["agent", "tenant"])

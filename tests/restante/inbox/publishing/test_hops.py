@@ -13,7 +13,8 @@ from restante.inbox.publishing.publication import Published
 from restante.inbox.publishing.publish import publish
 from restante.lifecycle import State
 from restante.notifications.notify import NO_PROJECT, Notification
-from restante.storage.transaction import Database, Session
+from restante.session import Session
+from restante.storage.transaction import Database
 from tests.factories import Mailbox, Tenant, make_tenant, pass_time
 from tests.restante.inbox.test_statement_counts import record_statements
 

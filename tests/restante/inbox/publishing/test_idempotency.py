@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from sqlalchemy.orm import Session
 
 from restante.errors import IdempotencyKeyReused
 from restante.inbox.publishing.idempotency import replay_or_reserve, request_hash, store_result
 from restante.inbox.publishing.publish import publish
 from restante.permissions.principal import Principal, PrincipalKind
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.inbox import idempotency_key
 from tests.factories import Mailbox, Tenant, pass_time
@@ -82,7 +82,7 @@ def test_key_is_scoped_to_the_principal_and_compared_exactly(mail: Mailbox, tena
 def test_key_outlives_its_events(mail: Mailbox) -> None:
     before = mail.run(database_now)
     request(mail)
-    row = mail.run(lambda s: s.connection().execute(idempotency_key.select()).one())
+    row = mail.run(lambda s: s.execute(idempotency_key.select()).one())
     assert (row.expires_at - before).days >= 59
     pass_time(mail.database, days=31)
     mail.retain()

@@ -5,13 +5,13 @@ from datetime import datetime, timedelta
 import orjson
 import pytest
 from sqlalchemy import func, select
-from sqlalchemy.orm import Session
 
 from restante.errors import InsufficientScope, RecipientRefused, ValidationFailed
 from restante.inbox.publishing.publish import publish
 from restante.lifecycle import State
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inbox import agent_inbox, event_content
@@ -38,15 +38,11 @@ def test_fan_out_stores_the_same_content_in_each_inbox(mail: Mailbox, tenant: Te
     mail.publish_many([mail.publication(recipients=to, payload=long, type="u")])
     for box in boxes:
         found = box.run(
-            lambda s, box=box: (
-                s.connection()
-                .execute(
-                    select(event_content.c.payload, event_content.c.options)
-                    .where(event_content.c.recipient_id == box.id)
-                    .order_by(event_content.c.sequence_number)
-                )
-                .all()
-            )
+            lambda s, box=box: s.execute(
+                select(event_content.c.payload, event_content.c.options)
+                .where(event_content.c.recipient_id == box.id)
+                .order_by(event_content.c.sequence_number)
+            ).all()
         )
         assert [tuple(row) for row in found] == [(long, None), (short, None), (long, None)]
         types = [orjson.loads(text)["type"] for text in box.page(limit=3).events]
@@ -215,11 +211,7 @@ def test_rejected_publication_rolls_back_its_batch(
 
 def test_notification_is_sent_only_on_commit(mail: Mailbox) -> None:
     def count(session: Session) -> int:
-        return (
-            session.connection()
-            .execute(select(func.count()).select_from(notification))
-            .scalar_one()
-        )
+        return session.execute(select(func.count()).select_from(notification)).scalar_one()
 
     notifications: list[object] = []
     mail.database.context.on_notify = notifications.append
@@ -246,5 +238,5 @@ def test_every_inbox_row_has_a_content_row(mail: Mailbox) -> None:
         keys = select(table.c.recipient_id, table.c.sequence_number).order_by(
             table.c.sequence_number
         )
-        rows = mail.run(lambda s, q=keys: s.connection().execute(q).all())
+        rows = mail.run(lambda s, q=keys: s.execute(q).all())
         assert rows == [(mail.id, n) for n in (1, 2, 3)]

@@ -111,7 +111,7 @@ def test_recipient_is_checked_for_the_project_of_each_request(mail: Mailbox) -> 
 def test_full_tenant_does_not_fail_the_requests_of_other_tenants(mail: Mailbox) -> None:
     foreign = make_tenant(mail.database).agent()
     limited = update(tenants).where(tenants.c.tenant_id == mail.tenant.id).values(max_pending=1)
-    mail.run(lambda session: session.connection().execute(limited))
+    mail.run(lambda session: session.execute(limited))
     group = [publish_request(mail), publish_request(mail), publish_request(foreign)]
     first, postponed, third = run_group(mail, publish_requests, *group)
     assert (numbers([first, third]), postponed) == ([1, 1], Postponed(mail.tenant.id))

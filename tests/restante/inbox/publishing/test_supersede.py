@@ -22,7 +22,7 @@ def states(mail: Mailbox, *events: Published) -> list[State | None]:
 
 
 def rows(mail: Mailbox) -> int:
-    return len(mail.run(lambda s: s.connection().execute(noted.select()).all()))
+    return len(mail.run(lambda s: s.execute(noted.select()).all()))
 
 
 def test_older_event_is_cancelled_as_superseded(mail: Mailbox) -> None:

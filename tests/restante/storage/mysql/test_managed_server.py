@@ -118,7 +118,7 @@ def inspect(url: str) -> ConnectionReport:
 
 
 def select_one(database: Database) -> None:
-    database.run(lambda session: session.connection().execute(text("SELECT 1")))
+    database.run(lambda session: session.execute(text("SELECT 1")))
 
 
 @pytest.mark.parametrize(
@@ -214,7 +214,7 @@ def test_unusual_server_defaults_do_not_reach_the_session(managed: ManagedServer
         alice.publish(alice, payload=payload, ordering_key="it's \\ 😀")
         assert answer(alice, "done")["payload"] == payload
         statement = text("SELECT @@wait_timeout, NOW() = UTC_TIMESTAMP()")
-        row = world.state.database.run(lambda s: s.connection().execute(statement).one())
+        row = world.state.database.run(lambda s: s.execute(statement).one())
     assert tuple(row) == (RECYCLE_SECONDS, 1)
 
 

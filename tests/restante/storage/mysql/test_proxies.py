@@ -213,5 +213,5 @@ def test_failed_write_is_reported_and_not_committed_later(
     response = try_publish(alice)
     proxy.errors = {}
     assert response.json["type"].endswith(f"/{problem}")
-    world.state.database.run(lambda session: session.connection().execute(text("DO 0")))
+    world.state.database.run(lambda session: session.execute(text("DO 0")))
     assert alice.claim() == []

@@ -1,0 +1,51 @@
+"""The database session that every engine operation takes as its first argument."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from typing import Any, TypeVar, TypeVarTuple, overload
+
+from sqlalchemy import Connection, CursorResult, Executable, ScalarResult
+from sqlalchemy.sql.selectable import TypedReturnsRows
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+Parameters = Mapping[str, Any] | Sequence[Mapping[str, Any]] | None
+
+
+class Session(ABC):
+    """One open transaction, in which an operation can run statements but cannot commit.
+
+    Statements go directly to the connection, so they never trigger an application's ORM flushes or
+    hooks. The implementations are in `storage.session` and `storage.application`.
+    """
+
+    info: dict[Any, Any]
+    """The `EngineContext` and the `TransactionState`, with their classes as keys."""
+
+    @abstractmethod
+    def connection(self) -> Connection:
+        """Send any deferred statements and return the connection, with its transaction begun."""
+
+    @overload
+    def execute(
+        self, statement: TypedReturnsRows[*Ts], parameters: Parameters = None
+    ) -> CursorResult[*Ts]: ...
+
+    @overload
+    def execute(
+        self, statement: Executable, parameters: Parameters = None
+    ) -> CursorResult[*tuple[Any, ...]]: ...
+
+    def execute(self, statement: Executable, parameters: Parameters = None) -> Any:
+        """Run a statement, once for each item if `parameters` is a sequence."""
+        return self.connection().execute(statement, parameters)
+
+    def scalar(self, statement: TypedReturnsRows[T]) -> T | None:
+        """Run a query of one column and return its first value, or None if it has no rows."""
+        return self.connection().scalar(statement)
+
+    def scalars(self, statement: TypedReturnsRows[T]) -> ScalarResult[T]:
+        """Run a query of one column and return its values."""
+        return self.connection().scalars(statement)
