@@ -199,7 +199,7 @@ class CallbackConflict(RestanteError):
     """The request conflicts with the webhook's status or with another webhook of the agent."""
 
 
-class WebhookSignatureInvalid(RestanteError):
+class SourceSignatureInvalid(RestanteError):
     """The signature does not match. Check that the provider and the source have the same secret."""
 
 

@@ -54,10 +54,10 @@ from restante.notifications.console_feed import ChangedTopics, ConsoleStream
 from restante.notifications.hub import Hub
 from restante.notifications.presence import PresenceBuffer
 from restante.notifications.streams import OpenStreams
+from restante.reporting.stats.counters import CounterBuffer
 from restante.session import Session
 from restante.sources.refusals import RefusalCounter
 from restante.sources.secrets import SourceSecrets
-from restante.stats.counters import CounterBuffer
 from restante.storage.engine import configure_engine, engine_options
 from restante.storage.group_commit import GroupCommitter
 from restante.storage.tables import metadata

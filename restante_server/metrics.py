@@ -30,11 +30,11 @@ from prometheus_client import (
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from restante.accounts.quotas.limits import Quota
 from restante.instrumentation import EngineMetric, Measurement
-from restante.quotas.limits import Quota
+from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure, SampleValues
+from restante.reporting.stats.usage import QuotaUse
 from restante.sources.counts import Outcome
-from restante.stats.samples import GLOBAL_SCOPE, Measure, SampleValues
-from restante.stats.usage import QuotaUse
 from restante.storage.ids import Prefix, encode_id
 
 MULTIPROC_DIR_VARIABLE = "PROMETHEUS_MULTIPROC_DIR"

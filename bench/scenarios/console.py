@@ -26,7 +26,7 @@ from bench.scenarios.console_data import (
 )
 from blueprints.api.auth import get_access
 from restante.permissions.roles import Role
-from restante.stats.samples import latest_samples
+from restante.reporting.stats.samples import latest_samples
 from restante_server.jobs.runtime import make_maintenance_jobs
 from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
 from tests.blueprints.console.support.html import Element

@@ -24,11 +24,11 @@ from restante.a2a.agents import Channel
 from restante.a2a.errors import A2AError
 from restante.a2a.tasks import Task
 from restante.a2a.views import Json, list_updates, read_task
+from restante.accounts.quotas.limits import Quota
 from restante.auth.access_tokens import Claims
 from restante.errors import OutcomeUnknown, Overloaded, RateLimited, RestanteError
 from restante.notifications.notify import OUTCOME
 from restante.notifications.streams import MAX_STREAMS_PER_AGENT, EndReason, Stream
-from restante.quotas.limits import Quota
 from restante.session import Session
 
 INTERNAL_ERROR = -32603

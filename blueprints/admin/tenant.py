@@ -12,11 +12,11 @@ from blueprints.api.endpoint import Router
 from blueprints.api.fields import JSON_INT, RequestModel
 from blueprints.api.responses import ResponseModel
 from restante.accounts.origins import MAX_ORIGINS
-from restante.accounts.quotas import read_own_quotas
+from restante.accounts.quotas.limits import DEFAULT_LIMITS
+from restante.accounts.quotas.manage import read_own_quotas
 from restante.accounts.redaction import MAX_RULE_LENGTH, MAX_RULES
 from restante.accounts.tenants import MAX_PENDING, change_settings, read_settings
 from restante.permissions.roles import Permission
-from restante.quotas.limits import DEFAULT_LIMITS
 from restante.session import Session
 
 router = Router(admin, tag="Tenant")

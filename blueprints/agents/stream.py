@@ -38,6 +38,7 @@ from blueprints.api.quotas import attach_slots, count_request, take_slot
 from blueprints.api.responses import ResponseModel
 from blueprints.api.stream_socket import StreamSocket
 from restante.accounts.names import ME
+from restante.accounts.quotas.limits import Quota
 from restante.auth.authenticator import Caller
 from restante.auth.tickets import TICKET_SECONDS, consume_ticket, find_ticket, issue_ticket
 from restante.errors import AmbiguousCredentials, Overloaded, Unauthenticated
@@ -46,7 +47,6 @@ from restante.notifications.notify import Notification
 from restante.notifications.streams import EndReason, FinalFrame, OpenStreams, Stream, SubscriberT
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
-from restante.quotas.limits import Quota
 from restante.session import Session
 from restante.storage.clock import to_unix_time
 from restante.storage.ids import Prefix, decode_id

@@ -12,8 +12,9 @@ from flask import Request
 from orjson import Fragment, dumps
 from pydantic import BaseModel, ConfigDict, Field, RootModel
 
-from blueprints.api import schemas
+from blueprints.api import cloud_event_format, schemas
 from blueprints.api.call import ApiResponse
+from blueprints.api.cloud_event_format import MEDIA_TYPE, RESERVED_PREFIX
 from blueprints.api.fields import RequestModel
 from blueprints.api.parsing import (
     MAX_FIELD_ERRORS,
@@ -22,8 +23,6 @@ from blueprints.api.parsing import (
     validate_object,
 )
 from blueprints.api.raw_json import RawJson
-from restante.bridges import cloud_events
-from restante.bridges.cloud_events import MEDIA_TYPE, RESERVED_PREFIX
 from restante.errors import ValidationFailed
 from restante.inbox.json_text import check_depth, iter_members
 from restante.inbox.provenance import check_type
@@ -78,7 +77,7 @@ class CloudEventBatch(RootModel[list[CloudEvent]]):
 def _restrict_attributes(schema: dict[str, Any]) -> None:
     """Restrict a JSON schema to the allowed names and values of extension attributes."""
     own_attributes = "|".join(
-        name for name in cloud_events.INPUT_ATTRIBUTES if name.startswith(RESERVED_PREFIX)
+        name for name in cloud_event_format.INPUT_ATTRIBUTES if name.startswith(RESERVED_PREFIX)
     )
     schema["propertyNames"] = {
         "pattern": f"^({own_attributes}|data_base64|(?!{RESERVED_PREFIX})[a-z0-9]{{1,64}})$"
@@ -177,26 +176,26 @@ def cloud_event_parsers(
 
 def _parse_cloud_event(text: bytes, message: type[RequestModel]) -> RequestModel:
     value = parse_json_object(text, _DATA)
-    if field_errors := cloud_events.find_errors(value):
+    if field_errors := cloud_event_format.find_errors(value):
         raise ValidationFailed(errors=field_errors[:MAX_FIELD_ERRORS])
     check_type(value["type"], "/type")
-    if cloud_events.is_generated_source(value["source"], app_state().settings.public_url):
+    if cloud_event_format.is_generated_source(value["source"], app_state().settings.public_url):
         raise ValidationFailed.at(
             "/source",
             f"is {value['source']!r}, which is reserved for events that the server converts to "
             "CloudEvents. Use a URI that identifies your own system.",
         )
     data: RawJson | None = value.get("data")
-    payload = cloud_events.to_payload(value, None if data is None else data.text)
+    payload = cloud_event_format.to_payload(value, None if data is None else data.text)
     check_depth(payload, "/data", added_levels=1)
     try:
         fields = {
-            **cloud_events.to_publication(value),
+            **cloud_event_format.to_publication(value),
             "payload": RawJson(payload, dict(value), []),
         }
         body: RequestModel = validate_object(fields, message)
     except ValidationFailed as error:
-        raise rewrite_pointers(error, cloud_events.translate_pointer) from None
+        raise rewrite_pointers(error, cloud_event_format.translate_pointer) from None
     return body
 
 
@@ -235,8 +234,8 @@ def _to_cloud_event(event: bytes) -> bytes:
     fields = {field.name: field for field in iter_members(event)}
     values = {name: field.value for name, field in fields.items()}
     if values.get("progress") is not None:
-        values["progress"] = cloud_events.json_attribute(fields["progress"].text)
+        values["progress"] = cloud_event_format.json_attribute(fields["progress"].text)
     text = None if values["payload"] is None else fields["payload"].text
-    return cloud_events.serialize_event(
+    return cloud_event_format.serialize_event(
         values, values["payload"], text, public_url=app_state().settings.public_url
     )

@@ -161,7 +161,7 @@ PROBLEM_TYPES: dict[type[errors.RestanteError], ProblemType] = {
     errors.AmbiguousCredentials: ProblemType("ambiguous-credentials", 400, "Ambiguous credentials"),
     errors.PageTokenInvalid: ProblemType("page-token-invalid", 400, "Invalid page token"),
     errors.Unauthenticated: ProblemType("unauthenticated", 401, "Authentication required"),
-    errors.WebhookSignatureInvalid: ProblemType(
+    errors.SourceSignatureInvalid: ProblemType(
         "webhook-signature-invalid", 401, "Invalid webhook signature"
     ),
     errors.InsufficientScope: ProblemType("insufficient-scope", 403, "Insufficient scope"),

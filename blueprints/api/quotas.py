@@ -7,12 +7,12 @@ from contextlib import contextmanager
 from typing import Any
 
 from blueprints.api.call import ApiRequest
+from restante.accounts.quotas.limits import Quota
 from restante.auth.authenticator import Caller
 from restante.auth.tenant_limiter import Slot
 from restante.errors import QuotaExceeded
 from restante.instrumentation import EngineMetric, Measurement
 from restante.notifications.streams import Stream
-from restante.quotas.limits import Quota
 from restante_server.extensions import app_state
 
 MAX_LIMIT_AGE_SECONDS = 1.0

@@ -21,10 +21,9 @@ from restante.accounts.projects import load_projects
 from restante.lifecycle import Status
 from restante.reporting.alerts import is_offline
 from restante.reporting.inboxes import InboxOverview
-from restante.session import Session
-from restante.stats.counters import ActivityCounts
-from restante.stats.drain import WINDOW, DrainEstimate, Trend, estimate_drain
-from restante.stats.series import (
+from restante.reporting.stats.counters import ActivityCounts
+from restante.reporting.stats.drain import WINDOW, DrainEstimate, Trend, estimate_drain
+from restante.reporting.stats.series import (
     RANGES,
     ChartPoint,
     HistoryScope,
@@ -34,8 +33,9 @@ from restante.stats.series import (
     read_slots,
     sum_counts,
 )
-from restante.stats.slots import MINUTE
-from restante.stats.tenant_history import MAX_SAMPLE_AGE
+from restante.reporting.stats.slots import MINUTE
+from restante.reporting.stats.tenant_history import MAX_SAMPLE_AGE
+from restante.session import Session
 from restante.storage.clock import database_now
 
 

@@ -31,12 +31,12 @@ from restante.reporting.alerts import MAX_NEARLY_FULL as NEARLY_FULL_COUNT_CAP
 from restante.reporting.assignments import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.reporting.checklist import load_checklist
 from restante.reporting.inboxes import INBOX_COUNT_CAP
+from restante.reporting.stats.depths import EMPTY
+from restante.reporting.stats.inbox_history import load_pending_history
+from restante.reporting.stats.series import read_slots, sum_counts
+from restante.reporting.stats.slots import MINUTE
+from restante.reporting.stats.tenant_history import load_fresh_total
 from restante.session import Session
-from restante.stats.depths import EMPTY
-from restante.stats.inbox_history import load_pending_history
-from restante.stats.series import read_slots, sum_counts
-from restante.stats.slots import MINUTE
-from restante.stats.tenant_history import load_fresh_total
 from restante.storage.clock import database_now
 from restante.webhooks.callbacks import COUNT_CAP as CALLBACK_COUNT_CAP
 from restante.webhooks.callbacks import Callback, count_callbacks, list_for_review

@@ -18,8 +18,8 @@ from blueprints.oauth.clients import (
     install_error_handlers,
 )
 from blueprints.oauth.server import AuthlibRequest, current_session, handle_oauth_request, server
+from restante.a2a.push import PushTokenCodec
 from restante.auth.oauth.revocation import ActiveToken, TokenHolder, introspect, revoke
-from restante.bridges.a2a_push import PushTokenCodec
 from restante_server.extensions import app_state
 
 INTROSPECTION_PATH = "/oauth/introspect"

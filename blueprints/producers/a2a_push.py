@@ -26,10 +26,10 @@ from blueprints.api.quotas import count_request
 from blueprints.api.raw_json import InvalidJsonObject, RawJson, read_object
 from blueprints.api.responses import ResponseModel, UtcTimestamp
 from blueprints.producers.schemas import check_size
+from restante.a2a.push import TOKEN_HEADER, PushToken, PushTokenCodec, parse_notification
+from restante.a2a.push_credentials import MAX_LIVE, create_push_credential
 from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls, resolve_agent_id
 from restante.auth.signatures.errors import SignatureMissing
-from restante.bridges.a2a_push import TOKEN_HEADER, PushToken, PushTokenCodec, parse_notification
-from restante.bridges.push_credentials import MAX_LIVE, create_push_credential
 from restante.errors import (
     RecipientRefused,
     TokenTooOld,

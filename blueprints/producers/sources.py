@@ -23,8 +23,8 @@ from restante.errors import (
     QuotaExceeded,
     RecipientRefused,
     RestanteError,
+    SourceSignatureInvalid,
     ValidationFailed,
-    WebhookSignatureInvalid,
 )
 from restante.inbox.json_text import MAX_DEPTH, find_end
 from restante.inbox.publishing.publication import serialize_published
@@ -40,7 +40,7 @@ from restante_server.fairness.semaphore import Owner
 blueprint = Blueprint("sources", __name__)
 
 _CAUSES: dict[type[RestanteError], Outcome] = {
-    WebhookSignatureInvalid: Outcome.BAD_SIGNATURE,
+    SourceSignatureInvalid: Outcome.BAD_SIGNATURE,
     BodyTooLarge: Outcome.TOO_LARGE,
     MalformedJson: Outcome.MALFORMED,
     UnsupportedMediaType: Outcome.MALFORMED,

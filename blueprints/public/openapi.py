@@ -18,6 +18,7 @@ from pydantic import BaseModel
 from pydantic.json_schema import JsonSchemaMode, models_json_schema
 
 from blueprints.api.auth import public, requires
+from blueprints.api.cloud_event_format import MEDIA_TYPE as CLOUD_EVENT_MEDIA_TYPE
 from blueprints.api.cloud_events import (
     BATCH_MEDIA_TYPE,
     RESPONSE_EXAMPLE,
@@ -47,7 +48,6 @@ from blueprints.api.schemas import (
 from restante import __version__, errors
 from restante.auth.signatures import errors as signature_errors
 from restante.auth.signatures.verify import accept_signature
-from restante.bridges.cloud_events import MEDIA_TYPE as CLOUD_EVENT_MEDIA_TYPE
 from restante.permissions.protocols import ProtocolDisabled
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante_server.extensions import app_state
@@ -469,7 +469,7 @@ def _load_static_paths() -> dict[str, Any]:
         (*BODY_ERRORS, errors.RecipientRefused, errors.InboxFull, errors.PayloadTooLarge)
     )
     paths["/in/{source_id}"]["post"]["responses"] |= problem_responses(
-        (errors.WebhookSignatureInvalid, *BODY_ERRORS, errors.RecipientRefused, errors.InboxFull),
+        (errors.SourceSignatureInvalid, *BODY_ERRORS, errors.RecipientRefused, errors.InboxFull),
         common_errors=(
             errors.NotFound,
             errors.ValidationFailed,

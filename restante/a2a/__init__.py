@@ -4,5 +4,6 @@ Start with `send`, which publishes a message as an event, and `progress`, which 
 its events. `results` turns an ack's result into a status and artifacts. `tasks` writes tasks,
 `views` and `listing` read them, and `agents` decides who may call an agent.
 
-Push notifications from other A2A servers are a separate feature: see `restante.bridges.a2a_push`.
+`push` accepts push notifications from other A2A servers, and `push_credentials` stores the
+credentials behind their tokens.
 """

@@ -15,13 +15,13 @@ from sqlalchemy import and_, bindparam, exists, insert, or_, select
 
 from restante.accounts.grants import add_grants
 from restante.accounts.names import check_name, find_client_id
+from restante.accounts.quotas.counts import lock_tenant, reserve_object
+from restante.accounts.quotas.limits import Quota
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import TokenTooOld, ValidationFailed
 from restante.permissions.principal import CLIENT_KINDS, PrincipalKind
 from restante.permissions.scopes import Scope
-from restante.quotas.counts import lock_tenant, reserve_object
-from restante.quotas.limits import Quota
 from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
 from restante.storage.ids import decode_id, encode_id, new_id

@@ -17,14 +17,14 @@ from sqlalchemy import bindparam, insert, select, update
 
 from restante.accounts.names import check_slug, resolve_agent_id
 from restante.accounts.operators import Administrator
+from restante.accounts.quotas.counts import lock_tenant, reserve_object
+from restante.accounts.quotas.limits import Quota
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.errors import NotFound, RecipientRefused, ValidationFailed
 from restante.permissions.principal import Project
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import SLUG, ScopeAction
-from restante.quotas.counts import lock_tenant, reserve_object
-from restante.quotas.limits import Quota
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id

@@ -23,6 +23,8 @@ from sqlalchemy import bindparam, select
 
 from restante.accounts.approved_logins import DEVICE
 from restante.accounts.projects import load_projects
+from restante.accounts.quotas.limits import Quota, QuotaLimits, decode_limits
+from restante.accounts.quotas.volume import build_claim_error
 from restante.auth.access_tokens import (
     ISSUED_LATER,
     Claims,
@@ -56,8 +58,6 @@ from restante.errors import QuotaExceeded, TenantSuspended, Unauthenticated
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.protocols import parse_protocols
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
-from restante.quotas.limits import Quota, QuotaLimits, decode_limits
-from restante.quotas.volume import build_claim_error
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.mysql.statements import CompiledStatement

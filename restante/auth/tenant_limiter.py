@@ -10,9 +10,9 @@ import time
 from collections.abc import Callable
 from typing import Self
 
+from restante.accounts.quotas.limits import Quota, QuotaLimits, build_error
 from restante.auth.rate_limits import RateLimiter
 from restante.errors import RateLimited
-from restante.quotas.limits import Quota, QuotaLimits, build_error
 
 RATE_WINDOW_SECONDS = 5.0
 """The time over which the reported request rate is averaged."""

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 from sqlalchemy import insert, or_, select, update
 
+from restante.accounts.quotas.volume import Growth
 from restante.coordination.routing import (
     RoutingPolicy,
     choose_candidate,
@@ -38,7 +39,6 @@ from restante.lifecycle import CANCEL_REQUESTED, State
 from restante.notifications.notify import notify_outcome
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.quotas.volume import Growth
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id

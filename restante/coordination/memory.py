@@ -19,6 +19,7 @@ import orjson
 from sqlalchemy import bindparam, insert, literal, select, update
 
 from restante.accounts.names import has_no_controls
+from restante.accounts.quotas.volume import Growth
 from restante.errors import (
     NotFound,
     PayloadTooLarge,
@@ -35,7 +36,6 @@ from restante.inbox.publishing.recipients import check_recipients
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.quarantine.amend import apply_merge_patch
-from restante.quotas.volume import Growth
 from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.loading import count_rows

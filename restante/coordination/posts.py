@@ -13,6 +13,7 @@ import orjson
 from sqlalchemy import insert, select, update
 
 from restante.accounts.operators import Administrator
+from restante.accounts.quotas.volume import Growth
 from restante.audit.entries import Action
 from restante.coordination.rooms import Room, find_room, member_ids
 from restante.errors import NotFound, PayloadTooLarge, RecipientRefused, ValidationFailed
@@ -24,7 +25,6 @@ from restante.inbox.publishing.publish import publish, write_events
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
-from restante.quotas.volume import Growth
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id

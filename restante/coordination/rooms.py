@@ -13,13 +13,13 @@ from typing import NamedTuple
 
 from sqlalchemy import bindparam, delete, func, insert, select, update
 
+from restante.accounts.quotas.counts import reserve_object
+from restante.accounts.quotas.limits import Quota
 from restante.errors import NotFound, ValidationFailed
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.quotas.counts import reserve_object
-from restante.quotas.limits import Quota
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id

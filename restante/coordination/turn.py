@@ -15,6 +15,7 @@ from functools import partial
 from itertools import count
 from typing import TypeVar
 
+from restante.accounts.quotas.volume import Growth
 from restante.coordination.memory import KeyWrite, StoredEntry, write_many
 from restante.errors import (
     InsufficientScope,
@@ -40,7 +41,6 @@ from restante.inbox.publishing.publish import buffer_batch, prepare_batch, write
 from restante.inbox.publishing.recipients import check_recipients
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
-from restante.quotas.volume import Growth
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 

@@ -15,8 +15,8 @@ from restante.accounts.operators import Operator
 from restante.inbox.timers import oldest_due
 from restante.notifications.registry import NODE_TIMEOUT
 from restante.permissions.roles import Permission, require
+from restante.reporting.stats.samples import find_last_slot
 from restante.session import Session
-from restante.stats.samples import find_last_slot
 from restante.storage.clock import database_now
 from restante.storage.diagnostics import ServerReport, check_connection
 from restante.storage.migrate import revision_through

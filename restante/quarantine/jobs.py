@@ -17,6 +17,7 @@ from sqlalchemy import delete, func, insert, select, update
 
 from restante.accounts.clients import ClientStatus
 from restante.accounts.operators import Administrator
+from restante.accounts.quotas.volume import Growth
 from restante.audit.entries import Action, AuditOutcome
 from restante.errors import ValidationFailed
 from restante.inbox.publishing.reachability import get_presences
@@ -30,7 +31,6 @@ from restante.quarantine.selection import (
     select_by_ids,
 )
 from restante.quarantine.waiting_events import WaitingFilter, select_waiting
-from restante.quotas.volume import Growth
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id

@@ -12,6 +12,7 @@ from sqlalchemy import select, update
 
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import can_receive
+from restante.accounts.quotas.volume import Growth
 from restante.audit.entries import Action
 from restante.errors import RepublishRefused
 from restante.inbox import retention, rows, timeline
@@ -20,7 +21,6 @@ from restante.inbox.publishing.append import lock_inboxes
 from restante.lifecycle import STATUS_BY_STATE, Status, effective_state
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import publish_correction
-from restante.quotas.volume import Growth
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id

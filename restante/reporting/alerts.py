@@ -40,12 +40,12 @@ from restante.reporting.inboxes import (
     load_inbox_overview,
 )
 from restante.reporting.sources import RefusingSource, list_refusing_sources
+from restante.reporting.stats.depths import Depth
+from restante.reporting.stats.inbox_history import load_fresh_depths
+from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
+from restante.reporting.stats.tenant_history import load_fresh_total
 from restante.schedules.manage import Schedule, list_self_paused
 from restante.session import Session
-from restante.stats.depths import Depth
-from restante.stats.inbox_history import load_fresh_depths
-from restante.stats.samples import GLOBAL_SCOPE, Measure
-from restante.stats.tenant_history import load_fresh_total
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement

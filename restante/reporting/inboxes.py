@@ -52,9 +52,9 @@ from restante.lifecycle import PENDING_STATES, State, Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, ScopeAction
+from restante.reporting.stats.depths import Depth
+from restante.reporting.stats.inbox_history import latest_slot, load_fresh_depths
 from restante.session import Session
-from restante.stats.depths import Depth
-from restante.stats.inbox_history import latest_slot, load_fresh_depths
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import granted_scope, principal

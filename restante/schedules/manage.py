@@ -19,6 +19,9 @@ from sqlalchemy import ColumnElement, Select, delete, insert, select, update
 from restante.accounts.clients import ClientStatus, find_client
 from restante.accounts.grants import list_publishable_projects
 from restante.accounts.operators import Administrator
+from restante.accounts.quotas.counts import reserve_object
+from restante.accounts.quotas.limits import Quota
+from restante.accounts.quotas.volume import Growth
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import NotFound, Unauthenticated
@@ -27,9 +30,6 @@ from restante.inbox.publishing.publish import prepare_batch
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.quotas.counts import reserve_object
-from restante.quotas.limits import Quota
-from restante.quotas.volume import Growth
 from restante.schedules.cron import Recurrence, parse_recurrence
 from restante.schedules.template import dump_template, load_template
 from restante.session import Session

@@ -17,6 +17,8 @@ from sqlalchemy import ColumnElement, delete, insert, select, update
 from restante.accounts.names import check_name
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
+from restante.accounts.quotas.counts import lock_tenant, reserve_object
+from restante.accounts.quotas.limits import Quota
 from restante.audit.entries import Action
 from restante.errors import (
     InsufficientScope,
@@ -28,8 +30,6 @@ from restante.errors import (
 from restante.inbox.publishing.recipients import load_recipients
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
-from restante.quotas.counts import lock_tenant, reserve_object
-from restante.quotas.limits import Quota
 from restante.session import Session
 from restante.sources import counts
 from restante.sources.counts import REFUSALS, Outcome, OutcomeCount

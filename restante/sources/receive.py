@@ -14,15 +14,15 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from restante.accounts.projects import load_projects
-from restante.errors import NotFound, RecipientRefused, WebhookSignatureInvalid
+from restante.accounts.quotas.limits import QuotaLimits, decode_limits
+from restante.accounts.quotas.volume import load_quotas
+from restante.errors import NotFound, RecipientRefused, SourceSignatureInvalid
 from restante.inbox.publishing.idempotency import reserve_if_unused
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import load_recipients
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction
-from restante.quotas.limits import QuotaLimits, decode_limits
-from restante.quotas.volume import load_quotas
 from restante.session import Session
 from restante.sources.counts import Outcome, add_count
 from restante.sources.manage import Source, load_receiving_source
@@ -44,9 +44,9 @@ class SourceVerifier:
     quota_limits: QuotaLimits
 
     def verify(self, headers: Headers, body: bytes) -> None:
-        """Raise WebhookSignatureInvalid unless the provider signed this request."""
+        """Raise SourceSignatureInvalid unless the provider signed this request."""
         if not self.keys:
-            raise WebhookSignatureInvalid(
+            raise SourceSignatureInvalid(
                 "The source has no signing secret yet, so it refuses every delivery. Set the "
                 "secret in the console or with `restante source set-secret`, then redeliver."
             )

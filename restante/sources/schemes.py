@@ -22,7 +22,7 @@ from enum import StrEnum
 from hashlib import sha256
 from typing import Any, NamedTuple
 
-from restante.errors import ValidationFailed, WebhookSignatureInvalid
+from restante.errors import SourceSignatureInvalid, ValidationFailed
 from restante.storage.clock import to_unix_time
 
 TOLERANCE_SECONDS = 300
@@ -84,20 +84,20 @@ def verify_signature(
     """Check that one of the keys signed the request, at a time close to `now` (naive UTC).
 
     Raises:
-        WebhookSignatureInvalid: The request is not signed, or its timestamp is out of range. The
+        SourceSignatureInvalid: The request is not signed, or its timestamp is out of range. The
             message contains no text from the request.
     """
     offered, prefix, timestamp, encode = _PROVIDERS[scheme].read_signatures(headers)
     expected = [encode(hmac.digest(key, prefix + body, sha256)) for key in keys]
     if not any(hmac.compare_digest(ours, theirs) for ours in expected for theirs in offered):
-        raise WebhookSignatureInvalid
+        raise SourceSignatureInvalid
     if timestamp is None:
         return
     if not _UNIX_TIME.fullmatch(timestamp):
-        raise WebhookSignatureInvalid("The signed timestamp is invalid. Send Unix time in seconds.")
+        raise SourceSignatureInvalid("The signed timestamp is invalid. Send Unix time in seconds.")
     age = int(to_unix_time(now)) - int(timestamp)
     if abs(age) > TOLERANCE_SECONDS:
-        raise WebhookSignatureInvalid(
+        raise SourceSignatureInvalid(
             f"The signed timestamp is {abs(age)} seconds in the {'past' if age > 0 else 'future'}, "
             f"and the limit is {TOLERANCE_SECONDS}. Check the clocks of the sender and the server, "
             "and sign the request again."
@@ -172,7 +172,7 @@ def _require_standard_header(headers: Headers, name: str) -> bytes:
 def _require_header(headers: Headers, name: str) -> bytes:
     if value := headers.get(name.lower()):
         return value
-    raise WebhookSignatureInvalid(
+    raise SourceSignatureInvalid(
         f"The request has no {name} header, so its signature cannot be verified. Set a signing "
         "secret at the provider, and check that the source was created for this provider."
     )

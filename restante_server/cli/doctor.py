@@ -28,9 +28,9 @@ from restante.errors import NotFound, Overloaded
 from restante.inbox.timers import oldest_due
 from restante.operations import incarnation
 from restante.operations.instance_dir import InstanceError, require_writable
+from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure, latest_samples
 from restante.session import Session
 from restante.sources.secrets import SourceSecrets
-from restante.stats.samples import GLOBAL_SCOPE, Measure, latest_samples
 from restante.storage import migrate
 from restante.storage.clock import database_now
 from restante.storage.diagnostics import Finding, Severity, check_server

@@ -6,10 +6,16 @@ from collections.abc import Sequence
 
 import click
 
-from restante.accounts.quotas import QuotaReport, load_report, set_limits
+from restante.accounts.quotas.limits import (
+    Quota,
+    QuotaLimits,
+    format_limit,
+    format_usage,
+    parse_limit,
+)
+from restante.accounts.quotas.manage import QuotaReport, load_report, set_limits
 from restante.accounts.tenants import Tenant, find_tenant
 from restante.errors import ValidationFailed
-from restante.quotas.limits import Quota, QuotaLimits, format_limit, format_usage, parse_limit
 from restante.session import Session
 from restante_server.cli.base import command
 from restante_server.cli.output import print_result

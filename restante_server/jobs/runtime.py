@@ -20,16 +20,16 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
+from restante.accounts.quotas.volume import MEASURE_SECONDS
 from restante.inbox.timers import TIMER_COLUMNS
 from restante.instrumentation import combine_listeners
 from restante.notifications.hub import Deduplicator
 from restante.notifications.notify import Notification
 from restante.notifications.peers import LocalPeers
 from restante.notifications.tailer import NotificationPruner
-from restante.quotas.volume import MEASURE_SECONDS
-from restante.stats.counters import CounterBuffer
-from restante.stats.samples import SLOT_SECONDS
-from restante.stats.usage import UsageMeter
+from restante.reporting.stats.counters import CounterBuffer
+from restante.reporting.stats.samples import SLOT_SECONDS
+from restante.reporting.stats.usage import UsageMeter
 from restante.storage.engine import make_engine
 from restante.storage.mysql.rewind import RewindDetector, SharedMark
 from restante.storage.tables.accounts import principal

@@ -20,12 +20,11 @@ from restante.auth.access_tokens import Claims
 from restante.auth.tenant_limiter import TenantLimiter
 from restante.inbox.timers import oldest_due
 from restante.notifications.streams import OpenStreams
-from restante.session import Session
-from restante.stats.arrivals import count_arrivals, save_arrivals
-from restante.stats.counters import CounterBuffer, add_counts
-from restante.stats.depths import INBOXES_PER_BATCH, InboxDepth, measure_depths
-from restante.stats.inbox_history import write_depth_history, write_latest_depths
-from restante.stats.samples import (
+from restante.reporting.stats.arrivals import count_arrivals, save_arrivals
+from restante.reporting.stats.counters import CounterBuffer, add_counts
+from restante.reporting.stats.depths import INBOXES_PER_BATCH, InboxDepth, measure_depths
+from restante.reporting.stats.inbox_history import write_depth_history, write_latest_depths
+from restante.reporting.stats.samples import (
     GLOBAL_SCOPE,
     Measure,
     SampleValues,
@@ -33,8 +32,9 @@ from restante.stats.samples import (
     reserve_slot,
     write_samples,
 )
-from restante.stats.tenant_history import write_tenant_depths
-from restante.stats.usage import QuotaUse, UsageMeter, list_measured_usage
+from restante.reporting.stats.tenant_history import write_tenant_depths
+from restante.reporting.stats.usage import QuotaUse, UsageMeter, list_measured_usage
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.lookups import find_tenant_ids

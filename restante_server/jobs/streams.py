@@ -25,8 +25,8 @@ from restante.notifications.notify import Notification
 from restante.notifications.presence import PresenceBuffer
 from restante.notifications.registry import StreamRegistration
 from restante.notifications.streams import EndReason, OpenStreams, Stream, SubscriberT
+from restante.reporting.stats.samples import SLOT_SECONDS
 from restante.session import Session
-from restante.stats.samples import SLOT_SECONDS
 from restante.storage.ids import new_id
 from restante.storage.transaction import Database
 from restante_server.jobs.base import Job, JobResult

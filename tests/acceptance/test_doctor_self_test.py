@@ -17,7 +17,7 @@ from click.testing import CliRunner
 from sqlalchemy import func, make_url, select
 
 from restante.operations.self_test import LIFETIME, create_self_test
-from restante.stats.depths import measure_depths
+from restante.reporting.stats.depths import measure_depths
 from restante.storage.engine import make_engine
 from restante.storage.tables import metadata
 from restante.storage.transaction import Database

@@ -11,11 +11,11 @@ import pytest
 from sqlalchemy import delete
 
 from restante.accounts.agents import create_agent
+from restante.accounts.quotas import volume
 from restante.errors import QuotaExceeded
 from restante.inbox.retention import advance_oldest_cursor, archive
-from restante.quotas import volume
-from restante.stats import usage
-from restante.stats.usage import UsageMeter
+from restante.reporting.stats import usage
+from restante.reporting.stats.usage import UsageMeter
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.inbox import archived_event
 from tests.blueprints.admin.test_quarantine import run_triage_jobs

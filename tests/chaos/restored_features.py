@@ -10,7 +10,7 @@ from pathlib import Path
 
 from restante.accounts.projects import create_project
 from restante.permissions.roles import Role
-from restante.stats.usage import UsageMeter
+from restante.reporting.stats.usage import UsageMeter
 from restante.storage.tables.policies import POLICIES
 from restante.storage.transaction import Database
 from restante_server.jobs.runtime import Runtime, make_maintenance_jobs

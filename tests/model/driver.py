@@ -37,8 +37,8 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import TenantScope
 from restante.quarantine.jobs import TriageAction, TriageRequest, start_job
 from restante.quarantine.waiting_events import WaitingFilter
+from restante.reporting.stats.usage import list_measured_usage
 from restante.session import Session
-from restante.stats.usage import list_measured_usage
 from restante.storage.tables.accounts import project, tenant
 from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
 from restante.storage.tables.search import search_entry

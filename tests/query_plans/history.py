@@ -9,7 +9,7 @@ from typing import Any
 from sqlalchemy import Column, Connection, insert, text
 
 from restante.lifecycle import State
-from restante.stats.samples import GLOBAL_SCOPE, Measure
+from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
 from restante.storage.tables import metadata
 from restante.storage.types import TABLE_PREFIX
 from tests.factories import Mailbox

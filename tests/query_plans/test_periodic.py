@@ -19,10 +19,10 @@ from restante.auth.access_tokens import Claims
 from restante.auth.login.sessions import Watcher
 from restante.notifications import tailer
 from restante.notifications.console_feed import Topic
+from restante.reporting.stats import usage
+from restante.reporting.stats.samples import SLOT_SECONDS
 from restante.sources.counts import Outcome
 from restante.sources.refusals import _Unsaved
-from restante.stats import usage
-from restante.stats.samples import SLOT_SECONDS
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.accounts import project

@@ -9,9 +9,9 @@ from datetime import datetime
 import pytest
 from sqlalchemy import event
 
-from restante.stats import depths
-from restante.stats.depths import Depth, InboxDepth
-from restante.stats.samples import GLOBAL_SCOPE, Measure, latest_samples
+from restante.reporting.stats import depths
+from restante.reporting.stats.depths import Depth, InboxDepth
+from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure, latest_samples
 from restante_server.jobs import stats
 from restante_server.jobs.base import Job
 from restante_server.jobs.stats import TOP_INBOXES

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta
 from typing import Any
 
+from restante.reporting.stats.depths import Depth, measure_depths
+from restante.reporting.stats.slots import RETENTION_BY_SPAN, slot_columns, slot_start, upsert
 from restante.session import Session
-from restante.stats.depths import Depth, measure_depths
-from restante.stats.slots import RETENTION_BY_SPAN, slot_columns, slot_start, upsert
 from restante.storage.clock import database_now
 from restante.storage.tables.stats import (
     ALL_PROJECTS_ID,

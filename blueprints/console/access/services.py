@@ -16,6 +16,7 @@ from blueprints.console.new_secrets import create_secret_once, redirect_with_sec
 from blueprints.console.onboarding.snippets import format_environment
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
+from restante.a2a.push_credentials import MAX_LIVE
 from restante.accounts.clients import ClientStatus, list_clients, read_client, set_status
 from restante.accounts.grants import get_grants
 from restante.accounts.services import add_service
@@ -26,7 +27,6 @@ from restante.auth.credentials import (
     list_credentials,
     revoke_credential,
 )
-from restante.bridges.push_credentials import MAX_LIVE
 from restante.errors import TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission

@@ -42,8 +42,8 @@ from restante.reporting.inboxes import (
     load_granted_projects,
     read_inbox,
 )
+from restante.reporting.stats.inbox_history import SLOT, SLOTS, load_pending_history
 from restante.session import Session
-from restante.stats.inbox_history import SLOT, SLOTS, load_pending_history
 
 blueprint = SectionBlueprint("inboxes", __name__, section="inboxes")
 

@@ -13,7 +13,15 @@ from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.accounts.quotas import (
+from restante.accounts.quotas.limits import (
+    DEFAULT,
+    DEFAULT_LIMITS,
+    Quota,
+    format_limit,
+    format_usage,
+    parse_limit,
+)
+from restante.accounts.quotas.manage import (
     QuotaReport,
     change_tenant_quotas,
     read_own_quotas,
@@ -22,14 +30,6 @@ from restante.accounts.quotas import (
 from restante.accounts.tenants import Tenant
 from restante.errors import ValidationFailed
 from restante.permissions.roles import Permission
-from restante.quotas.limits import (
-    DEFAULT,
-    DEFAULT_LIMITS,
-    Quota,
-    format_limit,
-    format_usage,
-    parse_limit,
-)
 from restante.session import Session
 from restante_server.extensions import app_state
 

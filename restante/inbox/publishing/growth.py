@@ -10,12 +10,12 @@ from functools import partial
 
 from sqlalchemy import func, select, tuple_
 
+from restante.accounts.quotas.volume import Growth
 from restante.inbox.publishing.prepare import EventBatch
 from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.rows import select_by_event_id
 from restante.lifecycle import PENDING_STATES, State
 from restante.permissions.principal import Principal
-from restante.quotas.volume import Growth
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.inbox import agent_inbox, scheduled_event, supersede_key

@@ -16,12 +16,12 @@ from sqlalchemy import bindparam, select
 
 from restante.accounts.names import derive_unknown_id
 from restante.accounts.projects import map_receiving_scopes
+from restante.accounts.quotas.volume import TenantQuotas
 from restante.errors import RecipientRefused, RestanteError, TurnConflict, ValidationFailed
 from restante.inbox.publishing.capacity import get_inbox_limit
 from restante.inbox.publishing.publication import Publication
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction, TenantScope
-from restante.quotas.volume import TenantQuotas
 from restante.session import Session
 from restante.storage.clock import clock_offset, utc_now
 from restante.storage.ids import Prefix, decode_id, encode_id

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from restante.accounts.quotas.limits import Quota
 from restante.auth.tenant_limiter import TenantLimiter
-from restante.quotas.limits import Quota
 from restante_server.jobs.base import Job
 from restante_server.jobs.stats import MetricsUpdater
 from tests.blueprints.support.a2a import A2AClient, build_message, settle, turn_on_a2a

@@ -9,7 +9,7 @@ import pytest
 
 from blueprints.console.inboxes.agent import EVENTS_PER_PAGE
 from restante.permissions.roles import Role
-from restante.stats.series import RANGES
+from restante.reporting.stats.series import RANGES
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html import Element
 from tests.blueprints.console.support.html_checks import (

@@ -9,8 +9,8 @@ import pytest
 from blueprints.console.filters import format_seconds
 from blueprints.console.sparklines import sparkline
 from restante.notifications.presence import write_presence
-from restante.stats.drain import DrainEstimate, Trend
-from restante.stats.series import RANGES
+from restante.reporting.stats.drain import DrainEstimate, Trend
+from restante.reporting.stats.series import RANGES
 from restante.storage.ids import Prefix, decode_id
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in

@@ -27,8 +27,8 @@ from a2a.types.a2a_pb2 import (
 )
 from werkzeug.test import TestResponse
 
-from restante.bridges.a2a_push import PushTokenCodec
-from restante.bridges.push_credentials import MAX_LIVE
+from restante.a2a.push import PushTokenCodec
+from restante.a2a.push_credentials import MAX_LIVE
 from restante.permissions import roles
 from tests.blueprints.console.support.browser import audit_entries, signed_in
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from werkzeug.test import TestResponse
 
-from restante.accounts.quotas import load_report, set_limits
+from restante.accounts.quotas.limits import Quota
+from restante.accounts.quotas.manage import load_report, set_limits
 from restante.audit.entries import IN_PROCESS
-from restante.quotas.limits import Quota
-from restante.stats.usage import UsageMeter
+from restante.reporting.stats.usage import UsageMeter
 from tests.blueprints.support.world import World
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from restante.accounts.quotas.limits import DEFAULT_LIMITS, Quota
 from restante.auth.tenant_limiter import TenantLimiter
 from restante.errors import QuotaExceeded
-from restante.quotas.limits import DEFAULT_LIMITS, Quota
 
 LIMITS = {**DEFAULT_LIMITS, Quota.HELD_REQUESTS: 1, Quota.REQUESTS_PER_SECOND: 2}
 

@@ -7,7 +7,8 @@ from functools import partial
 
 import pytest
 
-from restante.accounts.quotas import load_report, set_limits
+from restante.accounts.quotas.limits import Quota
+from restante.accounts.quotas.manage import load_report, set_limits
 from restante.audit.entries import IN_PROCESS
 from restante.coordination.memory import write_one
 from restante.coordination.posts import add_post
@@ -16,8 +17,7 @@ from restante.coordination.turn import Turn, take_turn
 from restante.errors import InboxFull, QuotaExceeded, TurnConflict
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.lifecycle import State
-from restante.quotas.limits import Quota
-from restante.stats.usage import UsageMeter
+from restante.reporting.stats.usage import UsageMeter
 from tests.factories import Mailbox, Tenant
 from tests.restante.coordination.memory_helpers import key_write, make_memory_agent, run_turn
 

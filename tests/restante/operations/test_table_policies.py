@@ -11,7 +11,7 @@ from sqlalchemy import LargeBinary, Table, Text, func, select
 
 from restante.notifications import tailer
 from restante.operations.export_records import list_exported_columns
-from restante.stats.segments import SEGMENT_KINDS
+from restante.reporting.stats.segments import SEGMENT_KINDS
 from restante.storage.tables import metadata
 from restante.storage.tables.inbox import agent_inbox, archived_event, ordering_key
 from restante.storage.tables.policies import POLICIES, SHORT_ROWS, Counted, Job, NotPruned

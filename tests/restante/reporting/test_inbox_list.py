@@ -23,7 +23,7 @@ from restante.reporting.inbox_events import (
     load_cursor_positions,
 )
 from restante.reporting.inboxes import list_inboxes, read_inbox
-from restante.stats.inbox_history import MAX_SAMPLE_AGE
+from restante.reporting.stats.inbox_history import MAX_SAMPLE_AGE
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Database
 from tests.factories import Mailbox, make_tenant, pass_time

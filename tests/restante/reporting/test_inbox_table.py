@@ -16,8 +16,13 @@ from restante.reporting.alerts import (
     load_alerts,
 )
 from restante.reporting.inboxes import InboxCategory, InboxOverviewPage, InboxSort, list_inboxes
-from restante.stats.inbox_history import SLOT, SLOTS, load_pending_history, write_depth_history
-from restante.stats.slots import RETENTION_BY_SPAN, slot_start
+from restante.reporting.stats.inbox_history import (
+    SLOT,
+    SLOTS,
+    load_pending_history,
+    write_depth_history,
+)
+from restante.reporting.stats.slots import RETENTION_BY_SPAN, slot_start
 from restante.storage.clock import database_now
 from restante.storage.tables.inbox import presence
 from restante.storage.tables.stats import inbox_history

@@ -13,8 +13,8 @@ from restante.context import Limits
 from restante.egress.errors import FailureCause
 from restante.instrumentation import EngineMetric
 from restante.permissions.scopes import ScopeAction
-from restante.stats.counters import CounterBuffer
-from restante.stats.series import sum_counts
+from restante.reporting.stats.counters import CounterBuffer
+from restante.reporting.stats.series import sum_counts
 from restante.storage.tables.accounts import granted_scope
 from restante.webhooks import registration
 from restante.webhooks.callbacks import CallbackMode, CallbackTransition
@@ -23,7 +23,7 @@ from restante.webhooks.scheduler import Capacity
 from tests.blueprints.support.callbacks import http
 from tests.factories import Mailbox, make_tenant, pass_time
 from tests.restante.a2a.support import A2ATasks
-from tests.restante.stats.support import load_points
+from tests.restante.reporting.stats.support import load_points
 from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job

@@ -11,7 +11,7 @@ from sqlalchemy import func, insert, select, update
 
 from restante.inbox.leasing.settle import Ack
 from restante.lifecycle import State
-from restante.stats.samples import GLOBAL_SCOPE, SLOT_SECONDS, Measure, latest_samples
+from restante.reporting.stats.samples import GLOBAL_SCOPE, SLOT_SECONDS, Measure, latest_samples
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.prune import BATCH_SIZE, prune

@@ -12,8 +12,8 @@ from sqlalchemy import insert, text
 from restante.inbox.timers import due_inboxes, oldest_due
 from restante.lifecycle import State
 from restante.notifications.tailer import sweep_inboxes
+from restante.reporting.stats.depths import measure_depths
 from restante.session import Session
-from restante.stats.depths import measure_depths
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.inbox import agent_inbox

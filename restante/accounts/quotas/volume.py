@@ -17,8 +17,7 @@ from typing import NamedTuple
 
 from sqlalchemy import bindparam, select
 
-from restante.errors import QuotaExceeded
-from restante.quotas.limits import (
+from restante.accounts.quotas.limits import (
     Quota,
     QuotaLimits,
     build_error,
@@ -26,6 +25,7 @@ from restante.quotas.limits import (
     decode_limits,
     format_limit,
 )
+from restante.errors import QuotaExceeded
 from restante.session import Session
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import tenant

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from restante.accounts.clients import Client, find_client
 from restante.permissions.principal import PrincipalKind
-from restante.stats.series import RANGES, ChartPoint, HistoryScope, load_series
+from restante.reporting.stats.series import RANGES, ChartPoint, HistoryScope, load_series
 from restante.storage.ids import Prefix, encode_id
 from tests.factories import Mailbox
 from tests.restante.reporting.test_inbox_list import operator

@@ -11,12 +11,12 @@ from sqlalchemy import select
 from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
 from restante.permissions.roles import Permission
+from restante.reporting.stats.counters import ActivityCounts
+from restante.reporting.stats.depths import EMPTY
+from restante.reporting.stats.inbox_history import read_inbox_history
+from restante.reporting.stats.slots import MINUTE, QUARTER_HOUR, TWO_HOURS, slot_start
+from restante.reporting.stats.tenant_history import DepthSample, HistorySlot, read_tenant_history
 from restante.session import Session
-from restante.stats.counters import ActivityCounts
-from restante.stats.depths import EMPTY
-from restante.stats.inbox_history import read_inbox_history
-from restante.stats.slots import MINUTE, QUARTER_HOUR, TWO_HOURS, slot_start
-from restante.stats.tenant_history import DepthSample, HistorySlot, read_tenant_history
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import inbox

@@ -16,10 +16,9 @@ from typing import Any
 
 from sqlalchemy import bindparam, delete, func, select
 
-from restante.session import Session
-from restante.stats.counters import ActivityCounts
-from restante.stats.depths import EMPTY, Depth, InboxDepth, sum_depths
-from restante.stats.slots import (
+from restante.reporting.stats.counters import ActivityCounts
+from restante.reporting.stats.depths import EMPTY, Depth, InboxDepth, sum_depths
+from restante.reporting.stats.slots import (
     QUARTER_HOUR,
     RETENTION_BY_SPAN,
     TWO_HOURS,
@@ -27,13 +26,14 @@ from restante.stats.slots import (
     slot_start,
     upsert,
 )
-from restante.stats.tenant_history import (
+from restante.reporting.stats.tenant_history import (
     MAX_SAMPLE_AGE,
     DepthSample,
     HistorySlot,
     find_last_sample_time,
     read_sample_times,
 )
+from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.stats import COUNTER_COLUMNS, inbox_depth, inbox_history
 

@@ -11,11 +11,11 @@ from sqlalchemy import func, select
 
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Ack
-from restante.stats import arrivals
-from restante.stats.arrivals import count_arrivals, save_arrivals
-from restante.stats.counters import CounterBuffer
-from restante.stats.depths import EMPTY
-from restante.stats.series import (
+from restante.reporting.stats import arrivals
+from restante.reporting.stats.arrivals import count_arrivals, save_arrivals
+from restante.reporting.stats.counters import CounterBuffer
+from restante.reporting.stats.depths import EMPTY
+from restante.reporting.stats.series import (
     RANGES,
     ChartPoint,
     HistoryScope,
@@ -23,13 +23,13 @@ from restante.stats.series import (
     load_series,
     sum_counts,
 )
-from restante.stats.slots import MINUTE, QUARTER_HOUR, TWO_HOURS, slot_start
+from restante.reporting.stats.slots import MINUTE, QUARTER_HOUR, TWO_HOURS, slot_start
 from restante.storage.clock import database_now
 from restante.storage.tables.stats import COUNTER_COLUMNS, inbox_history, tenant_history
 from restante_server.jobs.stats import record_arrivals
 from tests.factories import Mailbox, make_tenant, pass_time
+from tests.restante.reporting.stats.support import find_agent, load_points
 from tests.restante.reporting.test_inbox_list import operator
-from tests.restante.stats.support import find_agent, load_points
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 

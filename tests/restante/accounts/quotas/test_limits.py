@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from restante.accounts.quotas.limits import DEFAULT_LIMITS, Quota, format_limit, parse_limit
 from restante.errors import ValidationFailed
-from restante.quotas.limits import DEFAULT_LIMITS, Quota, format_limit, parse_limit
 
 
 def test_parse_limit_reads_numbers_sizes_and_keywords() -> None:

@@ -13,14 +13,14 @@ from collections.abc import Collection
 
 from sqlalchemy import ColumnElement, Row, Select, Table, bindparam, func, select, update
 
-from restante.errors import NotFound
-from restante.quotas.limits import (
+from restante.accounts.quotas.limits import (
     Quota,
     build_error,
     decode_amounts,
     decode_limits,
     encode_amounts,
 )
+from restante.errors import NotFound
 from restante.session import Session
 from restante.storage.tables.accounts import principal, project, tenant
 from restante.storage.tables.coordination import room

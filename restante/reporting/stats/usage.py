@@ -21,17 +21,16 @@ from typing import NamedTuple
 
 from sqlalchemy import select, update
 
-from restante.quotas.counts import COUNT_QUOTAS, count_objects
-from restante.quotas.limits import (
+from restante.accounts.quotas.counts import COUNT_QUOTAS, count_objects
+from restante.accounts.quotas.limits import (
     PER_PROCESS,
     Quota,
     decode_amounts,
     decode_limits,
     encode_amounts,
 )
-from restante.quotas.volume import is_output_excessive
-from restante.session import Session
-from restante.stats.segments import (
+from restante.accounts.quotas.volume import is_output_excessive
+from restante.reporting.stats.segments import (
     LISTINGS,
     SEGMENT_KINDS,
     Segment,
@@ -39,6 +38,7 @@ from restante.stats.segments import (
     Size,
     measure_segments,
 )
+from restante.session import Session
 from restante.storage.ids import not_self_test
 from restante.storage.tables.accounts import tenant
 from restante.storage.transaction import Database

@@ -13,9 +13,9 @@ from datetime import datetime
 
 from sqlalchemy import String, bindparam, cast, func, insert, literal_column, or_, select
 
+from restante.reporting.stats.counters import ActivityCounts, CounterKey, add_counts
+from restante.reporting.stats.slots import upsert
 from restante.session import Session
-from restante.stats.counters import ActivityCounts, CounterKey, add_counts
-from restante.stats.slots import upsert
 from restante.storage.ids import not_self_test
 from restante.storage.lookups import find_tenant_ids
 from restante.storage.numbering import Numbering

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from itertools import pairwise
 
-from restante.stats.tenant_history import MAX_SAMPLE_AGE, DepthSample, HistorySlot
+from restante.reporting.stats.tenant_history import MAX_SAMPLE_AGE, DepthSample, HistorySlot
 
 WINDOW = timedelta(minutes=5)
 """The period before the last sample that an estimate is based on."""

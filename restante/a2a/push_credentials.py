@@ -7,11 +7,11 @@ from datetime import timedelta
 
 from sqlalchemy import func, insert, select
 
+from restante.a2a.push import PushToken
 from restante.accounts.enrollment import IS_UNREVOKED, require_fresh_token
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.auth.access_tokens import Claims, new_token_id
-from restante.bridges.a2a_push import PushToken
 from restante.errors import TooManyKeys
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope

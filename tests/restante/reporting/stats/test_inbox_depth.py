@@ -16,8 +16,8 @@ from restante.reporting.alerts import (
     load_alerts,
 )
 from restante.reporting.inboxes import InboxCategory, InboxSort, list_inboxes
-from restante.stats.depths import Depth, measure_depths
-from restante.stats.inbox_history import write_latest_depths
+from restante.reporting.stats.depths import Depth, measure_depths
+from restante.reporting.stats.inbox_history import write_latest_depths
 from restante.storage.tables.stats import inbox_depth
 from tests.factories import Mailbox, make_tenant, pass_time, set_rules
 from tests.restante.reporting.test_inbox_list import operator

@@ -14,10 +14,16 @@ from typing import Any
 
 from sqlalchemy import bindparam, select
 
+from restante.reporting.stats.counters import ActivityCounts
+from restante.reporting.stats.depths import EMPTY, Depth, InboxDepth, sum_depths
+from restante.reporting.stats.slots import (
+    MINUTE,
+    RETENTION_BY_SPAN,
+    TWO_HOURS,
+    slot_columns,
+    upsert,
+)
 from restante.session import Session
-from restante.stats.counters import ActivityCounts
-from restante.stats.depths import EMPTY, Depth, InboxDepth, sum_depths
-from restante.stats.slots import MINUTE, RETENTION_BY_SPAN, TWO_HOURS, slot_columns, upsert
 from restante.storage.tables.stats import (
     ALL_PROJECTS_ID,
     COUNTER_COLUMNS,

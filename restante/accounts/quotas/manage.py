@@ -9,12 +9,8 @@ from typing import Any
 from sqlalchemy import update
 
 from restante.accounts.operators import Administrator, Operator
-from restante.accounts.suspension import record_tenant_action
-from restante.accounts.tenants import Tenant, find_tenant
-from restante.audit.entries import Action, AuditContext
-from restante.permissions.roles import Permission, require
-from restante.quotas.counts import COUNT_QUOTAS, count_objects, lock_tenant
-from restante.quotas.limits import (
+from restante.accounts.quotas.counts import COUNT_QUOTAS, count_objects, lock_tenant
+from restante.accounts.quotas.limits import (
     PER_PROCESS,
     UNLIMITED,
     Quota,
@@ -23,7 +19,11 @@ from restante.quotas.limits import (
     decode_limits,
     encode_limits,
 )
-from restante.quotas.volume import load_quotas
+from restante.accounts.quotas.volume import load_quotas
+from restante.accounts.suspension import record_tenant_action
+from restante.accounts.tenants import Tenant, find_tenant
+from restante.audit.entries import Action, AuditContext
+from restante.permissions.roles import Permission, require
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import tenant

@@ -15,8 +15,8 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from restante.instrumentation import EngineMetric, Measurement
+from restante.reporting.stats.slots import RETENTION_BY_SPAN, slot_columns, upsert
 from restante.session import Session
-from restante.stats.slots import RETENTION_BY_SPAN, slot_columns, upsert
 from restante.storage.clock import database_now
 from restante.storage.lookups import find_tenant_ids
 from restante.storage.tables.stats import (
