@@ -74,7 +74,7 @@ collected: venv
 
 .PHONY: bench
 bench: venv ## Run the benchmarks, in over an hour (20 minutes with BENCH_ARGS=--short)
-	@exec $(BIN)/python -m bench $(BENCH_ARGS)
+	@exec $(BIN)/python -m tests.bench $(BENCH_ARGS)
 
 .PHONY: size
 size: venv-runtime ## Count the lines of code, imports and docstrings in each server package

@@ -11,19 +11,17 @@ import platform
 import sys
 import tempfile
 import time
+from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 from bench import results
-from bench.harness.scenario import Context, Target
+from bench.harness.scenario import Context, Outcome, Target
 from bench.harness.servers import database_settings
 from bench.peers import PEERS
 from bench.scenarios import (
     ask,
-    awkward,
-    console,
-    console_data,
     doorbell,
     fanout,
     growth,
@@ -34,10 +32,9 @@ from bench.scenarios import (
     polls,
     streams,
     throughput,
-    webhooks,
     worker,
 )
-from tests.support import servers
+from testkit import servers
 
 SCENARIOS = {
     "worker": worker.run,
@@ -53,16 +50,14 @@ SCENARIOS = {
     "polls": polls.run,
     "herd": herd.run,
     "noisy_neighbor": noisy_neighbor.run,
-    "awkward": awkward.run,
-    "webhooks": webhooks.run,
-    "console": console.run,
 }
 RESULTS_FOLDER = Path(__file__).with_name("results")
 
 
-def main() -> None:
+def main(scenarios: Mapping[str, Callable[[Context], Outcome]], args: argparse.Namespace) -> None:
+    """Run the scenarios that `args` selects, and print and save their results."""
     sys.stdout.reconfigure(line_buffering=True)  # Show progress when the output is redirected.
-    args = _parse_arguments()
+    args.rounds = args.rounds or (1 if args.short else 5)
     start = time.monotonic()
     targets: list[Target] = []
     with ExitStack() as stack:
@@ -77,7 +72,7 @@ def main() -> None:
         for name in args.scenarios.split(","):
             print(f"\n{name}")
             (folder / name).mkdir()
-            outcome = SCENARIOS[name](Context(databases, folder / name, args))
+            outcome = scenarios[name](Context(databases, folder / name, args))
             results.save(args.out, name, outcome, conditions)
             targets += outcome.targets
     print(f"\nTargets (the run took {time.monotonic() - start:.0f} s):")
@@ -88,14 +83,15 @@ def main() -> None:
         sys.exit(1)
 
 
-def _parse_arguments() -> argparse.Namespace:
+def make_parser(scenarios: Collection[str]) -> argparse.ArgumentParser:
+    """Return the command line's parser for the scenarios with these names."""
     parser = argparse.ArgumentParser(prog="make bench", description=__doc__)
     add = parser.add_argument
     add("--short", action="store_true", help="use smaller sizes (about 20 minutes)")
     add(
         "--scenarios",
-        default=",".join(SCENARIOS),
-        help=f"comma-separated scenarios to run, from: {', '.join(SCENARIOS)}",
+        default=",".join(scenarios),
+        help=f"comma-separated scenarios to run, from: {', '.join(scenarios)}",
     )
     add(
         "--kinds", default="mariadb,mysql", help="database servers to run on (default: %(default)s)"
@@ -133,18 +129,6 @@ def _parse_arguments() -> argparse.Namespace:
         f"{idle.SHORT_SIZES} with --short)",
     )
     add(
-        "--console-events",
-        type=int,
-        default=1_000_000,
-        help="number of events in the console scenario (default: %(default)s)",
-    )
-    add(
-        "--console-agents",
-        type=int,
-        default=console_data.AGENTS,
-        help="number of agents in the console scenario (default: %(default)s)",
-    )
-    add(
         "--noise",
         help="comma-separated kinds of request for the noisy_neighbor scenario (default: all)",
     )
@@ -169,9 +153,7 @@ def _parse_arguments() -> argparse.Namespace:
         "bench/results/DATE.json)",
     )
     add("--strict", action="store_true", help="exit with status 1 if a target is missed")
-    args = parser.parse_args()
-    args.rounds = args.rounds or (1 if args.short else 5)
-    return args
+    return parser
 
 
 def _start(kind: str, folder: Path, pool_gib: int, stack: ExitStack) -> servers.Server:
@@ -194,4 +176,4 @@ def _machine() -> dict[str, Any]:
 
 
 if __name__ == "__main__":
-    main()
+    main(SCENARIOS, make_parser(SCENARIOS).parse_args())

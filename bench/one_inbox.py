@@ -16,9 +16,9 @@ from bench.harness.load import CLIENTS, PHASES, run_trial
 from bench.harness.servers import RestanteServer
 from bench.harness.system import MachineLoad, cpu_seconds
 from bench.harness.tables import ARCHIVE, CONTENT, EVENTS
-from tests.support.group import start_group
-from tests.support.servers import Server, start
-from tests.support.serving import RestanteCommand
+from testkit.group import start_group
+from testkit.servers import Server, start
+from testkit.serving import RestanteCommand
 
 EMPTY_CLAIMS = 500
 STORAGE_EVENTS = 20_000

@@ -20,7 +20,11 @@ from xdist.scheduler import LoadFileScheduling
 
 from restante.storage.engine import make_engine
 from restante_server.logs import make_formatter
-from tests.support import postgres, tiers
+from testkit import postgres
+from testkit.servers import Server, start
+from testkit.serving import RestanteCommand, Served
+from testkit.unavailable import had
+from tests.support import tiers
 from tests.support.databases import (
     TestDatabase,
     create_empty,
@@ -29,10 +33,7 @@ from tests.support.databases import (
     empty_tables,
     lasting_sqlite_urls,
 )
-from tests.support.servers import Server, start
-from tests.support.serving import RestanteCommand, Served
 from tests.support.session import APPLICATION_KINDS, KINDS, ServersOfRun, known_url
-from tests.support.unavailable import had
 
 # Each of these folders runs on one worker. Attack tests share one server. Race tests poll InnoDB's
 # table of transactions, which is refreshed only when nobody has read it for 100 ms.

@@ -13,24 +13,16 @@ import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
+from testkit import debian, mariadb, mysql, postgres
+from testkit.unavailable import Unavailable
 from tests.acceptance import github_bodies, verifiers
 from tests.chaos import clocks
-from tests.support import (
-    axe_core,
-    chromium,
-    debian,
-    identity_providers,
-    mariadb,
-    mysql,
-    node_postgres,
-    postgres,
-)
+from tests.support import axe_core, chromium, identity_providers, node_postgres
 from tests.support.a2a_clients.install import install_javascript_client
 from tests.support.generated_clients import install as generators
 from tests.support.mcp_clients import launch
 from tests.support.mcp_conformance.install import install_conformance_suite
 from tests.support.octokit import install_octokit
-from tests.support.unavailable import Unavailable
 
 PARALLEL_DOWNLOADS = 8
 

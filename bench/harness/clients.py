@@ -22,7 +22,7 @@ from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Database
-from tests.blueprints.support.signer import Signer
+from testkit.signer import Signer
 
 PAYLOAD_BYTES = 300
 MAX_IDLE_SECONDS = 1.5

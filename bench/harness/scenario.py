@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from bench.harness.system import wait_for_idle_cpu
-from tests.support.servers import Server
+from testkit.servers import Server
 
 Result = dict[str, Any]
 """One set of measurements, as it appears in the JSON result file."""

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from sqlalchemy import Connection, text
 
 from bench.harness.tables import CONTENT, EVENTS, GRANTS, INBOX, PRESENCE, PRINCIPAL, QUEUE
-from tests.support.servers import Server
+from testkit.servers import Server
 
 EVENTS_PER_CLONE = 20
 CLONE_BATCH = 1_000

@@ -26,11 +26,11 @@ from restante.session import Session
 from restante.storage.engine import make_engine
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Database
-from tests.support.ports import free_port
-from tests.support.processes import Process
-from tests.support.servers import Server
-from tests.support.serving import ROOT, RestanteCommand, Served
-from tests.support.waiting import wait_until
+from testkit.ports import free_port
+from testkit.processes import Process
+from testkit.servers import Server
+from testkit.serving import ROOT, RestanteCommand, Served
+from testkit.waiting import wait_until
 
 AGENT_SCOPES = (f"agent:{PROJECT}:read", f"agent:{PROJECT}:claim")
 PRODUCER_SCOPES = ("tenant:events:publish",)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import resource
 import select
 import socket
 import time
@@ -17,18 +16,6 @@ OPEN_BATCH = 40
 OPEN_TIMEOUT_SECONDS = 180.0
 
 _NOTIFICATION = re.compile(rb'event: inbox_updated\s+data: \{"cursor_hint": ?(\d+)')
-
-
-def raise_open_file_limit(sockets: int) -> None:
-    """Allow this process, and the servers that it starts, to open this many sockets."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    needed = sockets + 1_000
-    if hard != resource.RLIM_INFINITY and hard < needed:
-        raise RuntimeError(
-            f"This run needs {needed} open files, but `ulimit -Hn` is {hard}. Raise the limit."
-        )
-    if soft < needed:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (needed, hard))
 
 
 def subscribe(port: int, agent: Agent) -> socket.socket:

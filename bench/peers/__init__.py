@@ -16,8 +16,8 @@ from pathlib import Path
 from pkgutil import resolve_name
 
 from bench.peers.base import Peer, Workspace
-from tests.support.debian import alone, cache
-from tests.support.unavailable import Unavailable, run
+from testkit.debian import alone, cache
+from testkit.unavailable import Unavailable, run
 
 PEERS = {
     "pgqueuer": "bench.peers.postgres:PGQueuer",

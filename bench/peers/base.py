@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 from bench.harness.clients import Publisher
 from bench.harness.load import CLIENTS, ClientFactory
 from bench.harness.servers import is_listening
-from tests.support.processes import Process
-from tests.support.unavailable import Unavailable
-from tests.support.waiting import wait_until
+from testkit.processes import Process
+from testkit.unavailable import Unavailable
+from testkit.waiting import wait_until
 
 START_TIMEOUT_SECONDS = 120.0
 _trial_numbers = itertools.count(1)

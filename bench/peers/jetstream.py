@@ -21,8 +21,8 @@ from nats.js.api import (
 
 from bench.harness.load import ClientFactory
 from bench.peers.base import Peer, Workspace, blocking, new_queue_names
-from tests.support import debian
-from tests.support.ports import free_port
+from testkit import debian
+from testkit.ports import free_port
 
 STREAM = "bench"
 TIMEOUT_SECONDS = 20.0

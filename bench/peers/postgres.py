@@ -34,9 +34,9 @@ from bench.peers.base import (
     blocking,
     new_queue_names,
 )
-from tests.support import debian, postgres
-from tests.support.processes import Process
-from tests.support.unavailable import Unavailable
+from testkit import debian, postgres
+from testkit.processes import Process
+from testkit.unavailable import Unavailable
 
 REPORTED = ("server_version", "fsync", "synchronous_commit", "full_page_writes", "wal_sync_method")
 TUNING = ("shared_buffers=1GB", "max_wal_size=2GB", "max_connections=200")

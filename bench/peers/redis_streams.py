@@ -10,8 +10,8 @@ import redis
 
 from bench.harness.load import ClientFactory
 from bench.peers.base import Peer, Workspace, new_queue_names
-from tests.support.ports import free_port
-from tests.support.unavailable import Unavailable
+from testkit.ports import free_port
+from testkit.unavailable import Unavailable
 
 GROUP = "bench"
 REPORTED = ("appendonly", "appendfsync", "no-appendfsync-on-rewrite")

@@ -13,7 +13,7 @@ from bench.harness.servers import RestanteServer, database_settings
 from bench.peers.base import Handler, Peer, WorkerQueue
 from restante.lifecycle import State
 from restante.storage.tables.inbox import agent_inbox
-from tests.support.servers import Server
+from testkit.servers import Server
 
 TITLES = {"mariadb": "Restante on MariaDB", "mysql": "Restante on MySQL"}
 SIGNED = ", signed claims"

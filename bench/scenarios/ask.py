@@ -10,8 +10,8 @@ from contextlib import closing, contextmanager
 from bench.harness.clients import Agent, HTTPClient, generate_payloads
 from bench.harness.scenario import Context, Outcome, Result, Target, percentile
 from bench.harness.servers import RestanteServer
-from tests.support.processes import die_with_parent
-from tests.support.servers import Server
+from testkit.processes import die_with_parent
+from testkit.servers import Server
 
 MAX_RATIO = 1.5
 CONNECTIONS = 10

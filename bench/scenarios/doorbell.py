@@ -15,9 +15,10 @@ from pathlib import Path
 from bench.harness.clients import Agent, HTTPClient, generate_payloads
 from bench.harness.scenario import Context, Outcome, Result, Target, percentile
 from bench.harness.servers import RestanteServer
-from bench.harness.sse import STREAMS_PER_AGENT, StreamGroup, raise_open_file_limit
-from tests.support.servers import Server
-from tests.support.serving import Served
+from bench.harness.sse import STREAMS_PER_AGENT, StreamGroup
+from testkit.processes import raise_open_file_limit
+from testkit.servers import Server
+from testkit.serving import Served
 
 WARMUP_PUBLISHES = 10
 PAUSE_SECONDS = (0.035, 0.065)

@@ -34,7 +34,7 @@ from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import Database
 from restante_server.serving.worker import GC_THRESHOLD
-from tests.support.servers import Server
+from testkit.servers import Server
 
 MIN_RATIO = 0.5
 WARMUP_POSTS = 2

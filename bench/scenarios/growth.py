@@ -35,11 +35,11 @@ from restante.storage.engine import make_engine
 from restante.storage.ids import new_id
 from restante.storage.tables import inbox as inbox_tables
 from restante.storage.transaction import Database
-from tests.factories import Mailbox, Tenant
-from tests.query_plans.large_inbox import Amounts, Large, fill
-from tests.query_plans.plans import cost_of, faults
-from tests.query_plans.row_budgets import GUARDS
-from tests.support.servers import Server
+from testkit.factories import Mailbox, Tenant
+from testkit.large_inbox import Amounts, Large, fill
+from testkit.plans import cost_of, faults
+from testkit.row_budgets import GUARDS
+from testkit.servers import Server
 
 MAX_SLOWDOWN = 1.3
 MAX_SNAPSHOT_SLOWDOWN = 3.0

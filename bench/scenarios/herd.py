@@ -15,8 +15,9 @@ from statistics import median
 from bench.harness.clients import Agent
 from bench.harness.scenario import Context, Outcome, Result, Target
 from bench.harness.servers import FlaskServer, RestanteServer
-from bench.harness.sse import STREAMS_PER_AGENT, raise_open_file_limit, subscribe
-from tests.support.servers import Server
+from bench.harness.sse import STREAMS_PER_AGENT, subscribe
+from testkit.processes import raise_open_file_limit
+from testkit.servers import Server
 
 MAX_RATIO = 4.0
 RETRY_SECONDS = 1.0

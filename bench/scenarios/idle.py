@@ -12,9 +12,9 @@ from bench.harness.seed import without_fsync
 from bench.harness.servers import RestanteServer
 from bench.harness.system import cpu_seconds
 from restante.storage.tables.accounts import project
-from tests.query_plans.large_inbox import Amounts, fill
-from tests.support.servers import Server
-from tests.support.waiting import wait_until
+from testkit.large_inbox import Amounts, fill
+from testkit.servers import Server
+from testkit.waiting import wait_until
 
 SIZES, SHORT_SIZES = "1000,100000,10000000", "1000,100000"
 MAX_GROWTH = {"statements": 1.2, "rows_read": 1.2, "database_cpu_ms": 1.5}

@@ -14,10 +14,10 @@ from bench.harness.clients import Agent, HTTPClient, generate_payloads
 from bench.harness.noise import Noise, RawRequest
 from bench.harness.scenario import Context, Outcome, Result, Target, percentile
 from bench.harness.servers import RestanteServer
-from bench.harness.sse import raise_open_file_limit
 from bench.harness.system import CPUMeter, peak_rss_kib
 from bench.scenarios.noisy_tenant import NoisyTenant
-from tests.support.servers import Server
+from testkit.processes import raise_open_file_limit
+from testkit.servers import Server
 
 MAX_P99_RATIO = 3.0
 MAX_PEAK_RSS_MIB = 512

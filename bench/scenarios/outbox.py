@@ -25,8 +25,8 @@ from bench.harness.scenario import Context, Outcome, Result, Target
 from bench.harness.servers import RestanteServer
 from bench.harness.tables import INBOX
 from restante.storage.ids import Prefix, encode_id
-from tests.support.processes import Process
-from tests.support.servers import Server
+from testkit.processes import Process
+from testkit.servers import Server
 
 RESTANTE_AGENT = Path(sys.executable).with_name("restante-agent")
 MIN_RATIO = 0.5

@@ -16,7 +16,7 @@ import orjson
 from bench.harness.clients import Agent, HTTPClient, HTTPConnection, generate_payloads
 from bench.harness.scenario import Context, Outcome, Result, Target
 from bench.harness.servers import RestanteServer
-from tests.support.servers import Server
+from testkit.servers import Server
 
 MAX_WAKE_RATIO = 1.5
 MAX_STATEMENTS_PER_POLL = 24.0

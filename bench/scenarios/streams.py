@@ -11,9 +11,10 @@ from contextlib import closing
 from bench.harness.clients import Agent, HTTPConnection
 from bench.harness.scenario import Context, Outcome, Result, Target, percentile
 from bench.harness.servers import RestanteServer
-from bench.harness.sse import STREAMS_PER_AGENT, StreamGroup, raise_open_file_limit
+from bench.harness.sse import STREAMS_PER_AGENT, StreamGroup
 from bench.harness.system import rss_kib
-from tests.support.servers import Server
+from testkit.processes import raise_open_file_limit
+from testkit.servers import Server
 
 PAUSE_SECONDS = 0.02
 REFERENCE_STREAMS = 100

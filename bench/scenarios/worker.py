@@ -26,7 +26,7 @@ from bench.harness.system import CPUMeter
 from bench.peers import start_peers
 from bench.peers.base import REFERENCE, Handler, Peer, WorkerQueue
 from bench.peers.restante_http import TITLES, RestantePeer
-from tests.support.processes import die_with_parent
+from testkit.processes import die_with_parent
 
 DEFAULT_PEERS = "pgqueuer,procrastinate,celery"
 MIN_SHARE = {"mariadb": 1.0, "mysql": 0.8}

@@ -5,12 +5,12 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+from testkit.processes import Process
+from testkit.unavailable import had
+from testkit.waiting import wait_until
 from tests.acceptance.stage import Stage, call
 from tests.support.a2a_clients.clients import Json, OfficialClient
 from tests.support.a2a_clients.install import HERE
-from tests.support.processes import Process
-from tests.support.unavailable import had
-from tests.support.waiting import wait_until
 
 
 def turn_on_a2a(stage: Stage) -> None:

@@ -14,12 +14,12 @@ from typing import Any
 
 from restante_agent.client import Client
 from restante_agent.storage import Journal
+from testkit.processes import Process
+from testkit.serving import ROOT, environment
+from testkit.waiting import WaitTimeout, wait_until
 from tests.acceptance import effect
 from tests.acceptance.fire_consumer import PATIENT
 from tests.acceptance.roster import Member
-from tests.support.processes import Process
-from tests.support.serving import ROOT, environment
-from tests.support.waiting import WaitTimeout, wait_until
 
 LEASE_SECONDS = 8
 RESTANTE_AGENT = Path(sys.executable).with_name("restante-agent")

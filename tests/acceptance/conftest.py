@@ -11,8 +11,8 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server import migrate
 from restante_server.app_root import MIGRATIONS
+from testkit.serving import Served
 from tests.acceptance.stage import Stage
-from tests.support.serving import Served
 
 Serve = Callable[..., Served]
 SetUp = Callable[..., Stage]

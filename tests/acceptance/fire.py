@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from testkit.processes import Process
+from testkit.serving import ROOT, environment
+from testkit.waiting import wait_until
 from tests.acceptance.arena import Arena
 from tests.acceptance.fire_publisher import PROJECT
 from tests.acceptance.roster import Member, Roster, enrol
 from tests.acceptance.strikes import KillSchedule
-from tests.support.processes import Process
-from tests.support.serving import ROOT, environment
-from tests.support.waiting import wait_until
 
 LIMIT_SECONDS = 900.0
 

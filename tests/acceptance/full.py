@@ -11,6 +11,10 @@ from pathlib import Path
 
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
+from testkit import postgres
+from testkit.servers import start
+from testkit.serving import RestanteCommand
+from testkit.unavailable import Unavailable
 from tests.acceptance import (
     fire_ledger,
     outbox_crash,
@@ -23,10 +27,6 @@ from tests.acceptance.fire import FULL, burn
 from tests.acceptance.github_bodies import BodiesUnavailable, bodies
 from tests.acceptance.real_input import deliver
 from tests.acceptance.seeds import new_seed, say
-from tests.support import postgres
-from tests.support.servers import start
-from tests.support.serving import RestanteCommand
-from tests.support.unavailable import Unavailable
 
 
 def crash(backend: str, *, seed: int, folder: Path) -> None:

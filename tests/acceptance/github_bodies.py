@@ -19,9 +19,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from testkit.debian import cache
+from testkit.unavailable import Unavailable, run
 from tests.acceptance.effect import canonical
-from tests.support.debian import cache
-from tests.support.unavailable import Unavailable, run
 
 PACKAGE = "@octokit/webhooks-examples"
 VERSION = "7.6.1"

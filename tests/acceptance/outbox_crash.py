@@ -17,6 +17,9 @@ from sqlalchemy import create_engine, text
 
 from restante_agent import Client
 from restante_agent.outbox import enqueue
+from testkit.processes import Process
+from testkit.serving import environment
+from testkit.waiting import wait_until
 from tests.acceptance.arena import Arena
 from tests.acceptance.outbox_ledger import audit
 from tests.acceptance.outbox_writers import (
@@ -30,9 +33,6 @@ from tests.acceptance.outbox_writers import (
 )
 from tests.acceptance.roster import enrol
 from tests.acceptance.strikes import KillSchedule
-from tests.support.processes import Process
-from tests.support.serving import environment
-from tests.support.waiting import wait_until
 
 RESTANTE_AGENT = Path(sys.executable).with_name("restante-agent")
 LIMIT_SECONDS = 300.0

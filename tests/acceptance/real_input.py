@@ -12,13 +12,13 @@ from typing import Any
 from restante_agent.errors import RestanteError, StaleClaim
 from restante_agent.messages import Request
 from restante_agent.protocol.calls.base import Call
+from testkit.waiting import wait_until
 from tests.acceptance.arena import Arena
 from tests.acceptance.away import OfflineAgent
 from tests.acceptance.github_bodies import Body
 from tests.acceptance.github_sender import GitHubSender
 from tests.acceptance.roster import enrol
 from tests.acceptance.strikes import KillSchedule
-from tests.support.waiting import wait_until
 
 LIMIT_SECONDS = 600.0
 PROJECT = "github"

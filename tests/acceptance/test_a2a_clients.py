@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from testkit.processes import Process
+from testkit.serving import Served
 from tests.acceptance.a2a_setup import (
     connect,
     start_agent,
@@ -26,8 +28,6 @@ from tests.support.a2a_clients.clients import (
     OfficialClient,
     PythonClient,
 )
-from tests.support.processes import Process
-from tests.support.serving import Served
 
 INVALID_PARAMS = {PythonClient: "InvalidParamsError", JavaScriptClient: "RequestMalformedError"}
 

@@ -15,8 +15,8 @@ from restante.storage.engine import make_engine
 from restante.storage.ids import new_id
 from restante.storage.tables.notifications import node
 from restante.storage.transaction import Database
+from testkit.serving import RestanteCommand, Served
 from tests.acceptance.stage import Stage, call, fetch_token
-from tests.support.serving import RestanteCommand, Served
 
 
 @pytest.mark.timeout(300)

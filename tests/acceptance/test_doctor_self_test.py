@@ -22,8 +22,8 @@ from restante.storage.engine import make_engine
 from restante.storage.tables import metadata
 from restante.storage.transaction import Database
 from restante_server.cli import main
+from testkit.serving import RestanteCommand, Served
 from tests.support.jobs import make_job
-from tests.support.serving import RestanteCommand, Served
 
 # Each process that commits leaves a mark, which the cleanup job prunes later.
 NOT_FROM_SELF_TEST = {"restante_server_key", "restante_incarnation", "restante_commit_mark"}

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from testkit.processes import Process
+from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.acceptance.conftest import SetUp
 from tests.acceptance.stage import Stage, call
-from tests.support.processes import Process
-from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 
 def test_sigterm_drains_long_polls_and_streams(stage: SetUp) -> None:

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
+from testkit.serving import Served
+from testkit.unavailable import had
 from tests.support import npm
 from tests.support.generated_clients import install
-from tests.support.serving import Served
-from tests.support.unavailable import had
 
 pytestmark = pytest.mark.timeout(600)
 

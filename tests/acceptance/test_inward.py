@@ -13,12 +13,12 @@ from typing import Any
 
 import pytest
 
+from testkit.serving import ROOT
+from testkit.unavailable import Unavailable
 from tests.acceptance.inward.network import inside
 from tests.acceptance.inward.program import CERTIFICATES, MALICE, MANY, OWN, REBOUND, host_of
 from tests.restante.egress.canned import PUBLIC
 from tests.restante.egress.test_vectors import CASES, LITERALS, verdicts
-from tests.support.serving import ROOT
-from tests.support.unavailable import Unavailable
 
 UNREACHABLE = "challenge-failed unreachable"
 pytestmark = pytest.mark.timeout(300)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.serving import RESTANTE, ROOT, RestanteCommand
+from testkit.serving import RESTANTE, ROOT, RestanteCommand
 
 # A sitecustomize module that silently rolls back every ninth commit.
 FORGETS = """

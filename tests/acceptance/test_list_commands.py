@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.serving import RestanteCommand
+from testkit.serving import RestanteCommand
 
 
 @pytest.fixture

@@ -20,15 +20,15 @@ import pytest
 
 from restante.permissions.roles import Role
 from restante.storage.tables.accounts import server_key, tenant
+from testkit.processes import die_with_parent
+from testkit.serving import RestanteCommand, Served
+from testkit.unavailable import had
+from testkit.waiting import wait_until
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.browser_logins import serve_document, submit
 from tests.blueprints.support.world import World, open_world, verbs
 from tests.support.mcp_clients import launch
-from tests.support.processes import die_with_parent
 from tests.support.scripted_model import Script, scripted_model
-from tests.support.serving import RestanteCommand, Served
-from tests.support.unavailable import had
-from tests.support.waiting import wait_until
 
 # Fixtures download the clients on a fresh machine, so only the test's body is timed.
 pytestmark = pytest.mark.timeout(180, func_only=True)

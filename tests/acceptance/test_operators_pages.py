@@ -15,8 +15,8 @@ import pymysql
 import pytest
 from sqlalchemy.engine import make_url
 
+from testkit.serving import RestanteCommand, environment
 from tests.docs.pages import ROOT, blocks
-from tests.support.serving import RestanteCommand, environment
 from tests.support.session import known_url
 
 PASSWORD = "the-users-own"

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from testkit import servers
+from testkit.servers import Server
+from testkit.unavailable import Unavailable
+from testkit.waiting import wait_until
 from tests.acceptance.conftest import Serve, upgraded
 from tests.acceptance.stage import Stage, call
-from tests.support import servers
-from tests.support.servers import Server
-from tests.support.unavailable import Unavailable
-from tests.support.waiting import wait_until
 
 
 @pytest.fixture

@@ -15,16 +15,16 @@ from urllib.parse import urlsplit
 import pytest
 import trustme
 
+from testkit.ports import free_port
+from testkit.serving import RestanteCommand, Served
+from testkit.unavailable import had
+from testkit.waiting import wait_until
 from tests.acceptance.conftest import upgraded
 from tests.acceptance.proxies import Caddy, HAProxy, Nginx, Proxy
 from tests.acceptance.stage import Stage
 from tests.acceptance.test_sources import SECRET, GitHub
 from tests.support.listening import Listener
 from tests.support.octokit import sign_with_octokit
-from tests.support.ports import free_port
-from tests.support.serving import RestanteCommand, Served
-from tests.support.unavailable import had
-from tests.support.waiting import wait_until
 
 ODD = "/api/v1//agents/%61%2Fb/..%2f/%2e/memory/p/a%2Fb%3F%25/?q=%41+b&r=%2F"
 

@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from testkit.unavailable import Unavailable
 from tests.acceptance.arena import arena
 from tests.acceptance.github_bodies import Body, bodies
 from tests.acceptance.real_input import deliver
 from tests.acceptance.real_input_ledger import audit
 from tests.acceptance.seeds import new_seed, say
-from tests.support.unavailable import Unavailable
 
 KILLS = {"agent": 3, "web worker": 1, "database": 1}
 POSTING_KILLS = {"web worker": 1}

@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 
 from restante.operations.restore import SKIP_SIZE
-from tests.support.serving import RestanteCommand
+from testkit.serving import RestanteCommand
 
 
 def copy(source: Path, target: Path) -> None:

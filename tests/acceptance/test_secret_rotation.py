@@ -23,11 +23,11 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import server_key
 from restante.storage.transaction import Database
+from testkit.serving import SECRET_KEY, RestanteCommand, Served
+from testkit.signer import Signer
 from tests.acceptance.conftest import upgraded
 from tests.acceptance.stage import call, fetch_token
 from tests.blueprints.api.test_signed_served import Caller
-from tests.blueprints.support.signer import Signer
-from tests.support.serving import SECRET_KEY, RestanteCommand, Served
 
 NEWER_KEY = "another-secret-key-for-tests-that-is-long"
 SCOPE = "agent:main:read"

@@ -10,11 +10,11 @@ from typing import Any
 import httpx
 
 from restante_agent import Agent, Client
+from testkit.waiting import wait_until
 from tests.acceptance import github_bodies
 from tests.acceptance.conftest import SetUp
 from tests.acceptance.stage import Stage, call
 from tests.support.octokit import sign_with_octokit
-from tests.support.waiting import wait_until
 
 SECRET = "It's a Secret to Everybödy"
 

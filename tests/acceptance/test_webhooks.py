@@ -16,6 +16,9 @@ from standardwebhooks import WebhookVerificationError
 
 from restante.webhooks.secrets import compute_challenge_response
 from restante_agent.webhook import Delivery, Receiver, VerificationError
+from testkit.serving import RestanteCommand, Served
+from testkit.unavailable import had
+from testkit.waiting import wait_until
 from tests.acceptance.stage import call, fetch_token
 from tests.acceptance.verifiers import (
     ReceivedRequest,
@@ -25,9 +28,6 @@ from tests.acceptance.verifiers import (
 )
 from tests.blueprints.support.callbacks import SECRET, http
 from tests.restante.egress.servers import Server, serving
-from tests.support.serving import RestanteCommand, Served
-from tests.support.unavailable import had
-from tests.support.waiting import wait_until
 
 Serve = Callable[..., Served]
 NEW = "whsec_" + base64.b64encode(b"the secret after it, of thirty-two").decode()

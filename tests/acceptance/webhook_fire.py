@@ -24,13 +24,13 @@ from restante.storage.tables.webhooks import callback, callback_challenge
 from restante.storage.transaction import Database
 from restante.webhooks import registration
 from restante.webhooks.callbacks import Callback, CallbackTransition, Status
+from testkit.factories import Mailbox, make_tenant
+from testkit.serving import environment
+from testkit.waiting import wait_until
 from tests.acceptance.strikes import KillSchedule
 from tests.acceptance.webhook_receiver import NAME, Arrival, Receiver, path_of
 from tests.acceptance.webhook_relays import Relays
-from tests.factories import Mailbox, make_tenant
 from tests.restante.webhooks.fakes import VERBS, Hooks
-from tests.support.serving import environment
-from tests.support.waiting import wait_until
 
 RECEIVER_DOWN_SECONDS = 0.3
 LIMIT_SECONDS = 1800.0

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from tests.support.processes import Process
-from tests.support.serving import ROOT
+from testkit.processes import Process
+from testkit.serving import ROOT
 
 LATER_SECONDS = 70
 """How far each replacement relay's clock is ahead of the previous one."""

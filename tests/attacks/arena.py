@@ -24,9 +24,9 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.audit import audit_entry
 from restante.storage.transaction import Database
+from testkit.serving import SECRET_KEY, Served
 from tests.attacks.wire import Answer, Fields, Wire, basic, bearer
 from tests.blueprints.oauth import forged_tokens
-from tests.support.serving import SECRET_KEY, Served
 
 T = TypeVar("T")
 JSON = {"Content-Type": "application/json"}

@@ -9,10 +9,10 @@ import pytest
 
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
+from testkit.serving import Served
 from tests.attacks.arena import Arena, Attacker, Tenant
 from tests.attacks.wire import new_address
 from tests.support.databases import create_migrated
-from tests.support.serving import Served
 
 
 @pytest.fixture(scope="package")

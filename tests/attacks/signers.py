@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+from testkit.signer import Signer
 from tests.attacks.arena import JSON, Attacker
 from tests.attacks.wire import Answer, bearer
-from tests.blueprints.support.signer import Signer
 
 SCOPES = ("agent:a:read", "agent:a:claim", "agent:a:publish")
 

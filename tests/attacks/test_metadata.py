@@ -12,14 +12,14 @@ from restante.audit.entries import IN_PROCESS
 from restante.auth.server_keys import remove_server_key, rotate_keys
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import server_key
+from testkit.serving import SECRET_KEY
+from testkit.waiting import wait_until
 from tests.attacks.arena import Attacker, Tenant
 from tests.attacks.clients import algorithm, keyed
 from tests.attacks.logins import begin, log_in, poll, refresh
 from tests.attacks.operators import new_operator
 from tests.attacks.wire import new_address
 from tests.blueprints.oauth.forged_tokens import header_of
-from tests.support.serving import SECRET_KEY
-from tests.support.waiting import wait_until
 
 METADATA = "/.well-known/oauth-authorization-server"
 KEYS = "/oauth/jwks.json"

@@ -14,11 +14,11 @@ from restante.storage.clock import database_now
 from restante.storage.tables import metadata
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.auth import refresh_family, refresh_token
+from testkit.waiting import wait_until
 from tests.attacks.arena import Attacker, Tenant
 from tests.attacks.logins import begin, change_login, log_in, poll, refresh
 from tests.attacks.operators import new_operator
 from tests.attacks.wire import new_address
-from tests.support.waiting import wait_until
 
 ROUNDS = 50
 

@@ -6,11 +6,11 @@ import pytest
 from sqlalchemy import update
 
 from restante.storage.tables.accounts import principal
+from testkit.waiting import wait_until
 from tests.attacks.arena import Attacker, Tenant
 from tests.attacks.clients import keyed
 from tests.attacks.logins import log_in, refresh
 from tests.attacks.wire import Answer, basic, bearer, new_address
-from tests.support.waiting import wait_until
 
 INACTIVE = b'{"active": false}'
 

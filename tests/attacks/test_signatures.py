@@ -14,10 +14,10 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from testkit.signer import COMPONENTS, b64, public_jwk
+from testkit.waiting import wait_until
 from tests.attacks.arena import Attacker, unknown_id
 from tests.attacks.signers import SCOPES, Signing, minted, registered, signing
-from tests.blueprints.support.signer import COMPONENTS, b64, public_jwk
-from tests.support.waiting import wait_until
 
 COPIES = 12
 CLAIM = b'{"limit": 1}'

@@ -10,10 +10,10 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from sqlalchemy import func, select
 
 from restante.storage.tables.auth import signing_key
+from testkit.signer import b64url, number, public_jwk
 from tests.attacks.arena import JSON, Attacker
 from tests.attacks.signers import SCOPES, minted, signing
 from tests.attacks.wire import bearer
-from tests.blueprints.support.signer import b64url, number, public_jwk
 from tests.vectors import rfc9421 as vectors
 
 

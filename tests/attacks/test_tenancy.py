@@ -12,10 +12,10 @@ from restante.auth.login.sessions import LoginMethod, begin_session
 from restante.permissions.roles import Role
 from restante.storage.tables.accounts import operator, principal
 from restante.storage.tables.inbox import agent_inbox
+from testkit.waiting import wait_until
 from tests.attacks.arena import Attacker, Tenant, unknown_id
 from tests.attacks.wire import bearer
 from tests.blueprints.oauth.forged_tokens import payload_of
-from tests.support.waiting import wait_until
 
 ALL = ("agent:a:read", "agent:a:claim", "agent:a:publish")
 SCOPES = " ".join(ALL)

@@ -13,10 +13,10 @@ from joserfc.jwk import OKPKey
 
 from app import create_app
 from restante_server.config import Settings
+from testkit.serving import SECRET_KEY
 from tests.attacks.arena import Attacker
 from tests.attacks.wire import Answer, bearer
 from tests.blueprints.support.route_requests import A2A, PROTOCOL_RULES, Ids, Route, routes
-from tests.support.serving import SECRET_KEY
 
 VERBS = ("read", "claim", "publish", "memory", "callback", "peer_memory")
 

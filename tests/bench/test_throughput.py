@@ -14,7 +14,7 @@ from bench.peers import start_peers
 from bench.peers.base import Peer, Workspace
 from bench.report import format_throughput
 from bench.scenarios.throughput import Trials, build_rows, check
-from tests.support.unavailable import Unavailable
+from testkit.unavailable import Unavailable
 
 MARIADB, MYSQL = "Restante on MariaDB", "Restante on MySQL"
 

@@ -18,14 +18,14 @@ import pytest
 
 from restante_server.fairness.lanes import LaneKind
 from restante_server.fairness.semaphore import ANONYMOUS
+from testkit.serving import Served
+from testkit.waiting import wait_until
 from tests.blueprints.console.support.browser import SESSION, signed_in
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.all_routes import RouteCase, iter_routes
 from tests.blueprints.support.sources import SECRET, sign
 from tests.blueprints.support.world import Caller, World, open_world
-from tests.support.serving import Served
-from tests.support.waiting import wait_until
 
 FORM, JSON = "application/x-www-form-urlencoded", "application/json"
 FORGED = {"Authorization": "Bearer a.b.c", "Cookie": f"{SESSION}={'x' * 43}"}

@@ -17,12 +17,12 @@ from restante.notifications.hub import Subscription
 from restante.operations import incarnation
 from restante.storage.mysql import protocol
 from restante.storage.mysql.rewind import RewindDetector
+from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.blueprints.support import hot_requests
 from tests.blueprints.support.hot_requests import Answer, Desk, Request
 from tests.blueprints.support.world import World, open_world
 from tests.docs.pages import ROOT
 from tests.support.databases import TestDatabase
-from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 pytestmark = pytest.mark.servers_only
 PAGE = ROOT / "docs/explanation/performance.md"

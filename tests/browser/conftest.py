@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Browser
 
+from testkit.unavailable import had
 from tests.support.chromium import chromium
-from tests.support.unavailable import had
 
 
 @pytest.fixture(scope="module")

@@ -27,6 +27,8 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import operator
 from restante.storage.tables.schedules import schedule
+from testkit.ports import free_port
+from testkit.serving import RestanteCommand, Served
 from tests.blueprints.console.support.callbacks import add_attempts
 from tests.blueprints.console.support.operators import make_template
 from tests.blueprints.console.support.passkeys import make_passkey
@@ -35,9 +37,7 @@ from tests.blueprints.console.support.questions import ask
 from tests.blueprints.support.callbacks import call_out_to, decided, register, registered
 from tests.blueprints.support.world import ALL_VERBS, Caller, World, open_world, verbs
 from tests.browser.seeded_conversation import add_chat, add_conversation
-from tests.support.ports import free_port
 from tests.support.sample_history import write_sample_history
-from tests.support.serving import RestanteCommand, Served
 
 TENANT = "Alder Freight"
 COOKIE = "restante-session"

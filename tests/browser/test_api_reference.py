@@ -10,11 +10,11 @@ from typing import Literal
 import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
+from testkit.serving import Served
+from testkit.unavailable import had
 from tests.browser.test_console_pages import overflow_pixels
 from tests.support import axe_core
 from tests.support.chromium import STEP_MILLISECONDS
-from tests.support.serving import Served
-from tests.support.unavailable import had
 
 pytestmark = pytest.mark.timeout(400)
 CLAIM_LINK = "/api/docs#tag/claims/claim_events"

@@ -13,6 +13,7 @@ import pytest
 from playwright.sync_api import Browser, Page
 
 from restante.permissions.roles import Role
+from testkit.unavailable import had
 from tests.blueprints.console.support.resources import latest_entry_id
 from tests.browser.pages import FRAGMENT_SUFFIX, pages_of
 from tests.browser.seeded_conversation import CORRELATION_ID
@@ -21,7 +22,6 @@ from tests.support.axe_core import OF_COLOUR, found_by, script
 from tests.support.chromium import STEP_MILLISECONDS
 from tests.support.databases import create_empty
 from tests.support.session import known_url
-from tests.support.unavailable import had
 
 pytestmark = pytest.mark.timeout(400)
 SHARDS = 4

@@ -14,11 +14,11 @@ from playwright.sync_api import Browser, Page, expect
 from sqlalchemy import update
 
 from restante.storage.tables.accounts import tenant
+from testkit.processes import Process
+from testkit.waiting import wait_until
 from tests.browser.seeded_server import SeededServer, seeded_server
 from tests.support.chromium import STEP_MILLISECONDS
 from tests.support.databases import create_empty
-from tests.support.processes import Process
-from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(200)
 JAVASCRIPT_SDK = Path(__file__).parents[2] / "sdk/js"

@@ -11,13 +11,13 @@ from playwright.sync_api import Browser, Page, expect
 
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.permissions.roles import Role
+from testkit.unavailable import had
 from tests.browser.passkeys import VirtualAuthenticator, age_sessions
 from tests.browser.seeded_server import SeededServer, seeded_server
 from tests.browser.test_console_pages import find_problems
 from tests.support.axe_core import script
 from tests.support.chromium import STEP_MILLISECONDS
 from tests.support.databases import create_empty
-from tests.support.unavailable import had
 
 pytestmark = pytest.mark.timeout(400)
 

@@ -8,13 +8,13 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from restante.permissions.roles import Role
+from testkit.unavailable import had
 from tests.blueprints.console.support.questions import ask
 from tests.blueprints.support.administration import administrator, change
 from tests.blueprints.support.world import verbs
 from tests.browser.seeded_server import TENANT, seeded_server
 from tests.support.axe_core import found_by, script
 from tests.support.chromium import STEP_MILLISECONDS
-from tests.support.unavailable import had
 
 WIDTH, HEIGHT = 390, 844
 

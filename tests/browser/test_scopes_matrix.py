@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
+from testkit.serving import RestanteCommand, Served
 from tests.support.chromium import STEP_MILLISECONDS
-from tests.support.serving import RestanteCommand, Served
 
 pytestmark = pytest.mark.timeout(400)
 LONG = "z" + "o" * 189

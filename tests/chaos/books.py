@@ -19,7 +19,7 @@ from restante.storage.tables.inbox import (
     ordering_key,
     scheduled_event,
 )
-from tests.support.entries import find_wrong_entries
+from testkit.entries import find_wrong_entries
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,8 +9,8 @@ import random
 import re
 from pathlib import Path
 
-from tests.support import debian
-from tests.support.unavailable import Unavailable
+from testkit import debian
+from testkit.unavailable import Unavailable
 
 MOST_HOURS = 14.0
 HOSTS = 3

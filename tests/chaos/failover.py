@@ -27,16 +27,16 @@ from typing import Any
 from restante.lifecycle import State
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
+from testkit.ports import free_port
+from testkit.servers import Server
+from testkit.serving import Alone, RestanteCommand, Served
+from testkit.waiting import wait_until
 from tests.acceptance.seeds import say
 from tests.acceptance.stage import Stage, call
 from tests.chaos.checker import Violation
 from tests.chaos.house import BROKEN, node_settings
 from tests.chaos.proxy import Proxy
-from tests.support.ports import free_port
 from tests.support.replication import promote, replicate, start_replicable, wait_until_caught_up
-from tests.support.servers import Server
-from tests.support.serving import Alone, RestanteCommand, Served
-from tests.support.waiting import wait_until
 
 DATABASE = "restante"
 WAIT_SECONDS = 60.0

@@ -13,12 +13,12 @@ import pymysql
 from sqlalchemy import Connection, NullPool, create_engine, text
 from sqlalchemy.exc import DBAPIError, OperationalError
 
+from testkit.servers import Server
+from testkit.serving import Served
 from tests.chaos.disk import filled
 from tests.chaos.group_faults import IN_A_GROUP, Fault
 from tests.chaos.house import House
 from tests.chaos.proxy import NetworkFault, Proxy
-from tests.support.servers import Server
-from tests.support.serving import Served
 
 SHORTEST_SECONDS, LONGEST_SECONDS = 0.2, 2.5
 FEW_CONNECTIONS = 12

@@ -22,7 +22,6 @@ from pathlib import Path
 
 from sqlalchemy import insert, select
 
-from bench.harness.sse import raise_open_file_limit
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.accounts.projects import create_project
@@ -36,10 +35,11 @@ from restante.storage.ids import Prefix, encode_id, new_ids
 from restante.storage.tables.accounts import credential, granted_scope, principal
 from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import Database
+from testkit.processes import raise_open_file_limit
+from testkit.servers import start
+from testkit.serving import SECRET_KEY, Alone, RestanteCommand, Served
+from testkit.unavailable import Unavailable
 from tests.acceptance.seeds import drawn_seed, say
-from tests.support.servers import start
-from tests.support.serving import SECRET_KEY, Alone, RestanteCommand, Served
-from tests.support.unavailable import Unavailable
 
 HOST = "127.0.0.1"
 OPENING = 200

@@ -18,6 +18,18 @@ from sqlalchemy import text
 
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
+from testkit.ports import free_port
+from testkit.processes import Process
+from testkit.servers import Server
+from testkit.serving import (
+    RESTANTE,
+    ROOT,
+    Alone,
+    RestanteCommand,
+    Served,
+    environment,
+    scratch,
+)
 from tests.acceptance.roster import Roster, enrol_in
 from tests.chaos.books import DatabaseState, read_database_state
 from tests.chaos.cellar import Cellar, cellar
@@ -27,18 +39,6 @@ from tests.chaos.history import Call, calls, read_lines
 from tests.chaos.producer import PROJECT
 from tests.chaos.proxy import Proxy
 from tests.support.databases import onlooker
-from tests.support.ports import free_port
-from tests.support.processes import Process
-from tests.support.servers import Server
-from tests.support.serving import (
-    RESTANTE,
-    ROOT,
-    Alone,
-    RestanteCommand,
-    Served,
-    environment,
-    scratch,
-)
 
 DATABASE = "restante"
 RETENTION_SECONDS = 5

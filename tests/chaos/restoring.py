@@ -18,12 +18,12 @@ from typing import Any
 
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
+from testkit.servers import start
+from testkit.serving import RestanteCommand, Served
+from testkit.unavailable import Unavailable
 from tests.acceptance.seeds import say
 from tests.acceptance.stage import Stage, call
 from tests.chaos.restored_features import drill_features
-from tests.support.servers import start
-from tests.support.serving import RestanteCommand, Served
-from tests.support.unavailable import Unavailable
 
 BEFORE, LOST, AFTER = 6, 5, 12
 """Events before the backup, in the time that is lost, and after it: more than were lost."""

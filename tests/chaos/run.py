@@ -18,6 +18,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from testkit.unavailable import Unavailable
+from testkit.waiting import wait_until
 from tests.acceptance.seeds import drawn_seed, say
 from tests.chaos import clocks
 from tests.chaos.breaking_off import ABORTED, folder_of_run
@@ -28,8 +30,6 @@ from tests.chaos.faults import OF_BACKENDS, ON_SMALL_DISKS, inflict, repair
 from tests.chaos.history import Call
 from tests.chaos.house import Crew, House, house
 from tests.chaos.service import format_downtime, seconds_without, served_at
-from tests.support.unavailable import Unavailable
-from tests.support.waiting import wait_until
 
 QUIET_SECONDS = 40.0
 LONGEST_PAUSE_SECONDS = 1.5

@@ -6,9 +6,9 @@ import os
 import subprocess
 import sys
 
+from testkit.unavailable import had
 from tests.chaos.clocks import off_by
 from tests.chaos.house import BROKEN
-from tests.support.unavailable import had
 
 
 def test_sleep_works_with_skewed_clock() -> None:

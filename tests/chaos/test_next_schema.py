@@ -15,9 +15,9 @@ import pytest
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server import migrate
+from testkit.serving import RestanteCommand, Served
 from tests.acceptance.stage import Stage, call, fetch_token
 from tests.support.schemas import write_next_release
-from tests.support.serving import RestanteCommand, Served
 
 ERROR = {"code": "e", "message": "m", "outcome": "failed"}
 

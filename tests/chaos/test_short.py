@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 from sqlalchemy import make_url
 
+from testkit.servers import Server
 from tests.acceptance.seeds import say
 from tests.chaos.history import Outcome
 from tests.chaos.house import Crew, house
 from tests.chaos.run import run_faults
-from tests.support.servers import Server
 from tests.support.session import known_url
 
 SEED = 20

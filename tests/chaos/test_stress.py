@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 from sqlalchemy import make_url
 
+from testkit.servers import Server
+from testkit.waiting import wait_until
 from tests.acceptance.seeds import drawn_seed, say
 from tests.chaos.history import Outcome
 from tests.chaos.house import house
 from tests.chaos.run import check_run
 from tests.chaos.stress import CREW
-from tests.support.servers import Server
-from tests.support.waiting import wait_until
 
 PUBLISHES = 400
 WRITES = {"publish", "claim", "ack", "settle", "turn", "release", "reject", "cancel", "redrive"}

@@ -14,12 +14,12 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from testkit.ports import free_port
+from testkit.processes import Process
+from testkit.serving import RestanteProcess, environment
+from testkit.waiting import wait_until
 from tests.docs.pages import ROOT, Block
 from tests.docs.transcripts import SERVED_AT, assert_alike, pattern
-from tests.support.ports import free_port
-from tests.support.processes import Process
-from tests.support.serving import RestanteProcess, environment
-from tests.support.waiting import wait_until
 
 
 @dataclass(frozen=True, slots=True)

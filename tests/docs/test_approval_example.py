@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from restante.permissions.roles import Role
+from testkit.unavailable import had
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.questions import reply
 from tests.blueprints.support.a2a import settle
@@ -17,7 +18,6 @@ from tests.blueprints.support.world import verbs
 from tests.browser.seeded_server import TENANT, seeded_server
 from tests.docs.pages import ROOT
 from tests.support.mcp_clients import launch
-from tests.support.unavailable import had
 
 # Handle every event twice, as the program does after a crash before the ack.
 HANDLE_TWICE = """

@@ -15,12 +15,12 @@ from pathlib import Path
 
 import pytest
 
+from testkit.unavailable import had
 from tests.docs.checkout import Checkout, follow, serve_demo
 from tests.docs.frameworks import use_cached_frameworks
 from tests.docs.pages import ROOT, Block, blocks
 from tests.support.mcp_clients import launch
 from tests.support.scripted_model import Script, ScriptedModel, ToolCall, scripted_model
-from tests.support.unavailable import had
 
 pytestmark = pytest.mark.timeout(400)
 

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from testkit.unavailable import had, run
 from tests.docs.checkout import follow, serve_demo
 from tests.docs.frameworks import use_cached_frameworks
 from tests.docs.pages import PAGES, Block, blocks, page_id
 from tests.sdk_js.node_tests import node
 from tests.support.a2a_clients.install import install_javascript_client
-from tests.support.unavailable import had, run
 
 INSTALL_A2A_CLIENT = "npm install @a2a-js/sdk"
 RUNNABLE = [page for page in PAGES if any(b.is_command and not b.is_exempt for b in blocks(page))]

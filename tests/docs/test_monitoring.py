@@ -12,9 +12,9 @@ import pytest
 import yaml
 
 from restante_server.metrics import Metrics
+from testkit.debian import promtool
+from testkit.unavailable import had
 from tests.docs.pages import ROOT
-from tests.support.debian import promtool
-from tests.support.unavailable import had
 
 PROMETHEUS = ROOT / "deploy" / "prometheus"
 RULES = yaml.safe_load((PROMETHEUS / "restante.rules.yml").read_text())

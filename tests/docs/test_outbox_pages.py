@@ -22,13 +22,13 @@ from sqlalchemy import Engine, NullPool, create_engine, text
 from sqlalchemy.exc import DBAPIError
 
 from restante_agent.outbox import enqueue
+from testkit.postgres import PostgresServer
+from testkit.unavailable import had
 from tests.docs.checkout import follow, serve_demo
 from tests.docs.command_words import PROGRAMS
 from tests.docs.pages import ROOT, Block, blocks
 from tests.support import node_postgres
 from tests.support.npm import node
-from tests.support.postgres import PostgresServer
-from tests.support.unavailable import had
 
 THIS_FILE = "tests/docs/test_outbox_pages.py"
 AGENT_CLI = PROGRAMS["restante-agent"]

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from testkit.ports import free_port
+from testkit.unavailable import had, run
 from tests.docs.checkout import follow, serve_demo
 from tests.docs.pages import ROOT, Block, blocks
-from tests.support.ports import free_port
-from tests.support.unavailable import had, run
 
 PAGE = ROOT / "docs/how-to/deliver-events-to-a-webhook.md"
 THIS_TEST = "tests/docs/test_webhooks_page.py"

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import yaml
 
-from tests.support import debian
-from tests.support.unavailable import run
+from testkit import debian
+from testkit.unavailable import run
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCKERFILE = ROOT / "deploy" / "docker" / "Dockerfile"

@@ -13,9 +13,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from testkit import debian
+from testkit.waiting import wait_until
 from tests.image.build import COMPOSE_FILE
-from tests.support import debian
-from tests.support.waiting import wait_until
 
 URL = "http://127.0.0.1:8000"
 LOCKED_DOWN = ("--read-only", "--cap-drop=ALL", "--security-opt=no-new-privileges")

@@ -19,10 +19,10 @@ from restante.storage.tables.inbox import (
 )
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.tables.search import search_entry
+from testkit.entries import find_wrong_entries
 from tests.model.driver import Driver
 from tests.model.reference.events import ACTIVE
 from tests.model.reference.model import Model
-from tests.support.entries import find_wrong_entries
 
 _select_all = cache(select)
 

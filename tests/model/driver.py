@@ -45,8 +45,9 @@ from restante.storage.tables.search import search_entry
 from restante.storage.transaction import Database
 from restante_server.config import Settings
 from restante_server.engine_context import build_engine_context
+from testkit.factories import make_tenant, pass_time
+from testkit.serving import SECRET_KEY
 from tests.blueprints.support.a2a import build_message
-from tests.factories import make_tenant, pass_time
 from tests.model.messages import (
     AGENTS,
     MAX_ATTEMPTS,
@@ -66,7 +67,6 @@ from tests.restante.coordination import memory_helpers
 from tests.restante.quarantine.factories import admin_of, work_off
 from tests.support.databases import TestDatabase, empty_tables
 from tests.support.jobs import make_job
-from tests.support.serving import SECRET_KEY
 
 REASON = "test"
 _EVENTS = select(agent_inbox, event_content.c.payload).where(

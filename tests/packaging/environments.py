@@ -7,7 +7,7 @@ import sys
 import venv
 from pathlib import Path
 
-from tests.support import unavailable
+from testkit import unavailable
 
 
 def build(project: Path, target: str, folder: Path) -> Path:

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from sqlalchemy import inspect
 
+from testkit.serving import environment
 from tests.docs.pages import ROOT, blocks
 from tests.support.databases import onlooker
-from tests.support.serving import environment
 
 (DOCUMENTED_FILTER,) = (
     block.text

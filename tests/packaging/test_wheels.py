@@ -35,14 +35,14 @@ from restante.auth.oauth.device_approval import approve
 from restante.permissions.roles import Role
 from restante.storage.ids import new_id
 from restante_server.config import Settings
+from testkit import unavailable
+from testkit.ports import free_port
+from testkit.processes import Process
+from testkit.waiting import wait_until
 from tests.architecture.sources import ROOT
 from tests.blueprints.oauth.login_helpers import Operator
 from tests.packaging.environments import build, install_from_index
-from tests.support import unavailable
 from tests.support.databases import TestDatabase
-from tests.support.ports import free_port
-from tests.support.processes import Process
-from tests.support.waiting import wait_until
 
 SEMANTIC = re.compile(r"(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\d*)(-[0-9A-Za-z.-]+)?")
 CHECK_PAGES = """

@@ -12,7 +12,7 @@ from restante.lifecycle import State
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
 from restante.storage.tables import metadata
 from restante.storage.types import TABLE_PREFIX
-from tests.factories import Mailbox
+from testkit.factories import Mailbox
 
 AT = object()
 """Stands for the time of the row."""

@@ -19,7 +19,7 @@ from restante.storage.ids import new_id, new_ids
 from restante.storage.tables.accounts import project
 from restante.storage.tables.schedules import schedule
 from restante.storage.tables.sources import source, source_count
-from tests.query_plans.plans import cost_of, freeze_statistics
+from testkit.plans import cost_of, freeze_statistics
 from tests.support.databases import TestDatabase
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]

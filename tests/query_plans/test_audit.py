@@ -14,7 +14,7 @@ from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.audit import audit_entry
-from tests.query_plans.plans import cost_of
+from testkit.plans import cost_of
 from tests.support.databases import TestDatabase
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]

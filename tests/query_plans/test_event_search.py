@@ -21,9 +21,9 @@ from restante.reporting.id_search import complete_event_id
 from restante.reporting.search_terms import find_event_values
 from restante.session import Session
 from restante.storage.clock import database_now
-from tests.factories import make_tenant, set_rules
-from tests.query_plans.large_inbox import Amounts, fill
-from tests.query_plans.plans import cost_of
+from testkit.factories import make_tenant, set_rules
+from testkit.large_inbox import Amounts, fill
+from testkit.plans import cost_of
 from tests.support.databases import TestDatabase
 from tests.support.search_entries import index_with_sql
 

@@ -9,10 +9,10 @@ import orjson
 import pytest
 
 from restante.inbox.leasing.claim import ClaimOptions
-from tests.factories import make_tenant, set_rules
-from tests.query_plans.large_inbox import Amounts, Large, fill
-from tests.query_plans.plans import cost_of, faults, plan
-from tests.query_plans.row_budgets import GUARDS, tried
+from testkit.factories import make_tenant, set_rules
+from testkit.large_inbox import Amounts, Large, fill
+from testkit.plans import cost_of, faults, plan
+from testkit.row_budgets import GUARDS, tried
 from tests.support.databases import TestDatabase, create_with_tables
 
 pytestmark = [

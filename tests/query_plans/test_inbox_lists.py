@@ -29,7 +29,7 @@ from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.inbox import inbox, presence
 from restante.storage.tables.search import search_mark
 from restante.storage.tables.stats import inbox_depth
-from tests.query_plans.plans import cost_of, freeze_statistics, save_row_counts
+from testkit.plans import cost_of, freeze_statistics, save_row_counts
 from tests.support.databases import TestDatabase
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]

@@ -13,8 +13,8 @@ from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.coordination import agent_memory, memory_entry
-from tests.factories import Mailbox, Tenant, make_tenant
-from tests.query_plans.plans import cost_of
+from testkit.factories import Mailbox, Tenant, make_tenant
+from testkit.plans import cost_of
 from tests.restante.coordination.memory_helpers import make_memory_agent
 from tests.support.databases import TestDatabase
 

@@ -34,11 +34,11 @@ from restante_server.jobs import notifications, streams
 from restante_server.jobs.base import Job
 from restante_server.jobs.runtime import Runtime
 from restante_server.jobs.stats import record_arrivals
+from testkit.factories import Mailbox, make_tenant, pass_time
+from testkit.large_inbox import Amounts, fill
+from testkit.plans import Cost, cost_of_transactions
 from tests.blueprints.support.world import World, open_world
-from tests.factories import Mailbox, make_tenant, pass_time
 from tests.query_plans.history import add_history
-from tests.query_plans.large_inbox import Amounts, fill
-from tests.query_plans.plans import Cost, cost_of_transactions
 from tests.support.databases import TestDatabase
 from tests.support.search_entries import index_with_sql
 

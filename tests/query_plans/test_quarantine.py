@@ -23,7 +23,7 @@ from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id, new_ids
 from restante.storage.tables.quarantine import event_failure
-from tests.query_plans.plans import cost_of, freeze_statistics, save_row_counts
+from testkit.plans import cost_of, freeze_statistics, save_row_counts
 from tests.support.databases import TestDatabase
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]

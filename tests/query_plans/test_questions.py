@@ -11,8 +11,8 @@ from restante.audit.entries import IN_PROCESS
 from restante.permissions.roles import Role
 from restante.questions import listing
 from restante.questions.answerers import set_answerers
-from tests.factories import make_tenant
-from tests.query_plans.plans import cost_of
+from testkit.factories import make_tenant
+from testkit.plans import cost_of
 from tests.support.databases import TestDatabase
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.factories import Mailbox, Tenant, make_tenant
+from testkit.factories import Mailbox, Tenant, make_tenant
 from tests.races.players import roll_back_all
 from tests.support.databases import TestDatabase
 

@@ -7,7 +7,7 @@ import pytest
 from restante.a2a.errors import TaskNotCancelable, UnsupportedOperation
 from restante.inbox.leasing.settle import Ack, settle_one
 from restante.lifecycle import State
-from tests.factories import Mailbox
+from testkit.factories import Mailbox
 from tests.races.players import Player
 from tests.races.verbs import Work, acking, cancelling, claiming
 from tests.restante.a2a.support import ASK_FOR_INPUT, A2ATasks

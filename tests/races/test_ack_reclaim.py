@@ -6,7 +6,7 @@ import pytest
 
 from restante.errors import StaleClaim
 from restante.lifecycle import State
-from tests.factories import Mailbox, pass_time
+from testkit.factories import Mailbox, pass_time
 from tests.races.players import Player
 from tests.races.verbs import acking, claiming, ids, later
 

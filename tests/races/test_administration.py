@@ -18,7 +18,7 @@ from restante.lifecycle import State
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Role
 from restante.storage.tables.accounts import granted_scope
-from tests.factories import Mailbox, Tenant
+from testkit.factories import Mailbox, Tenant
 from tests.races.players import Player, at_once
 from tests.races.verbs import Work, claiming, ids
 

@@ -23,7 +23,7 @@ from restante.permissions.roles import Role
 from restante.session import Session
 from restante.storage.tables.coordination import assignment
 from restante_server.engine_context import FOLLOWERS
-from tests.factories import Mailbox, Tenant, pass_time
+from testkit.factories import Mailbox, Tenant, pass_time
 from tests.races.players import Player, at_once
 
 pytestmark = pytest.mark.servers_only

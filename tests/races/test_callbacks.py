@@ -14,8 +14,8 @@ from restante.errors import CallbackConflict, RateLimited
 from restante.webhooks.callbacks import CallbackMode, CallbackTransition
 from restante.webhooks.registration import CallbackConfig, check_callback_url
 from restante.webhooks.scheduler import Capacity
+from testkit.factories import make_tenant
 from tests.blueprints.support.callbacks import SECRET
-from tests.factories import make_tenant
 from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.lifecycle import State
-from tests.factories import Mailbox, pass_time
+from testkit.factories import Mailbox, pass_time
 from tests.races.players import Player
 from tests.races.verbs import acking, cancelling, claiming, ids, releasing, scavenging
 

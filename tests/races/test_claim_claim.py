@@ -6,7 +6,7 @@ import pytest
 
 from restante.inbox.leasing import claim_order
 from restante.lifecycle import State
-from tests.factories import Mailbox
+from testkit.factories import Mailbox
 from tests.races.players import Player, at_once, stop_after
 from tests.races.verbs import acking, cancelling, claiming, ids
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.inbox.leasing import claim as claim_module
-from tests.factories import Mailbox
+from testkit.factories import Mailbox
 from tests.races.players import Player, at_once, stop_before
 from tests.races.verbs import claiming, ids
 

@@ -11,7 +11,7 @@ import pytest
 from sqlalchemy.orm import Session
 
 from restante.inbox.publishing.publish import publish
-from tests.factories import Mailbox, pass_time
+from testkit.factories import Mailbox, pass_time
 from tests.races.players import Player, at_once
 from tests.races.verbs import publishing, scavenging
 

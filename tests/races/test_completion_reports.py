@@ -10,7 +10,7 @@ from restante.inbox.leasing.settle import Ack
 from restante.inbox.publishing.append import lock_inboxes
 from restante.lifecycle import State
 from restante.storage.group_commit import Postponed
-from tests.factories import Event, Mailbox, Tenant
+from testkit.factories import Event, Mailbox, Tenant
 from tests.races.players import Player, at_once
 from tests.races.verbs import Work, acking, publishing, renewing
 from tests.support.groups import exchange_request, run_group

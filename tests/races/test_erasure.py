@@ -9,7 +9,7 @@ import pytest
 from restante.erasure.events import erase
 from restante.errors import StaleClaim
 from restante.inbox.leasing.settle import Ack, settle_one
-from tests.factories import Mailbox, Tenant
+from testkit.factories import Mailbox, Tenant
 from tests.races.players import Player
 from tests.support.markers import find_marker
 

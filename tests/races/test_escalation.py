@@ -12,7 +12,7 @@ from restante.accounts.projects import EscalationPolicy
 from restante.inbox.escalation import EscalationResult, escalate
 from restante.session import Session
 from restante.storage.tables.inbox import unread_escalation
-from tests.factories import Mailbox, Tenant, pass_time
+from testkit.factories import Mailbox, Tenant, pass_time
 from tests.races.players import Player, at_once
 from tests.races.verbs import claiming, ids
 

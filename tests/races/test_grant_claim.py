@@ -18,7 +18,7 @@ from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.accounts import credential, granted_scope
-from tests.factories import Event, Mailbox, pass_time
+from testkit.factories import Event, Mailbox, pass_time
 from tests.races.players import Player
 from tests.races.verbs import Work, claiming, ids
 

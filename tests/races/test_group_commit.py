@@ -19,7 +19,7 @@ from restante.lifecycle import State
 from restante.session import Session
 from restante.storage.group_commit import GroupCommitter, Postponed
 from restante.storage.transaction import is_lock_conflict
-from tests.factories import Mailbox, Tenant
+from testkit.factories import Mailbox, Tenant
 from tests.races.players import TIMEOUT_SECONDS, Player
 from tests.races.verbs import acking, publishing
 from tests.support.groups import exchange_request, publish_request, run_group

@@ -17,7 +17,7 @@ from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.login.links import LinkPurpose, consume_link, create_link
 from restante.auth.login.members import LastAdministrator, disable_member, set_member_role
 from restante.permissions.roles import Role
-from tests.factories import Tenant
+from testkit.factories import Tenant
 from tests.races.players import Player
 from tests.races.verbs import Work
 

@@ -23,7 +23,7 @@ from restante.lifecycle import State
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
-from tests.factories import Event, Mailbox, Tenant, pass_time, set_rules
+from testkit.factories import Event, Mailbox, Tenant, pass_time, set_rules
 from tests.races.players import Player, at_once, stop_after, stop_before
 from tests.races.verbs import later, scavenging
 from tests.restante.coordination.memory_helpers import (

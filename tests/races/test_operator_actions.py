@@ -7,7 +7,7 @@ import pytest
 from restante.errors import StaleClaim
 from restante.lifecycle import State
 from restante.quarantine import remaining
-from tests.factories import Mailbox
+from testkit.factories import Mailbox
 from tests.races.players import Player
 from tests.races.verbs import (
     acking,

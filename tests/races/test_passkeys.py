@@ -15,8 +15,8 @@ from restante.auth.login.sessions import SignedIn, resume_session
 from restante.errors import NotFound
 from restante.permissions.roles import Role
 from restante.session import Session
+from testkit.factories import make_tenant
 from tests.blueprints.console.support.passkeys import ORIGIN, Authenticator
-from tests.factories import make_tenant
 from tests.races.players import Player
 from tests.support.databases import TestDatabase
 

@@ -11,7 +11,7 @@ from restante.errors import IdempotencyInFlight, IdempotencyKeyReused
 from restante.inbox.publishing.idempotency import replay_or_reserve, request_hash, store_result
 from restante.inbox.publishing.publish import publish
 from restante.session import Session
-from tests.factories import Mailbox, Tenant
+from testkit.factories import Mailbox, Tenant
 from tests.races.players import Player, at_once
 from tests.races.verbs import publishing
 

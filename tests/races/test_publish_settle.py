@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.lifecycle import State
-from tests.factories import Mailbox
+from testkit.factories import Mailbox
 from tests.races.players import Player, at_once
 from tests.races.verbs import acking, cancelling, publishing, releasing
 

@@ -16,7 +16,7 @@ from restante.permissions.roles import Role
 from restante.questions.answerers import set_answerers
 from restante.questions.answering import Decision, QuestionClosed, Reply, answer_question
 from restante.storage.clock import database_now
-from tests.factories import Mailbox, Tenant
+from testkit.factories import Mailbox, Tenant
 from tests.races.players import Player, at_once
 from tests.races.verbs import Work
 

@@ -6,7 +6,7 @@ import pytest
 
 from restante.lifecycle import State
 from restante.quarantine.redrive import NotQuarantined
-from tests.factories import Mailbox, pass_time
+from testkit.factories import Mailbox, pass_time
 from tests.races.players import Player
 from tests.races.verbs import acking, archiving, claiming, ids, raising_the_floor, redriving
 

@@ -10,7 +10,7 @@ from restante.inbox.publishing.publish import publish, write_events
 from restante.lifecycle import State
 from restante.session import Session
 from restante.storage.transaction import retry_count
-from tests.factories import Mailbox, Tenant
+from testkit.factories import Mailbox, Tenant
 from tests.races.players import Player
 from tests.restante.quarantine.factories import work_off
 from tests.restante.test_combined_features import assign, load_assignment, remove

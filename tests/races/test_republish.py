@@ -11,7 +11,7 @@ from restante.audit.entries import IN_PROCESS
 from restante.errors import RepublishRefused
 from restante.permissions.roles import Role
 from restante.quarantine.republish import republish
-from tests.factories import Mailbox, pass_time
+from testkit.factories import Mailbox, pass_time
 from tests.races.players import Player
 
 pytestmark = pytest.mark.servers_only

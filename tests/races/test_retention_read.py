@@ -8,7 +8,7 @@ import pytest
 from restante.errors import CursorGone
 from restante.inbox import read
 from restante.lifecycle import State
-from tests.factories import Event, Mailbox, pass_time
+from testkit.factories import Event, Mailbox, pass_time
 from tests.races.players import Player, stop_after, stop_before
 from tests.races.verbs import archiving, claiming, raising_the_floor, reading
 

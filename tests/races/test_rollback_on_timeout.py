@@ -20,11 +20,11 @@ from restante.session import Session
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database, RetryTransaction
 from restante.storage.types import metadata
-from tests.factories import Tenant, make_tenant, pass_time
+from testkit.factories import Tenant, make_tenant, pass_time
+from testkit.servers import start
 from tests.races.players import Player
 from tests.races.verbs import publishing, scavenging
 from tests.support.groups import publish_request, run_group
-from tests.support.servers import start
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only, pytest.mark.one_server("mariadb")]
 REQUEST_HASH = b"h" * 32

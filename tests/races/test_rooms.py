@@ -12,7 +12,7 @@ from restante.coordination.posts import add_post, list_posts
 from restante.coordination.rooms import add_member, create_room, list_room_members, remove_member
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
-from tests.factories import Mailbox, Tenant
+from testkit.factories import Mailbox, Tenant
 from tests.races.players import at_once
 
 pytestmark = pytest.mark.servers_only

@@ -23,7 +23,7 @@ from restante.schedules.manage import (
 from restante.schedules.occurrences import BatchResult, Occurrence, list_due, publish_occurrences
 from restante.session import Session
 from restante.storage.transaction import RetryTransaction, retry_count
-from tests.factories import Mailbox, Tenant, pass_time
+from testkit.factories import Mailbox, Tenant, pass_time
 from tests.races.players import Player, stop_after
 from tests.restante.schedules.helpers import START, add_schedule, load_schedule, run_job, set_clock
 

@@ -11,7 +11,7 @@ from restante.errors import StaleClaim
 from restante.inbox import timers
 from restante.inbox.leasing.settle import Reject, settle_one
 from restante.lifecycle import State
-from tests.factories import Event, Mailbox
+from testkit.factories import Event, Mailbox
 from tests.races.players import Player, stop_before
 from tests.races.verbs import acking, cancelling, later, releasing, renewing, scavenging
 

@@ -17,9 +17,9 @@ from restante.sources.counts import Outcome, add_count
 from restante.sources.schemes import Delivery, Scheme
 from restante.sources.secrets import SourceSecrets
 from restante.storage.tables.accounts import granted_scope
-from tests.factories import Mailbox, Tenant
+from testkit.factories import Mailbox, Tenant
+from testkit.serving import SECRET_KEY
 from tests.races.players import Player, at_once, stop_before
-from tests.support.serving import SECRET_KEY
 
 pytestmark = pytest.mark.servers_only
 

@@ -18,7 +18,7 @@ from restante.session import Session
 from restante.storage.tables.notifications import notification
 from restante.storage.transaction import Database
 from restante_server.engine_context import FOLLOWERS
-from tests.factories import Mailbox
+from testkit.factories import Mailbox
 from tests.races.players import Player
 from tests.races.verbs import Work, acking, cancelling, claiming, ids, publishing
 

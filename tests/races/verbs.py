@@ -23,7 +23,7 @@ from restante.permissions.scopes import ScopeAction
 from restante.quarantine import redrive
 from restante.session import Session
 from restante.storage.transaction import Database
-from tests.factories import Event, Mailbox
+from testkit.factories import Event, Mailbox
 
 Work = Callable[[Session], Any]
 

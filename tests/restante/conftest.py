@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.factories import Mailbox, Tenant, make_tenant
+from testkit.factories import Mailbox, Tenant, make_tenant
 from tests.restante.event_states import create_event_in_every_state
 from tests.support.databases import TestDatabase
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from restante.lifecycle import STATUS_BY_STATE, TRANSITIONS, State
-from tests.factories import Mailbox, pass_time
+from testkit.factories import Mailbox, pass_time
 
 LONG_SECONDS = 40_000
 """The duration of the leases and delays of these events, in seconds."""

@@ -21,7 +21,7 @@ from restante.quarantine.redrive import LaterSettled
 from restante.storage.tables.accounts import project
 from restante.storage.tables.coordination import assignment
 from restante.storage.transaction import Database
-from tests.factories import Event, Mailbox, Tenant, make_tenant, pass_time, set_rules
+from testkit.factories import Event, Mailbox, Tenant, make_tenant, pass_time, set_rules
 from tests.restante.a2a.support import A2ATasks
 from tests.restante.quarantine.factories import order, work_off
 from tests.support.groups import exchange_request, run_group

@@ -9,7 +9,7 @@ from sqlalchemy.exc import DBAPIError
 from restante.lifecycle import State
 from restante.session import Session
 from restante.storage.tables.inbox import agent_inbox, publication_key, scheduled_event
-from tests.factories import Mailbox
+from testkit.factories import Mailbox
 
 FORBIDDEN = [
     ("pending", {"state": State.CLAIMED}),

@@ -19,7 +19,7 @@ from restante import lifecycle
 from restante.inbox import cancel, ordering, retention, timers, transitions
 from restante.inbox.leasing import claim, commit, fence, settle
 from restante.quarantine import redrive
-from tests.factories import make_tenant
+from testkit.factories import make_tenant
 from tests.restante import test_combined_features
 from tests.restante.event_states import create_event_in_every_state
 from tests.restante.inbox import (

@@ -11,7 +11,7 @@ from sqlalchemy import event, orm, select
 from restante.session import Session
 from restante.storage.application import join_transaction
 from restante.storage.tables.accounts import tenant
-from tests.factories import make_tenant
+from testkit.factories import make_tenant
 from tests.support.databases import TestDatabase
 
 SLUG = select(tenant.c.slug)

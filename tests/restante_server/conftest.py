@@ -15,7 +15,7 @@ from restante.notifications.streams import OpenStreams, Stream
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import credential
-from tests.factories import Mailbox, Tenant, make_tenant
+from testkit.factories import Mailbox, Tenant, make_tenant
 from tests.support.databases import TestDatabase
 
 ISSUER = "http://127.0.0.1:8000"

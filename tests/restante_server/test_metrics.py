@@ -16,7 +16,7 @@ from restante_server.jobs import stats
 from restante_server.jobs.base import Job
 from restante_server.jobs.stats import TOP_INBOXES
 from restante_server.metrics import Metrics
-from tests.factories import Tenant, make_tenant, pass_time
+from testkit.factories import Tenant, make_tenant, pass_time
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 

@@ -15,8 +15,8 @@ import httpx2
 from restante_agent import AsyncClient, Client
 from restante_agent.messages import Request, parse_json_body
 from restante_agent.protocol.calls.base import Call
-from tests.support.processes import Process
-from tests.support.serving import RestanteCommand, Served
+from testkit.processes import Process
+from testkit.serving import RestanteCommand, Served
 
 COMMAND = [sys.executable, "-m", "restante_agent"]
 PROJECT = "demo"

@@ -28,9 +28,9 @@ from restante_agent import (
     caused_by,
 )
 from restante_agent.cli.main import main
+from testkit.waiting import wait_until
 from tests.sdk.agents import running
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
-from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -8,8 +8,8 @@ import subprocess
 from collections.abc import Mapping
 from pathlib import Path
 
+from testkit.unavailable import had
 from tests.support.npm import node
-from tests.support.unavailable import had
 
 HERE = Path(__file__).parent
 CASES = HERE / "cases"

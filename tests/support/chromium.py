@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from playwright.sync_api import Browser, sync_playwright
 
-from tests.support.debian import alone, install, on_path
+from testkit.debian import alone, install, on_path
 
 SHELL = "chromium-headless-shell"
 """Chromium without its own windows and toolbars, which it otherwise draws for every context."""

@@ -13,7 +13,7 @@ from restante.inbox.publishing.publication import hash_key
 from restante.inbox.publishing.requests import PublishRequest
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
-from tests.factories import Mailbox
+from testkit.factories import Mailbox
 
 
 def run_group(

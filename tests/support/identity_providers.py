@@ -12,11 +12,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from testkit.ports import free_port
+from testkit.processes import Process
+from testkit.waiting import wait_until
 from tests.support.npm import installed, node
-from tests.support.ports import free_port
-from tests.support.processes import Process
 from tests.support.pypi import install_environment
-from tests.support.waiting import wait_until
 
 CLIENT_ID, CLIENT_SECRET = "restante", "a-client-secret-for-tests"
 HERE = Path(__file__).with_name("oidc_provider")

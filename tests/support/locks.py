@@ -7,7 +7,7 @@ from collections.abc import Callable
 from sqlalchemy import Connection, Engine, text
 
 from restante.session import Session
-from tests.support.waiting import wait_until
+from testkit.waiting import wait_until
 
 _STATE = text("SELECT trx_state FROM information_schema.innodb_trx WHERE trx_mysql_thread_id = :id")
 

@@ -6,8 +6,8 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from tests.support.debian import cache
-from tests.support.unavailable import Unavailable, run
+from testkit.debian import cache
+from testkit.unavailable import Unavailable, run
 
 
 def installed(here: Path, name: str) -> Path:

@@ -6,8 +6,8 @@ import hashlib
 import sys
 from pathlib import Path
 
-from tests.support.debian import alone, cache
-from tests.support.unavailable import run
+from testkit.debian import alone, cache
+from testkit.unavailable import run
 
 
 def install_environment(name: str, lock: Path) -> Path:

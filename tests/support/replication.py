@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.support.servers import Server, start
-from tests.support.waiting import wait_until
+from testkit.servers import Server, start
+from testkit.waiting import wait_until
 
 CATCH_UP_SECONDS = 120.0
 

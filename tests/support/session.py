@@ -9,9 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.support import servers
-from tests.support.servers import Server
-from tests.support.unavailable import Unavailable
+from testkit import servers
+from testkit.servers import Server
+from testkit.unavailable import Unavailable
 
 KINDS = ("sqlite", "mariadb", "mysql")
 APPLICATION_KINDS = (*KINDS, "postgresql")

@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.support import mariadb, tiers
+from testkit import mariadb
+from tests.support import tiers
 
 TESTS = Path(__file__).resolve().parents[1]
 SERVERS = ["mariadb", "mysql"]

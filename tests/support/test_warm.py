@@ -9,7 +9,7 @@ from flask import Flask
 
 from app import create_app
 from restante_server.config import Settings
-from tests.support.serving import SECRET_KEY
+from testkit.serving import SECRET_KEY
 from tests.support.warm import create_app_with_shared_routes
 
 

@@ -21,7 +21,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import mariadb
+from testkit import mariadb
 
 _TESTS = Path(__file__).resolve().parents[1]
 

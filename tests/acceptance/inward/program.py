@@ -14,13 +14,13 @@ from typing import Any
 
 import trustme
 
+from testkit.waiting import wait_until
 from tests.acceptance.inward.everywhere import Everywhere, bomb, huge, redirecting, slow
 from tests.acceptance.inward.house import OUR_ADDRESS, OURS, House
 from tests.acceptance.inward.names import Names
 from tests.acceptance.inward.network import NAMESERVER, settle_in
 from tests.restante.egress.canned import PUBLIC
 from tests.restante.egress.test_vectors import CASES
-from tests.support.waiting import wait_until
 
 AT_ONCE = 18
 MANY = [f"1.1.{n // 256}.{n % 256}" for n in range(60)]

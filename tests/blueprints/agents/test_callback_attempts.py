@@ -8,11 +8,11 @@ from restante.auth.server_keys import KeyPurpose, ServerKeys
 from restante.webhooks.relay import Relay
 from restante.webhooks.scheduler import Capacity
 from restante.webhooks.secrets import CallbackSecrets
+from testkit.serving import SECRET_KEY
 from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.callbacks import Outside, decided, http, problem, registered
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.support.jobs import make_job
-from tests.support.serving import SECRET_KEY
 
 
 def make_relay(outside: Outside) -> Relay:

@@ -10,7 +10,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from restante.audit.listing import list_entries
-from tests.blueprints.support.signer import number, public_jwk
+from testkit.signer import number, public_jwk
 from tests.blueprints.support.world import Caller, World, verbs
 from tests.vectors import rfc9421 as vectors
 

@@ -18,8 +18,8 @@ from restante.storage.ids import Prefix, decode_id
 from restante_server.fairness import scheduler
 from restante_server.fairness.lanes import LaneKind
 from restante_server.fairness.semaphore import FairSemaphore, Owner
+from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.blueprints.support.world import Caller, World, verbs
-from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 
 @pytest.fixture

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from testkit.signer import Signer
 from tests.blueprints.support.signed_requests import (
     AUTHORITY,
     CLAIM,
@@ -14,7 +15,6 @@ from tests.blueprints.support.signed_requests import (
     signed,
     status_and_slug,
 )
-from tests.blueprints.support.signer import Signer
 from tests.blueprints.support.world import Caller, World, unknown_id
 
 

@@ -20,8 +20,8 @@ from restante.inbox.leasing import claim
 from restante.notifications.hub import Subscription
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import credential, granted_scope
+from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.blueprints.support.world import Caller, World, verbs
-from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 
 @pytest.fixture

@@ -19,6 +19,7 @@ from restante.operations import incarnation
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import credential
 from restante.storage.tables.accounts import tenant as tenants
+from testkit.signer import Signer, public_jwk
 from tests.blueprints.support.signed_requests import (
     AUTHORITY,
     CLAIM,
@@ -27,7 +28,6 @@ from tests.blueprints.support.signed_requests import (
     signed,
     status_and_slug,
 )
-from tests.blueprints.support.signer import Signer, public_jwk
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
 

@@ -14,9 +14,9 @@ from restante.auth.authenticator import KEY_RELOAD_SECONDS
 from restante.auth.server_keys import remove_server_key
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import credential, granted_scope, principal, server_key
+from testkit.serving import SECRET_KEY
 from tests.blueprints.oauth.conftest import Server
 from tests.blueprints.oauth.forged_tokens import header_of
-from tests.support.serving import SECRET_KEY
 
 
 def change(server: Server, statement: Executable) -> None:

@@ -9,8 +9,8 @@ import pytest
 from restante.operations.restore import restore_rooms
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import granted_scope
+from testkit.factories import set_rules
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
-from tests.factories import set_rules
 from tests.support.jobs import make_job
 
 

@@ -22,8 +22,8 @@ from blueprints.api.parsing import read_body
 from blueprints.api.problem_texts import PROBLEM_TEXTS
 from blueprints.api.problems import PROBLEM_TYPES
 from restante_server.config import Settings
+from testkit.serving import SECRET_KEY
 from tests.blueprints.api.test_access import PUBLIC
-from tests.support.serving import SECRET_KEY
 
 PAGES = {
     "/",

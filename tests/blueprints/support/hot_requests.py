@@ -17,7 +17,7 @@ from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
-from tests.blueprints.support.signer import Signer
+from testkit.signer import Signer
 
 SLUG = "hot"
 GRANTS = tuple(f"agent:{SLUG}:{verb}" for verb in ("read", "claim", "publish", "memory"))

@@ -14,8 +14,8 @@ from sqlalchemy import Engine, delete, insert, text
 
 from restante.storage.tables import metadata
 from restante.storage.transaction import Database
+from testkit.waiting import wait_until
 from tests.restante.snapshot import Rows, changed_rows
-from tests.support.waiting import wait_until
 
 TIMEOUT_SECONDS = 60
 """The timeout for the forked process. Reaching it fails the test."""

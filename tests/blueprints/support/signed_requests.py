@@ -6,7 +6,7 @@ from typing import Any
 
 from werkzeug.test import TestResponse
 
-from tests.blueprints.support.signer import Signer
+from testkit.signer import Signer
 from tests.blueprints.support.world import Caller
 
 CLAIM = b'{"limit": 1}'

@@ -23,8 +23,8 @@ from restante.auth.access_tokens import LIFETIME_SECONDS
 from restante.storage.ids import Prefix, encode_id
 from restante_server import extensions
 from restante_server.config import Settings
+from testkit.serving import SECRET_KEY
 from tests.support.databases import release_engine
-from tests.support.serving import SECRET_KEY
 from tests.support.warm import create_app_with_shared_routes, share_what_is_compiled
 
 ALL_VERBS = ("read", "claim", "publish", "memory")

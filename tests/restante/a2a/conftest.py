@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.factories import Mailbox, make_tenant
+from testkit.factories import Mailbox, make_tenant
 from tests.restante.a2a.support import A2ATasks
 from tests.support.databases import TestDatabase
 

@@ -16,8 +16,8 @@ from restante.a2a.tasks import Task, find_open_events, find_task
 from restante.permissions.principal import Principal
 from restante.session import Session
 from restante_server.engine_context import FOLLOWERS
+from testkit.factories import Mailbox
 from tests.blueprints.support.a2a import Json, build_message, get_state
-from tests.factories import Mailbox
 
 ASK_FOR_INPUT = b'{"a2a": {"state": "TASK_STATE_INPUT_REQUIRED"}}'
 

@@ -20,8 +20,8 @@ from restante.lifecycle import State
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
 from restante.storage.tables.inbox import ordering_key
+from testkit.factories import Mailbox, make_tenant, pass_time, set_rules
 from tests.blueprints.support.a2a import get_state, get_text
-from tests.factories import Mailbox, make_tenant, pass_time, set_rules
 from tests.restante.a2a.support import ASK_FOR_INPUT, A2ATasks
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job

@@ -23,7 +23,7 @@ from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.reporting.grant_impact import GrantImpact, preview_grant_changes
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.audit import audit_entry
-from tests.factories import Mailbox, Tenant, make_tenant
+from testkit.factories import Mailbox, Tenant, make_tenant
 
 BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"), request_id="r1")
 

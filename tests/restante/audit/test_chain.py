@@ -30,7 +30,7 @@ from restante.audit.listing import list_entries, read_entry
 from restante.errors import NotFound, PageTokenInvalid, ValidationFailed
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.audit import audit_entry
-from tests.factories import Tenant
+from testkit.factories import Tenant
 from tests.support.audit import verify
 from tests.support.databases import TestDatabase
 

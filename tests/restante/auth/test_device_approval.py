@@ -32,7 +32,7 @@ from restante.auth.oauth.refresh_tokens import LoginGrant
 from restante.errors import NotFound, RateLimited
 from restante.permissions.roles import Role
 from restante.storage.ids import Prefix, encode_id, new_id
-from tests.factories import Tenant, make_tenant
+from testkit.factories import Tenant, make_tenant
 from tests.races.players import Player
 from tests.support.databases import TestDatabase
 

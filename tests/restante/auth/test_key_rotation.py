@@ -30,7 +30,7 @@ from restante.storage.clock import database_now
 from restante.storage.tables.accounts import server_key
 from restante.storage.tables.audit import audit_entry
 from restante_server.jobs.base import JobGroup
-from tests.factories import pass_time
+from testkit.factories import pass_time
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 

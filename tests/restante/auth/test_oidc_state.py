@@ -31,10 +31,10 @@ from restante.crypto import Encryptor
 from restante.permissions.roles import Role
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import oidc_transaction, operator
-from tests.factories import Tenant, make_tenant
+from testkit.factories import Tenant, make_tenant
+from testkit.serving import SECRET_KEY
 from tests.races.players import Player
 from tests.support.databases import TestDatabase
-from tests.support.serving import SECRET_KEY
 
 EMAIL = "ops@example.com"
 FROM = AuditContext(Actor(ActorKind.CLIENT), "192.0.2.7", "request-1")

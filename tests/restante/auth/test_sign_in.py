@@ -39,7 +39,7 @@ from restante.errors import NotFound, RateLimited, ValidationFailed
 from restante.permissions.roles import Role
 from restante.storage.ids import new_id
 from restante.storage.tables.accounts import operator_session, sign_in_link
-from tests.factories import Tenant, make_tenant
+from testkit.factories import Tenant, make_tenant
 from tests.races.players import Player
 from tests.support.databases import TestDatabase
 

@@ -28,7 +28,7 @@ from restante.coordination.state import AgentStatePage, read_state
 from restante.coordination.turn import Turn, TurnResult, take_turn
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
-from tests.factories import Mailbox, Tenant
+from testkit.factories import Mailbox, Tenant
 
 ALL = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.MEMORY)
 

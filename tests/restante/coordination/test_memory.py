@@ -26,7 +26,7 @@ from restante.errors import (
 )
 from restante.inbox.publishing import supersede
 from restante.storage.tables.coordination import agent_memory, memory_entry
-from tests.factories import Mailbox, Tenant, make_tenant, pass_time, set_rules
+from testkit.factories import Mailbox, Tenant, make_tenant, pass_time, set_rules
 from tests.restante.coordination.memory_helpers import (
     delete,
     get,

@@ -11,7 +11,7 @@ from restante.errors import CursorGone, InsufficientScope
 from restante.operations.restore import SKIP_SIZE, restore_memory
 from restante.permissions.scopes import ScopeAction
 from restante.storage.tables.coordination import agent_memory
-from tests.factories import Mailbox, Tenant, pass_time, set_rules
+from testkit.factories import Mailbox, Tenant, pass_time, set_rules
 from tests.restante.coordination.memory_helpers import (
     delete,
     entry_tuples,

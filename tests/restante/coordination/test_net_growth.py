@@ -18,7 +18,7 @@ from restante.errors import InboxFull, QuotaExceeded, TurnConflict
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.lifecycle import State
 from restante.reporting.stats.usage import UsageMeter
-from tests.factories import Mailbox, Tenant
+from testkit.factories import Mailbox, Tenant
 from tests.restante.coordination.memory_helpers import key_write, make_memory_agent, run_turn
 
 both_quotas = pytest.mark.parametrize("quota", [Quota.PENDING_EVENTS, Quota.STORED_BYTES])

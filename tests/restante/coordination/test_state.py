@@ -7,7 +7,7 @@ import pytest
 from restante.coordination import memory_changes
 from restante.errors import CursorGone, InsufficientScope, PageTokenInvalid
 from restante.permissions.scopes import ScopeAction
-from tests.factories import Mailbox, Tenant, pass_time, set_rules
+from testkit.factories import Mailbox, Tenant, pass_time, set_rules
 from tests.restante.coordination.memory_helpers import (
     delete,
     entry_tuples,

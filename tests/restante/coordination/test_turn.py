@@ -24,7 +24,7 @@ from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.lifecycle import State
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import new_id
-from tests.factories import Event, Mailbox, Tenant, make_tenant, pass_time
+from testkit.factories import Event, Mailbox, Tenant, make_tenant, pass_time
 from tests.restante.coordination.memory_helpers import (
     get,
     key_write,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from restante.inbox.archive import find_idle_keys, prune_keys
-from tests.factories import Event, Mailbox, pass_time, set_rules
+from testkit.factories import Event, Mailbox, pass_time, set_rules
 from tests.support.jobs import make_job
 
 

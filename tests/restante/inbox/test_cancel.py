@@ -12,7 +12,7 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.storage.ids import new_id
 from restante.storage.tables.quarantine import event_failure
-from tests.factories import Mailbox, Tenant, make_tenant, pass_time
+from testkit.factories import Mailbox, Tenant, make_tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
 

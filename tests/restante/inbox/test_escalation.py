@@ -13,7 +13,7 @@ from restante.reporting import escalations
 from restante.reporting.escalations import Escalation
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import granted_scope, principal, project
-from tests.factories import Mailbox, Tenant, pass_time
+from testkit.factories import Mailbox, Tenant, pass_time
 from tests.restante.snapshot import unchanged
 from tests.support.jobs import make_job
 

@@ -12,7 +12,7 @@ from restante.inbox import indexes
 from restante.lifecycle import State
 from restante.storage.mysql.statements import MAX_DELETE_KEYS
 from restante.storage.tables.inbox import lease_entry, queue_entry, timer_entry
-from tests.factories import Mailbox
+from testkit.factories import Mailbox
 from tests.support.databases import TestDatabase
 
 DUE_AT = datetime(2030, 1, 1)

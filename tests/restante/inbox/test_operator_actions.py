@@ -6,7 +6,7 @@ import pytest
 
 from restante.errors import StaleClaim
 from restante.lifecycle import State
-from tests.factories import Mailbox, pass_time, set_rules
+from testkit.factories import Mailbox, pass_time, set_rules
 from tests.races.verbs import delivering_now, operator_releasing
 
 

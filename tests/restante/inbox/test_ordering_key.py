@@ -6,7 +6,7 @@ import pytest
 
 from restante.inbox.leasing.commit import commit_through
 from restante.lifecycle import State
-from tests.factories import Mailbox, Tenant, pass_time
+from testkit.factories import Mailbox, Tenant, pass_time
 from tests.restante.snapshot import only_changing
 
 

@@ -5,7 +5,7 @@ import pytest
 from restante.errors import InsufficientScope, NotFound
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import new_id
-from tests.factories import Mailbox, Tenant
+from testkit.factories import Mailbox, Tenant
 from tests.restante.snapshot import unchanged
 
 

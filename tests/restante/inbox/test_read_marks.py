@@ -11,7 +11,7 @@ from restante.errors import Overloaded
 from restante.inbox.publishing.receipts import get_receipt
 from restante.inbox.read_marks import ReadBuffer, prune_marks, write_marks
 from restante.storage.tables.inbox import read_mark
-from tests.factories import Mailbox, Tenant, pass_time
+from testkit.factories import Mailbox, Tenant, pass_time
 from tests.races.players import Player
 from tests.restante.inbox.test_escalation import load_escalations, run_escalations, set_policy
 from tests.support.jobs import make_job

@@ -13,7 +13,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.inbox import inbox
 from restante.storage.tables.notifications import node, open_stream
-from tests.factories import Mailbox, pass_time
+from testkit.factories import Mailbox, pass_time
 from tests.restante.snapshot import unchanged
 
 

@@ -23,7 +23,7 @@ from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, settle_on
 from restante.lifecycle import State
 from restante.quarantine import redrive
 from restante.session import Session
-from tests.factories import Event, Mailbox, pass_time
+from testkit.factories import Event, Mailbox, pass_time
 
 Change = Callable[[Session], Any]
 

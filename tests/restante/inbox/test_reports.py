@@ -7,7 +7,7 @@ import pytest
 
 from restante.lifecycle import State
 from restante.storage.ids import Prefix, encode_id
-from tests.factories import Mailbox, Tenant, pass_time
+from testkit.factories import Mailbox, Tenant, pass_time
 
 ALL = frozenset({"quarantined", "expired", "cancelled"})
 

@@ -18,7 +18,7 @@ from restante.inbox.retention import (
 from restante.lifecycle import State
 from restante.storage.ids import new_id
 from restante.storage.tables.inbox import archived_event, event_content
-from tests.factories import Mailbox, Tenant, pass_time, set_rules
+from testkit.factories import Mailbox, Tenant, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
 
 

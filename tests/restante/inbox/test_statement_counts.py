@@ -18,7 +18,7 @@ from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.inbox.publishing.requests import publish_requests
 from restante.storage.transaction import Database
-from tests.factories import Mailbox, Tenant
+from testkit.factories import Mailbox, Tenant
 from tests.support.databases import refuse_returning
 from tests.support.groups import exchange_request, publish_request, run_group
 

@@ -5,7 +5,7 @@ from typing import Any
 from restante.inbox import stats as stats_module
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.stats import load_stats
-from tests.factories import Mailbox, pass_time
+from testkit.factories import Mailbox, pass_time
 
 
 def get_stats(mail: Mailbox) -> dict[str, Any]:

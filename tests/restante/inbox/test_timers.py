@@ -11,10 +11,10 @@ from restante.inbox.stats import load_stats
 from restante.inbox.timers import due_inboxes, oldest_due
 from restante.lifecycle import State
 from restante.storage.clock import database_now
-from tests.factories import Mailbox, Tenant, pass_time
+from testkit.entries import find_wrong_entries
+from testkit.factories import Mailbox, Tenant, pass_time
 from tests.restante.event_states import LONG_SECONDS
 from tests.restante.snapshot import only_changing, unchanged
-from tests.support.entries import find_wrong_entries
 
 
 def test_timers_that_are_not_due_change_nothing(mail: Mailbox, gallery: dict[str, bytes]) -> None:

@@ -30,11 +30,11 @@ from restante.storage.tables.inbox import agent_inbox
 from restante.storage.tables.notifications import notification
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.tables.search import search_entry
-from tests.factories import Mailbox, Tenant, pass_time
+from testkit.entries import find_wrong_entries
+from testkit.factories import Mailbox, Tenant, pass_time
 from tests.restante.a2a.support import A2ATasks
 from tests.restante.event_states import STATUS_CHANGES, create_event_in_every_state
 from tests.restante.quarantine.factories import work_off
-from tests.support.entries import find_wrong_entries
 
 BOOM = Failure("boom", "it broke")
 ENDED = FINAL_STATUSES | {Status.QUARANTINED}

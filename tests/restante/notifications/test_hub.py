@@ -6,7 +6,7 @@ import threading
 
 from restante.notifications.hub import Hub
 from restante.notifications.notify import Notification
-from tests.support.waiting import wait_until
+from testkit.waiting import wait_until
 
 ME, OTHER = b"m" * 16, b"o" * 16
 P, Q = b"p" * 16, b"q" * 16

@@ -10,7 +10,7 @@ from restante.notifications.hub import Hub
 from restante.notifications.notify import Notification
 from restante.session import Session
 from restante.storage.tables.notifications import notification
-from tests.factories import Mailbox, Tenant, pass_time
+from testkit.factories import Mailbox, Tenant, pass_time
 from tests.support.databases import TestDatabase
 
 

@@ -12,8 +12,8 @@ import pytest
 
 from restante.notifications.notify import Notification
 from restante.notifications.peers import MAX_PER_DATAGRAM, LocalPeers, pack, unpack
-from tests.support.serving import scratch
-from tests.support.waiting import wait_until
+from testkit.serving import scratch
+from testkit.waiting import wait_until
 
 P = b"p" * 16
 Heard = list[Notification]

@@ -13,7 +13,7 @@ from restante.notifications.presence import (
     write_presence,
 )
 from restante.storage.tables.inbox import presence
-from tests.factories import Tenant, pass_time
+from testkit.factories import Tenant, pass_time
 from tests.support.databases import TestDatabase
 
 ME, OTHER = b"m" * 16, b"o" * 16

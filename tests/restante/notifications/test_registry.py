@@ -9,7 +9,7 @@ from restante.notifications import registry
 from restante.notifications.registry import StreamRegistration
 from restante.storage.ids import new_id
 from restante.storage.tables.notifications import node, open_stream
-from tests.factories import pass_time
+from testkit.factories import pass_time
 from tests.support.databases import TestDatabase
 
 HERE, THERE = b"h" * 16, b"t" * 16

@@ -7,7 +7,7 @@ from sqlalchemy import event
 
 from restante.notifications.tailer import SWEEP_BATCH_SIZE, SweepResult, sweep_inboxes
 from restante.storage.ids import new_id
-from tests.factories import Mailbox, Tenant, pass_time
+from testkit.factories import Mailbox, Tenant, pass_time
 from tests.support.databases import TestDatabase
 
 

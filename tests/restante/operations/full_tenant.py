@@ -19,7 +19,7 @@ from restante.storage.tables.accounts import tenant
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.policies import POLICIES, Owner
 from restante.storage.transaction import Database
-from tests.factories import Mailbox, make_tenant, pass_time
+from testkit.factories import Mailbox, make_tenant, pass_time
 from tests.support.jobs import make_job
 
 SECRET = b"do-not-export"

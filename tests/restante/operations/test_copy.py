@@ -20,7 +20,7 @@ from restante.storage.tables.coordination import memory_entry
 from restante.storage.tables.inbox import agent_inbox, event_content
 from restante.storage.tables.stats import sample
 from restante_server import migrate
-from tests.factories import make_tenant
+from testkit.factories import make_tenant
 from tests.restante.event_states import create_event_in_every_state
 from tests.restante.operations.sample_rows import BYTES, INSTANT, TEXT, fill
 from tests.restante.snapshot import snapshot

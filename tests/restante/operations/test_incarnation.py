@@ -10,7 +10,7 @@ import pytest
 
 from restante.operations import incarnation
 from restante.operations.incarnation import DatabaseOlderThanSeen, Incarnation
-from tests.factories import pass_time
+from testkit.factories import pass_time
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 

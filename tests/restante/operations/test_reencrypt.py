@@ -31,7 +31,7 @@ from restante.storage.ids import new_id
 from restante.storage.tables import metadata
 from restante.storage.tables.accounts import credential, oidc_transaction, server_key
 from restante.storage.tables.auth import signing_key
-from tests.factories import Mailbox, make_tenant
+from testkit.factories import Mailbox, make_tenant
 from tests.support.databases import TestDatabase
 
 OLD, NEW, LOST = (letter * 20 + "-secret-of-tests" for letter in "onl")

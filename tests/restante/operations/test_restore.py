@@ -7,7 +7,7 @@ import pytest
 from restante.errors import CursorGone, StaleClaim
 from restante.lifecycle import State
 from restante.operations.restore import SKIP_SIZE, restore_inboxes
-from tests.factories import Mailbox, Tenant, pass_time, set_rules
+from testkit.factories import Mailbox, Tenant, pass_time, set_rules
 
 
 def restore(mail: Mailbox) -> int:

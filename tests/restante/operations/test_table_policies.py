@@ -18,7 +18,7 @@ from restante.storage.tables.policies import POLICIES, SHORT_ROWS, Counted, Job,
 from restante.storage.tables.quarantine import event_failure, event_history
 from restante.webhooks.scheduler import Capacity, lease_callbacks
 from restante_server.jobs.runtime import make_maintenance_jobs
-from tests.factories import pass_time
+from testkit.factories import pass_time
 from tests.restante.operations.full_tenant import dump, make_full_tenant
 from tests.support.databases import TestDatabase
 

@@ -23,7 +23,7 @@ from restante.storage.tables.policies import POLICIES
 from restante.storage.tables.quarantine import event_history
 from restante_server.jobs import stats
 from restante_server.jobs.base import Job
-from tests.factories import make_tenant
+from testkit.factories import make_tenant
 from tests.restante.operations.full_tenant import Dump, FullTenant, dump, make_full_tenant
 from tests.support.audit import verify
 from tests.support.databases import TestDatabase

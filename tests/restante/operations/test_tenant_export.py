@@ -20,7 +20,7 @@ from restante.operations.export_file import ExportError, open_export
 from restante.operations.export_records import record_type
 from restante.operations.tenant_export import ExportResult, export_tenant
 from restante.storage.tables.policies import POLICIES
-from tests.factories import make_tenant
+from testkit.factories import make_tenant
 from tests.restante.operations.full_tenant import SECRET, FullTenant, dump, make_full_tenant
 from tests.support.databases import TestDatabase
 

@@ -9,7 +9,7 @@ from restante.permissions.scopes import TenantScope
 from restante.quarantine import jobs
 from restante.quarantine.jobs import TriageAction, TriageRequest
 from restante.quarantine.selection import FailureFilter
-from tests.factories import Mailbox, Tenant
+from testkit.factories import Mailbox, Tenant
 from tests.support.jobs import make_job
 
 BOTH = frozenset({TenantScope.QUARANTINE_READ, TenantScope.QUARANTINE_WRITE})

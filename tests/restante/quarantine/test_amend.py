@@ -18,7 +18,7 @@ from restante.quarantine.redrive import DEDUP_HORIZON
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import tenant
 from restante.storage.tables.inbox import inbox
-from tests.factories import Mailbox, pass_time, set_rules
+from testkit.factories import Mailbox, pass_time, set_rules
 from tests.restante.quarantine.factories import (
     EVERYTHING,
     admin_of,

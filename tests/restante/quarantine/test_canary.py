@@ -13,7 +13,7 @@ from restante.quarantine import jobs, remaining
 from restante.quarantine.jobs import JobState, TriageAction
 from restante.quarantine.runner import CANARY_TIMEOUT, IDLE_POLL_INTERVAL, tenants_with_due_jobs
 from restante.storage.tables.quarantine import triage_item, triage_job
-from tests.factories import Mailbox, pass_time
+from testkit.factories import Mailbox, pass_time
 from tests.restante.quarantine.factories import (
     EVERYTHING,
     admin_of,

@@ -19,7 +19,7 @@ from restante.quarantine.runner import JOB_BATCH_SIZE, lease_job, run_batch
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante_server.jobs.base import Job
 from restante_server.jobs.passes import BATCH_SIZE
-from tests.factories import Mailbox, make_tenant, pass_time
+from testkit.factories import Mailbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import (
     EVERYTHING,
     admin_of,

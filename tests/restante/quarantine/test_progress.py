@@ -9,7 +9,7 @@ from restante.quarantine import progress as module
 from restante.quarantine.jobs import TriageAction
 from restante.quarantine.progress import JobProgress, list_job_progress
 from restante.quarantine.selection import FailureFilter
-from tests.factories import Mailbox, make_tenant, pass_time
+from testkit.factories import Mailbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import EVERYTHING, admin_of, order, poison, start, work_off
 
 

@@ -20,7 +20,7 @@ from restante.quarantine.redrive import (
 )
 from restante.storage.ids import new_id
 from restante.storage.tables.inbox import inbox
-from tests.factories import Mailbox, make_tenant, pass_time
+from testkit.factories import Mailbox, make_tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
 

@@ -16,7 +16,7 @@ from restante.quarantine.selection import FailureFilter
 from restante.storage.ids import new_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import inbox
-from tests.factories import Mailbox, pass_time
+from testkit.factories import Mailbox, pass_time
 from tests.restante.quarantine.factories import (
     EVERYTHING,
     admin_of,

@@ -20,7 +20,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.notifications import node, open_stream
 from restante.webhooks.callbacks import CallbackTransition, Status, count_callbacks, list_for_review
-from tests.factories import Mailbox, Tenant, make_tenant
+from testkit.factories import Mailbox, Tenant, make_tenant
 from tests.restante.coordination.memory_helpers import delete, make_memory_agent, put
 from tests.restante.webhooks.fakes import VERBS, Hooks
 

@@ -22,7 +22,7 @@ from restante.reporting.search_terms import find_event_values
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.search import search_entry, search_term
 from restante_server.jobs import search_index
-from tests.factories import Mailbox, make_tenant, pass_time
+from testkit.factories import Mailbox, make_tenant, pass_time
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 

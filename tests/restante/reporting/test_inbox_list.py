@@ -26,7 +26,7 @@ from restante.reporting.inboxes import list_inboxes, read_inbox
 from restante.reporting.stats.inbox_history import MAX_SAMPLE_AGE
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Database
-from tests.factories import Mailbox, make_tenant, pass_time
+from testkit.factories import Mailbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import EVERYTHING, order, poison, start
 from tests.support.jobs import make_job
 

@@ -26,7 +26,7 @@ from restante.reporting.stats.slots import RETENTION_BY_SPAN, slot_start
 from restante.storage.clock import database_now
 from restante.storage.tables.inbox import presence
 from restante.storage.tables.stats import inbox_history
-from tests.factories import Mailbox, make_tenant, pass_time
+from testkit.factories import Mailbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import poison
 from tests.restante.reporting.test_inbox_list import operator
 from tests.support.databases import TestDatabase

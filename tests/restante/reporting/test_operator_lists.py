@@ -17,7 +17,7 @@ from restante.quarantine.selection import FailureFilter
 from restante.reporting import assignments, rooms
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import list_tenant_events
-from tests.factories import Mailbox, make_tenant, pass_time
+from testkit.factories import Mailbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import poison
 
 BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"))

@@ -13,7 +13,7 @@ from restante.permissions.principal import Principal
 from restante.schedules.manage import Schedule, create_schedule, get_schedule
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
-from tests.factories import Mailbox
+from testkit.factories import Mailbox
 from tests.support.jobs import make_job
 
 HOURLY = "0 * * * *"

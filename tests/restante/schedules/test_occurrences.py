@@ -22,7 +22,7 @@ from restante.storage.tables.audit import audit_entry
 from restante.storage.tables.inbox import agent_inbox
 from restante.storage.tables.schedules import schedule
 from restante_server.jobs import occurrences as job
-from tests.factories import PAYLOAD, Mailbox, Tenant, make_tenant, pass_time
+from testkit.factories import PAYLOAD, Mailbox, Tenant, make_tenant, pass_time
 from tests.restante.schedules.helpers import (
     START,
     add_schedule,

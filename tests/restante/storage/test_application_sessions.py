@@ -23,7 +23,7 @@ from sqlalchemy.orm import (
 
 from restante.errors import InboxFull, UnsupportedSession
 from restante.inbox import producer_of, publish
-from tests.factories import Mailbox
+from testkit.factories import Mailbox
 
 JOIN_MODES = ["conditional_savepoint", "rollback_only", "control_fully", "create_savepoint"]
 

@@ -16,7 +16,7 @@ from restante.storage.group_commit import (
     GroupCommitter,
     Postponed,
 )
-from tests.support.waiting import wait_until
+from testkit.waiting import wait_until
 
 TIMEOUT_SECONDS = 20
 

@@ -25,10 +25,10 @@ from restante.webhooks.registration import DEFAULT_IN_FLIGHT, CallbackConfig, ch
 from restante.webhooks.relay import Relay
 from restante.webhooks.scheduler import Capacity
 from restante.webhooks.secrets import CallbackSecrets
+from testkit.factories import Mailbox
+from testkit.serving import SECRET_KEY
 from tests.blueprints.support.callbacks import SECRET, URL, Receiver, right
-from tests.factories import Mailbox
 from tests.restante.egress.canned import PUBLIC, Clock, Names
-from tests.support.serving import SECRET_KEY
 
 VERBS = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.CALLBACK)
 

@@ -16,8 +16,8 @@ from restante.webhooks.delivery import Delivery
 from restante.webhooks.relay import LeaseProgress
 from restante.webhooks.scheduler import Capacity
 from restante_server.jobs.webhooks import WebhookJob
+from testkit.factories import Mailbox, make_tenant, pass_time
 from tests.blueprints.support.callbacks import http
-from tests.factories import Mailbox, make_tenant, pass_time
 from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 

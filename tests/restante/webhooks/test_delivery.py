@@ -20,8 +20,8 @@ from restante.webhooks import registration
 from restante.webhooks.callbacks import CallbackMode, CallbackTransition
 from restante.webhooks.delivery import LeaseEnded, prepare_batch
 from restante.webhooks.scheduler import Capacity
+from testkit.factories import Mailbox, make_tenant, pass_time
 from tests.blueprints.support.callbacks import http
-from tests.factories import Mailbox, make_tenant, pass_time
 from tests.restante.a2a.support import A2ATasks
 from tests.restante.reporting.stats.support import load_points
 from tests.restante.webhooks.fakes import VERBS, Hooks

@@ -13,8 +13,8 @@ from restante.webhooks import sending
 from restante.webhooks.callbacks import CallbackTransition
 from restante.webhooks.delivery import prepare_batch
 from restante.webhooks.scheduler import Capacity
+from testkit.factories import Mailbox, make_tenant, pass_time
 from tests.blueprints.support.callbacks import http, right
-from tests.factories import Mailbox, make_tenant, pass_time
 from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 

@@ -13,8 +13,8 @@ from restante.storage.ids import Prefix, encode_id
 from restante.webhooks.callbacks import CallbackMode
 from restante.webhooks.relay import Relay, untraced
 from restante_server.tracing import make_delivery_tracing
+from testkit.factories import Mailbox, make_tenant, pass_time
 from tests.blueprints.support.callbacks import http
-from tests.factories import Mailbox, make_tenant, pass_time
 from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 

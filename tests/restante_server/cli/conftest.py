@@ -15,8 +15,8 @@ from sqlalchemy import select
 from restante.operations import incarnation
 from restante.storage.tables.audit import audit_entry
 from restante_server.cli.main import main
+from testkit.serving import SECRET_KEY
 from tests.blueprints.support.world import World, open_world
-from tests.support.serving import SECRET_KEY
 
 
 @dataclass

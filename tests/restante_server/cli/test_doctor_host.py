@@ -21,7 +21,7 @@ from restante_server.cli.doctor import (
 )
 from restante_server.config import Settings
 from restante_server.environment import SettingsError
-from tests.support.serving import SECRET_KEY
+from testkit.serving import SECRET_KEY
 
 NOW = datetime(2031, 5, 1)
 SERVER = "mysql://u:p@127.0.0.1/x"

@@ -11,8 +11,8 @@ from restante.accounts.operators import Operator
 from restante.auth.login.links import consume_link
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
+from testkit.serving import RestanteCommand
 from tests.blueprints.console.support.rogue_provider import RogueProvider
-from tests.support.serving import RestanteCommand
 
 pytestmark = pytest.mark.slow
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from click.testing import CliRunner, Result
 
 from restante_server.cli.main import main
-from tests.support.serving import SECRET_KEY
+from testkit.serving import SECRET_KEY
 
 
 def test_quota_command_changes_all_values_or_none(tmp_path: Path) -> None:

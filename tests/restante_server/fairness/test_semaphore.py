@@ -5,7 +5,7 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 
 from restante_server.fairness.semaphore import FairSemaphore, Owner
-from tests.support.waiting import PATIENCE_SECONDS, wait_until
+from testkit.waiting import PATIENCE_SECONDS, wait_until
 
 
 def take_all(semaphore: FairSemaphore, owner: Owner) -> int:

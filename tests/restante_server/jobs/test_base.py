@@ -15,7 +15,7 @@ from restante_server.jobs.base import (
     log_failure,
     pace_by_duration,
 )
-from tests.support.waiting import wait_until
+from testkit.waiting import wait_until
 
 
 class CountingJob(Job):

@@ -14,7 +14,7 @@ from restante.storage.tables import metadata
 from restante.storage.tables.accounts import credential
 from restante.storage.tables.auth import refresh_family
 from restante_server.jobs.cleanup import EXPIRY_COLUMNS
-from tests.factories import pass_time
+from testkit.factories import pass_time
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 

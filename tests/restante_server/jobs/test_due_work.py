@@ -10,7 +10,7 @@ from restante.errors import Overloaded
 from restante.inbox.timers import TIMER_COLUMNS
 from restante_server.jobs.base import Job
 from restante_server.jobs.due_work import DueWorkPoller
-from tests.factories import Mailbox, pass_time
+from testkit.factories import Mailbox, pass_time
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 

@@ -18,8 +18,8 @@ from restante_server.jobs.notifications import (
     NotificationPollJob,
 )
 from restante_server.run_dir import HostLock
-from tests.factories import Mailbox
-from tests.query_plans.plans import statements_of
+from testkit.factories import Mailbox
+from testkit.plans import statements_of
 from tests.restante_server.conftest import Clock
 from tests.support.databases import TestDatabase
 

@@ -19,7 +19,7 @@ from restante_server.jobs.streams import (
     SLICING_THRESHOLD,
     AgentHeartbeatJob,
 )
-from tests.factories import Mailbox, Tenant
+from testkit.factories import Mailbox, Tenant
 from tests.restante_server.conftest import HEARTBEAT_SECONDS, Clock
 from tests.support.databases import TestDatabase
 

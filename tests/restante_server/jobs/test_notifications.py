@@ -13,7 +13,7 @@ from restante.notifications.notify import Notification
 from restante.notifications.streams import OpenStreams, Stream
 from restante_server.jobs import passes
 from restante_server.jobs.notifications import NotificationPollJob
-from tests.factories import Mailbox, pass_time
+from testkit.factories import Mailbox, pass_time
 from tests.restante_server.conftest import Clock
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job

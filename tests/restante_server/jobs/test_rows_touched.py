@@ -17,7 +17,7 @@ from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.inbox import agent_inbox
-from tests.factories import Mailbox, Tenant
+from testkit.factories import Mailbox, Tenant
 from tests.support.databases import TestDatabase
 
 COMPLETED = 3_000

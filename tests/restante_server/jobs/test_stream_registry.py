@@ -13,7 +13,7 @@ from restante.notifications.hub import Hub
 from restante.notifications.streams import MAX_STREAMS_PER_AGENT, EndReason, OpenStreams, Stream
 from restante.storage.tables.notifications import node, open_stream
 from restante_server.jobs.streams import LIVENESS_UPDATE_PASSES, StreamRegistryJob
-from tests.factories import Mailbox, pass_time
+from testkit.factories import Mailbox, pass_time
 from tests.restante_server.conftest import Clock
 from tests.support.databases import TestDatabase
 

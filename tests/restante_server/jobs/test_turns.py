@@ -9,7 +9,7 @@ import pytest
 from restante.lifecycle import State
 from restante_server.jobs import passes
 from restante_server.jobs.turns import TURN_SECONDS, Turns
-from tests.factories import Tenant, make_tenant, pass_time
+from testkit.factories import Tenant, make_tenant, pass_time
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 

@@ -11,11 +11,11 @@ import orjson
 import pytest
 
 from restante_server.jobs.webhooks import WebhookJob, deliver_in_parallel
+from testkit.factories import Mailbox, make_tenant
+from testkit.waiting import wait_until
 from tests.blueprints.support.callbacks import Receiver, http
-from tests.factories import Mailbox, make_tenant
 from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
-from tests.support.waiting import wait_until
 
 HANGING_COUNT, HEALTHY_COUNT = 3, 6
 EVENTS = 4

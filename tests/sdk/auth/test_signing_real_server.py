@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ed25519
 from restante_agent import AsyncClient, Client, Publication, SigningKey
 from restante_agent.messages import Request, parse_json_body
 from restante_agent.protocol.calls.base import Call
-from tests.blueprints.support.signer import public_jwk
+from testkit.signer import public_jwk
 from tests.sdk.real_server import PROJECT, Account, Server
 
 pytestmark = pytest.mark.slow

@@ -16,11 +16,11 @@ import httpx2
 import pytest
 
 from restante_agent.auth.store import SavedLogin, StoredTokens
+from testkit.processes import Process
+from testkit.waiting import wait_until
 from tests.blueprints.console.support.html import Element, parse
 from tests.sdk.auth.fake_oauth_server import no_keychain
 from tests.sdk.real_server import COMMAND, PROJECT, Server
-from tests.support.processes import Process
-from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

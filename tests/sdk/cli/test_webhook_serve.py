@@ -28,8 +28,8 @@ from restante.webhooks.signing import WebhookKeys, build_signed_headers
 from restante_agent.cli.main import main
 from restante_agent.cli.webhook_serve import wait_for_keys
 from restante_agent.errors import UnexpectedResponse, Unreachable
-from tests.support.processes import Process
-from tests.support.waiting import wait_until
+from testkit.processes import Process
+from testkit.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from restante_agent import Agent, ConfigurationError, Publication, Turn
+from testkit.unavailable import had
 from tests.docs.pages import ROOT
 from tests.sdk.real_server import PROJECT, Account, Server
 from tests.sdk_js.node_tests import node
-from tests.support.unavailable import had
 
 pytestmark = pytest.mark.slow
 

@@ -17,6 +17,10 @@ import trustme
 
 from restante_agent import Ack, Client, IntermediaryError, Publication, Settlement
 from restante_agent.cli.output import get_exit_code
+from testkit.ports import free_port
+from testkit.processes import Process
+from testkit.unavailable import had
+from testkit.waiting import wait_until
 from tests.acceptance.proxies import Nginx, replaced
 from tests.sdk.agents import ManualFetcher
 from tests.sdk.auth.fake_oauth_server import ECHO_TOKEN, SharedLogin
@@ -29,10 +33,6 @@ from tests.sdk.real_server import COMMAND, PROJECT, Server
 from tests.sdk.worker.test_results import TOO_LARGE, outcome, publish
 from tests.sdk_js.node_tests import with_package
 from tests.support.npm import node
-from tests.support.ports import free_port
-from tests.support.processes import Process
-from tests.support.unavailable import had
-from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -34,8 +34,8 @@ from restante_agent import (
     StaleClaim,
     ValidationFailed,
 )
+from testkit.waiting import wait_until
 from tests.sdk.real_server import PROJECT, Account, Server
-from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -13,12 +13,12 @@ import pytest
 from restante_agent import Publication
 from restante_agent.cli.wake import RENEWAL_MESSAGE
 from restante_agent.harness.configurations import HOOK_TIMEOUT_SECONDS, RENEW_SECONDS
+from testkit.unavailable import had
+from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.sdk.logins import get_state_dir, log_in_home
 from tests.sdk.real_server import PROJECT, Account, Server
 from tests.support.mcp_clients import interactive, launch
 from tests.support.scripted_model import END_TURN, Script, scripted_model
-from tests.support.unavailable import had
-from tests.support.waiting import PATIENCE_SECONDS, wait_until
 
 pytestmark = [
     pytest.mark.slow,

@@ -10,14 +10,14 @@ from typing import Any
 
 import pytest
 
+from testkit.processes import Process
+from testkit.unavailable import had
+from testkit.waiting import wait_until
 from tests.sdk.logins import log_in_home
 from tests.sdk.mcp.mcp_client import ALL_GRANTS, HOSTILE, fence_body, publish_note
 from tests.sdk.real_server import PROJECT, Account, Server
 from tests.support.mcp_clients import launch
-from tests.support.processes import Process
 from tests.support.scripted_model import Script, ToolCall, scripted_model
-from tests.support.unavailable import had
-from tests.support.waiting import wait_until
 
 # Fixtures download about 800 MB on a fresh machine, so only the test's body is timed.
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120, func_only=True)]

@@ -12,9 +12,9 @@ from threading import Thread
 
 import pytest
 
+from testkit.unavailable import had
 from tests.sdk.real_server import Server
 from tests.support.mcp_conformance.install import install_conformance_suite
-from tests.support.unavailable import had
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120, func_only=True)]
 

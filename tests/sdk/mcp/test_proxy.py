@@ -23,10 +23,10 @@ from restante_agent.cli.mcp import leases, stdio
 from restante_agent.cli.mcp.proxy import Proxy
 from restante_agent.cli.mcp.watchdog import Watchdog
 from restante_agent.cli.options import Connection
+from testkit.waiting import wait_until
 from tests.blueprints.conftest import alice, settings, world
 from tests.blueprints.support.mcp import CURRENT, VERSIONS, build_request
 from tests.blueprints.support.world import Caller, World, verbs
-from tests.support.waiting import wait_until
 
 __all__ = ["alice", "settings", "world"]  # fixtures
 pytestmark = pytest.mark.anyio

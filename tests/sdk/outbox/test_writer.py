@@ -18,8 +18,8 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from restante_agent import Publication, caused_by
 from restante_agent.outbox import enqueue, enqueue_async
+from testkit.postgres import PostgresServer
 from tests.sdk.outbox.conftest import Outbox
-from tests.support.postgres import PostgresServer
 
 TEXT = '{"payload": {"b": 1.0, "a": "100% :name ? 😀", "n": 123456789012345678901234567890}}'
 

@@ -19,10 +19,10 @@ from restante_agent import (
     Release,
     StopReason,
 )
+from testkit.waiting import wait_until
 from tests.sdk.agents import LONG_LEASE_SECONDS, is_streaming, make_agent, noop_handler, running
 from tests.sdk.fake_responses import Reply, problem
 from tests.sdk.fake_server import ConnectionBroken, FakeServer
-from tests.support.waiting import wait_until
 
 
 def test_idle_agent_handles_a_published_event(server: FakeServer, tmp_path: Path) -> None:

@@ -13,9 +13,9 @@ import anyio
 import pytest
 
 from restante_agent import Agent, AsyncAgent, Client, Delivery, Publication, Summary
+from testkit.processes import Process
+from testkit.waiting import wait_until
 from tests.sdk.real_server import PROJECT, Account, Server
-from tests.support.processes import Process
-from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -23,9 +23,9 @@ from a2a.types import a2a_pb2
 from a2a.utils.errors import A2AError
 from google.protobuf.json_format import MessageToDict, ParseDict
 
+from testkit.processes import die_with_parent
 from tests.support import npm
 from tests.support.a2a_clients.install import HERE, install_javascript_client
-from tests.support.processes import die_with_parent
 
 Json = dict[str, Any]
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import hashlib
 from pathlib import Path
 
+from testkit.debian import alone
 from tests.support import npm
-from tests.support.debian import alone
 from tests.support.pypi import install_environment
 
 HERE = Path(__file__).parent

@@ -10,11 +10,11 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TypeVar
 
+from testkit.processes import Process
+from testkit.waiting import wait_until
 from tests.support.mcp_clients import launch
-from tests.support.processes import Process
 from tests.support.scripted_model import ScriptedModel
 from tests.support.terminal import Terminal
-from tests.support.waiting import wait_until
 
 ProcessT = TypeVar("ProcessT", bound=Process)
 CODEX_PROMPT = "Check your Restante inbox."

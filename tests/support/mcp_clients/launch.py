@@ -11,11 +11,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from testkit.debian import alone
+from testkit.processes import Process
+from testkit.unavailable import Unavailable
 from tests.support import npm
-from tests.support.debian import alone
-from tests.support.processes import Process
 from tests.support.pypi import install_environment
-from tests.support.unavailable import Unavailable
 
 HERE = Path(__file__).parent
 GUIDES = HERE.parents[2] / "docs/how-to"

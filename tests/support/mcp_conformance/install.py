@@ -5,9 +5,9 @@ from __future__ import annotations
 import hashlib
 from pathlib import Path
 
+from testkit.debian import alone
+from testkit.unavailable import Unavailable
 from tests.support import npm
-from tests.support.debian import alone
-from tests.support.unavailable import Unavailable
 
 HERE = Path(__file__).parent
 

@@ -14,6 +14,7 @@ from restante.auth.oauth.device_flow import DevicePollError
 from restante.auth.oauth.refresh_tokens import LoginGrant
 from restante.permissions.roles import PermissionDenied, Role
 from restante.storage.ids import Prefix, encode_id
+from testkit.serving import RestanteCommand
 from tests.blueprints.console.support.browser import (
     Browser,
     audit_entries,
@@ -23,7 +24,6 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.support.world import Caller, World, open_world, verbs
-from tests.support.serving import RestanteCommand
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.inbox import event_content
 from restante.storage.tables.quarantine import event_failure, event_history
-from tests.factories import PAYLOAD, Event, Mailbox, Tenant, pass_time, set_rules
+from testkit.factories import PAYLOAD, Event, Mailbox, Tenant, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
 
 

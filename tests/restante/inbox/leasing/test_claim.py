@@ -15,7 +15,7 @@ from restante.inbox.leasing.in_flight import InFlightEstimator
 from restante.lifecycle import State
 from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
-from tests.factories import Mailbox, Tenant, make_tenant, pass_time, set_rules
+from testkit.factories import Mailbox, Tenant, make_tenant, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
 from tests.support.databases import TestDatabase
 

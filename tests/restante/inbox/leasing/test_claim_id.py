@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.factories import Mailbox, pass_time
+from testkit.factories import Mailbox, pass_time
 from tests.restante.snapshot import unchanged
 
 CLAIM_ID = "n" * 16

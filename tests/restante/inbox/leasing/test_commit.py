@@ -6,7 +6,7 @@ from restante.errors import CursorGone, InsufficientScope, ValidationFailed
 from restante.inbox.leasing.commit import commit_through, complete_unclaimed
 from restante.lifecycle import State
 from restante.permissions.scopes import ScopeAction
-from tests.factories import Mailbox, Tenant, pass_time
+from testkit.factories import Mailbox, Tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
 

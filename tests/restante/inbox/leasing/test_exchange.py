@@ -14,7 +14,7 @@ from restante.inbox.rows import find_event
 from restante.inbox.timers import MAX_IN_GROUP
 from restante.lifecycle import State
 from restante.storage.group_commit import GroupCommitter, RunSeparately
-from tests.factories import Event, Mailbox, Tenant, make_tenant, pass_time
+from testkit.factories import Event, Mailbox, Tenant, make_tenant, pass_time
 from tests.restante.snapshot import unchanged
 from tests.support.groups import exchange_request, run_group
 

@@ -4,7 +4,7 @@ import pytest
 
 from restante.errors import StaleClaim
 from restante.lifecycle import State
-from tests.factories import PAYLOAD, Mailbox, pass_time
+from testkit.factories import PAYLOAD, Mailbox, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
 

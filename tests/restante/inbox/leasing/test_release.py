@@ -9,7 +9,7 @@ from restante.inbox import transitions
 from restante.inbox.failures import Failure, FailureOutcome
 from restante.inbox.leasing.settle import Release, release_consumer
 from restante.lifecycle import State
-from tests.factories import Mailbox, Tenant, pass_time, set_rules
+from testkit.factories import Mailbox, Tenant, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
 
 

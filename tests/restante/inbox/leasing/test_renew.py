@@ -8,7 +8,7 @@ from sqlalchemy import select
 from restante.errors import StaleClaim
 from restante.lifecycle import State
 from restante.storage.tables.inbox import event_content
-from tests.factories import Mailbox, pass_time, set_rules
+from testkit.factories import Mailbox, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
 
 

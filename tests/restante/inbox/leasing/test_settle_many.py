@@ -5,7 +5,7 @@ from restante.inbox.failures import Failure
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew
 from restante.lifecycle import State
 from restante.storage.ids import new_id
-from tests.factories import Mailbox
+from testkit.factories import Mailbox
 from tests.restante.snapshot import only_changing
 
 

@@ -10,7 +10,7 @@ from restante.inbox.stats import load_stats
 from restante.inbox.summary import MAX_POLL_MS, load_initial_state
 from restante.notifications.notify import Notification
 from restante.notifications.tailer import sweep_inboxes
-from tests.factories import Mailbox, Tenant, pass_time
+from testkit.factories import Mailbox, Tenant, pass_time
 from tests.races.players import Player
 from tests.races.verbs import claiming, ids
 from tests.support.groups import exchange_request, run_group

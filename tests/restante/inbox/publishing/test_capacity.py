@@ -12,8 +12,8 @@ from restante.coordination.routing import find_candidates
 from restante.errors import InboxFull
 from restante.inbox.leasing.settle import Ack, Reject
 from restante.storage.tables.accounts import tenant as tenants
-from tests.factories import Mailbox, Tenant, pass_time, set_rules
-from tests.query_plans.plans import statements_of
+from testkit.factories import Mailbox, Tenant, pass_time, set_rules
+from testkit.plans import statements_of
 from tests.restante.snapshot import unchanged
 
 

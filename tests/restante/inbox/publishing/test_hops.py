@@ -15,7 +15,7 @@ from restante.lifecycle import State
 from restante.notifications.notify import NO_PROJECT, Notification
 from restante.session import Session
 from restante.storage.transaction import Database
-from tests.factories import Mailbox, Tenant, make_tenant, pass_time
+from testkit.factories import Mailbox, Tenant, make_tenant, pass_time
 from tests.restante.inbox.test_statement_counts import record_statements
 
 MAX_HOPS = 3

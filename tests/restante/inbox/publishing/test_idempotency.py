@@ -13,7 +13,7 @@ from restante.permissions.principal import Principal, PrincipalKind
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.inbox import idempotency_key
-from tests.factories import Mailbox, Tenant, pass_time
+from testkit.factories import Mailbox, Tenant, pass_time
 from tests.restante.snapshot import unchanged
 
 HASHED = request_hash("POST", "/api/v1/events", b"{}")

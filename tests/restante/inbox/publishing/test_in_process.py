@@ -13,7 +13,7 @@ from restante.errors import InboxFull, RecipientRefused, ValidationFailed
 from restante.inbox.publishing.publication import Published
 from restante.inbox.publishing.publish import publish
 from restante.storage.tables.accounts import tenant as tenants
-from tests.factories import Mailbox
+from testkit.factories import Mailbox
 from tests.restante.snapshot import unchanged
 
 

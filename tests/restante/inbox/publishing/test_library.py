@@ -27,7 +27,7 @@ from restante.inbox import Published, message, producer_of, publish
 from restante.lifecycle import State
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.accounts import tenant as tenants
-from tests.factories import Mailbox, Tenant
+from testkit.factories import Mailbox, Tenant
 from tests.restante.snapshot import unchanged
 from tests.support.databases import TestDatabase
 

@@ -11,7 +11,7 @@ from restante.lifecycle import State
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import TenantScope
 from restante.storage.clock import database_now
-from tests.factories import Mailbox, Tenant, pass_time
+from testkit.factories import Mailbox, Tenant, pass_time
 from tests.restante.snapshot import unchanged
 
 

@@ -16,7 +16,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inbox import agent_inbox, event_content
 from restante.storage.tables.notifications import notification
-from tests.factories import PAYLOAD, Mailbox, Tenant, make_tenant, pass_time
+from testkit.factories import PAYLOAD, Mailbox, Tenant, make_tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from restante.egress.errors import FailureCause
 from restante.inbox.publishing.reachability import COUNT_CAP, ReachabilityCache, get_reachability
 from restante.webhooks.callbacks import CallbackTransition
-from tests.factories import Mailbox, make_tenant
+from testkit.factories import Mailbox, make_tenant
 from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 

@@ -9,7 +9,7 @@ from restante.inbox.publishing.receipts import ReceiptQuery, list_receipts
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import TenantScope
 from restante.storage.ids import Prefix, encode_id
-from tests.factories import Mailbox, Tenant, pass_time
+from testkit.factories import Mailbox, Tenant, pass_time
 
 
 def page(mail: Mailbox, by: Principal, **query: object) -> tuple[list[str], str | None]:

@@ -12,7 +12,7 @@ from restante.inbox.publishing.receipts import ReceiptQuery, get_receipt, list_r
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.storage.ids import Prefix, encode_id, new_id
-from tests.factories import Mailbox, Tenant, make_tenant, pass_time
+from testkit.factories import Mailbox, Tenant, make_tenant, pass_time
 
 
 def read_receipt(mail: Mailbox, event_id: bytes, by: Principal | None = None) -> dict[str, Any]:

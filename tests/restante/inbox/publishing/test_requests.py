@@ -13,7 +13,7 @@ from restante.lifecycle import State
 from restante.storage.group_commit import GroupCommitter, Postponed, RunSeparately
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import tenant as tenants
-from tests.factories import Mailbox, Tenant, make_tenant
+from testkit.factories import Mailbox, Tenant, make_tenant
 from tests.restante.snapshot import unchanged
 from tests.support.groups import publish_request, run_group
 

@@ -9,7 +9,7 @@ from restante.inbox.publishing import supersede
 from restante.inbox.publishing.publication import Published
 from restante.lifecycle import State
 from restante.storage.tables.inbox import supersede_key as noted
-from tests.factories import Mailbox, Tenant, pass_time
+from testkit.factories import Mailbox, Tenant, pass_time
 from tests.restante.snapshot import changed_events, snapshot, unchanged
 
 

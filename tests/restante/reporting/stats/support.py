@@ -6,7 +6,7 @@ from restante.accounts.clients import Client, find_client
 from restante.permissions.principal import PrincipalKind
 from restante.reporting.stats.series import RANGES, ChartPoint, HistoryScope, load_series
 from restante.storage.ids import Prefix, encode_id
-from tests.factories import Mailbox
+from testkit.factories import Mailbox
 from tests.restante.reporting.test_inbox_list import operator
 
 

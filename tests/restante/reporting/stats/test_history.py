@@ -27,7 +27,7 @@ from restante.reporting.stats.slots import MINUTE, QUARTER_HOUR, TWO_HOURS, slot
 from restante.storage.clock import database_now
 from restante.storage.tables.stats import COUNTER_COLUMNS, inbox_history, tenant_history
 from restante_server.jobs.stats import record_arrivals
-from tests.factories import Mailbox, make_tenant, pass_time
+from testkit.factories import Mailbox, make_tenant, pass_time
 from tests.restante.reporting.stats.support import find_agent, load_points
 from tests.restante.reporting.test_inbox_list import operator
 from tests.support.databases import TestDatabase

@@ -19,7 +19,7 @@ from restante.reporting.inboxes import InboxCategory, InboxSort, list_inboxes
 from restante.reporting.stats.depths import Depth, measure_depths
 from restante.reporting.stats.inbox_history import write_latest_depths
 from restante.storage.tables.stats import inbox_depth
-from tests.factories import Mailbox, make_tenant, pass_time, set_rules
+from testkit.factories import Mailbox, make_tenant, pass_time, set_rules
 from tests.restante.reporting.test_inbox_list import operator
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job

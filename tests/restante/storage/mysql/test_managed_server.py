@@ -26,12 +26,12 @@ from restante.storage.transaction import Database
 from restante.storage.url import check_database_url
 from restante_agent.outbox import database as outbox
 from restante_server.cli.connection_check import ConnectionReport, describe_connection
+from testkit import servers
+from testkit.serving import RestanteCommand, Served
 from tests.acceptance.stage import Stage, call
 from tests.blueprints.support.a2a import answer
 from tests.blueprints.support.world import open_world, verbs
-from tests.support import servers
 from tests.support.database_proxy import database_proxy
-from tests.support.serving import RestanteCommand, Served
 
 pytestmark = [pytest.mark.servers_only, pytest.mark.slow]
 

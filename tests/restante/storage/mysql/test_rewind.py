@@ -30,8 +30,8 @@ from restante.storage.tables import stats
 from restante.storage.tables.inbox import inbox
 from restante.storage.tables.stats import commit_mark
 from restante.storage.transaction import Database
-from tests.factories import Mailbox, make_tenant
-from tests.query_plans.plans import cost_of_transactions
+from testkit.factories import Mailbox, make_tenant
+from testkit.plans import cost_of_transactions
 from tests.support.databases import TestDatabase
 
 pytestmark = pytest.mark.servers_only

@@ -1,4 +1,4 @@
-"""The process that test commands are forked from: `python -m tests.support.template FD [serve]`.
+"""The process that test commands are forked from: `python -m testkit.template FD [serve]`.
 
 Each byte on the socket FD comes with a JSON file `{argv, env, cwd, stdout, stderr}` and a pipe. The
 PID and then the exit code are written to the pipe, four bytes each. The process exits when the socket
@@ -39,7 +39,7 @@ from flask import Flask
 from jinja2 import FileSystemBytecodeCache
 from werkzeug.routing import Rule
 
-from tests.support.processes import die_with_parent
+from testkit.processes import die_with_parent
 
 PROGRAM = ("restante_server.cli.main", "flask_migrate")
 SERVING = (

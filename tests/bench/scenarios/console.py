@@ -17,24 +17,24 @@ from urllib.parse import parse_qsl, urlencode, urljoin, urlsplit
 
 from bench.harness.scenario import Context, Outcome, Result, Target
 from bench.harness.seed import without_fsync
-from bench.scenarios.console_data import (
+from blueprints.api.auth import get_access
+from restante.permissions.roles import Role
+from restante.reporting.stats.samples import latest_samples
+from restante_server.jobs.runtime import make_maintenance_jobs
+from testkit.servers import Server
+from testkit.serving import RestanteCommand
+from tests.bench.scenarios.console_data import (
     AGENTS,
     SEARCHES,
     SPIKE_SIGNATURE,
     seed_questions,
     seed_tenant,
 )
-from blueprints.api.auth import get_access
-from restante.permissions.roles import Role
-from restante.reporting.stats.samples import latest_samples
-from restante_server.jobs.runtime import make_maintenance_jobs
 from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
 from tests.blueprints.console.support.html import Element
 from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.world import open_world
 from tests.browser.pages import NO_PAGES, pages_of
-from tests.support.servers import Server
-from tests.support.serving import RestanteCommand
 
 MAX_SLOWDOWN = 1.5
 SMALL_EVENTS = 1_000

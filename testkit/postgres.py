@@ -20,11 +20,11 @@ from pathlib import Path
 
 import psycopg
 
-from tests.support import debian
-from tests.support.ports import free_port
-from tests.support.processes import Process
-from tests.support.unavailable import run
-from tests.support.waiting import wait_until
+from testkit import debian
+from testkit.ports import free_port
+from testkit.processes import Process
+from testkit.unavailable import run
+from testkit.waiting import wait_until
 
 START_SECONDS = 120.0
 RELAXED = ("fsync=off", "full_page_writes=off")

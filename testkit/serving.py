@@ -19,13 +19,13 @@ from typing import Any
 
 import psutil
 
-from tests.support import forked
-from tests.support.ports import free_port
-from tests.support.processes import Process
-from tests.support.waiting import wait_until
+from testkit import forked
+from testkit.ports import free_port
+from testkit.processes import Process
+from testkit.waiting import wait_until
 
 RESTANTE = Path(sys.executable).with_name("restante")
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[1]
 SECRET_KEY = "a-secret-key-for-tests-that-is-long-enough"
 READY_SECONDS = 60.0
 

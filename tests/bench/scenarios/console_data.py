@@ -33,11 +33,11 @@ from restante.storage.tables.inbox import agent_inbox, event_content, event_corr
 from restante.storage.tables.questions import answer, answerer
 from restante.storage.tables.stats import arrival_mark
 from restante.storage.tables.webhooks import callback_attempt
+from testkit.entries import insert_missing_entries
 from tests.blueprints.console.support.questions import ask
 from tests.blueprints.support.resources import Resources
 from tests.blueprints.support.route_requests import ALL_VERBS
 from tests.blueprints.support.world import Caller, World, verbs
-from tests.support.entries import insert_missing_entries
 from tests.support.sample_history import write_sample_history
 from tests.support.search_entries import index_with_sql
 

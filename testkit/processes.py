@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import os
 import platform
+import resource
 import signal
 import subprocess
 from collections.abc import Callable, Mapping, Sequence
@@ -129,3 +130,15 @@ class Process:
         """Return the last lines of output."""
         text = self.log.read_text(errors="replace") if self.log.exists() else ""
         return "\n".join(text.splitlines()[-lines:])
+
+
+def raise_open_file_limit(sockets: int) -> None:
+    """Allow this process, and the servers that it starts, to open this many sockets."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    needed = sockets + 1_000
+    if hard != resource.RLIM_INFINITY and hard < needed:
+        raise RuntimeError(
+            f"This run needs {needed} open files, but `ulimit -Hn` is {hard}. Raise the limit."
+        )
+    if soft < needed:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (needed, hard))

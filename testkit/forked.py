@@ -20,7 +20,7 @@ from functools import cache
 from pathlib import Path
 from threading import Lock
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[1]
 
 
 class Forked:
@@ -113,7 +113,7 @@ def _template(kind: str) -> socket.socket:
     ours, its = socket.socketpair()
     with its:
         subprocess.Popen(
-            [sys.executable, "-m", "tests.support.template", str(its.fileno()), *kind.split()],
+            [sys.executable, "-m", "testkit.template", str(its.fileno()), *kind.split()],
             stdin=subprocess.DEVNULL,
             cwd=ROOT,
             pass_fds=[its.fileno()],

@@ -9,9 +9,9 @@ import os
 import shutil
 from pathlib import Path
 
-from tests.support import debian
-from tests.support.debian import cache
-from tests.support.unavailable import Unavailable, run
+from testkit import debian
+from testkit.debian import cache
+from testkit.unavailable import Unavailable, run
 
 
 def root() -> Path:

@@ -17,10 +17,10 @@ from textwrap import indent
 import pymysql
 
 from restante.storage.mysql.failover import check_primary
-from tests.support import mysql
-from tests.support.ports import free_port
-from tests.support.servers import START_SECONDS, Server, start
-from tests.support.waiting import WaitTimeout, wait_until
+from testkit import mysql
+from testkit.ports import free_port
+from testkit.servers import START_SECONDS, Server, start
+from testkit.waiting import WaitTimeout, wait_until
 
 SIZE = 3
 STATE = (

@@ -20,13 +20,13 @@ from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.webhooks import callback_challenge
 from restante.storage.transaction import Database
 from restante.webhooks.callbacks import Callback, CallbackTransition
-from tests.factories import Mailbox, make_tenant
+from testkit.factories import Mailbox, make_tenant
+from testkit.ports import free_port
+from testkit.processes import Process
+from testkit.servers import Server
+from testkit.serving import RESTANTE, ROOT, RestanteCommand, environment
+from testkit.waiting import wait_until
 from tests.restante.webhooks.fakes import VERBS, Hooks
-from tests.support.ports import free_port
-from tests.support.processes import Process
-from tests.support.servers import Server
-from tests.support.serving import RESTANTE, ROOT, RestanteCommand, environment
-from tests.support.waiting import wait_until
 
 MAX_SLOWDOWN = 1.5
 HEALTHY = 197

@@ -18,9 +18,9 @@ import greenlet
 from bench.harness.scenario import Context, Outcome, Result, Target
 from bench.harness.seed import without_fsync
 from restante_server.serving.worker import tune_garbage_collector
+from testkit.serving import RestanteCommand
 from tests.blueprints.support.awkward_tenant import SHAPES, AwkwardTenant, read_response
 from tests.blueprints.support.world import open_world
-from tests.support.serving import RestanteCommand
 
 MAX_HOLD_SECONDS = 0.25
 MIXED = "mixed"

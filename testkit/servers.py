@@ -1,4 +1,4 @@
-"""Private database servers on loopback: `python -m tests.support.servers start mysql|mariadb`.
+"""Private database servers on loopback: `python -m testkit.servers start mysql|mariadb`.
 
 A server's folder holds its data, its log and the number of its process. Root has no password, and the server
 listens on 127.0.0.1 alone. It is signalled only by the pid that was started here.
@@ -15,10 +15,10 @@ from pathlib import Path
 import psutil
 import pymysql
 
-from tests.support import mariadb, mysql
-from tests.support.ports import free_port
-from tests.support.processes import Process
-from tests.support.waiting import wait_until
+from testkit import mariadb, mysql
+from testkit.ports import free_port
+from testkit.processes import Process
+from testkit.waiting import wait_until
 
 KINDS = {"mariadb": mariadb, "mysql": mysql}
 START_SECONDS = 120.0
@@ -180,6 +180,6 @@ def stop_folder(folder: Path, number: signal.Signals = signal.SIGTERM) -> bool:
 
 
 if __name__ == "__main__":
-    from tests.support.commands import main
+    from testkit.commands import main
 
     main()

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from tests.support.debian import install, on_path
-from tests.support.unavailable import run
+from testkit.debian import install, on_path
+from testkit.unavailable import run
 
 # the core packages alone: mariadb-server would start a service as well
 PACKAGES = ("mariadb-server-core", "mariadb-client-core")

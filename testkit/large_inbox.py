@@ -13,8 +13,8 @@ from sqlalchemy import Connection, select, text
 
 from restante.lifecycle import State
 from restante.storage.tables.inbox import agent_inbox, event_content, inbox
-from tests.factories import Mailbox
-from tests.support.entries import insert_missing_entries
+from testkit.entries import insert_missing_entries
+from testkit.factories import Mailbox
 
 KEYS = 1_000
 DIGITS = 1_000

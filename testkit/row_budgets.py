@@ -37,8 +37,8 @@ from restante.reporting.inbox_events import (
 )
 from restante.reporting.inboxes import InboxSort, list_inboxes, read_inbox
 from restante.session import Session
-from tests.factories import Mailbox, pass_time
-from tests.query_plans.large_inbox import Large
+from testkit.factories import Mailbox, pass_time
+from testkit.large_inbox import Large
 
 LOOK = 500
 """Rows that a look at an inbox may touch: it counts up to 110 claimable ones in two projects."""

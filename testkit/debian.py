@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from tests.support.unavailable import Unavailable, run
+from testkit.unavailable import Unavailable, run
 
 KEYS = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
 

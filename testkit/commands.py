@@ -1,4 +1,4 @@
-"""Manage database servers: `python -m tests.support.servers start|stop|kill KIND`."""
+"""Manage database servers: `python -m testkit.servers start|stop|kill KIND`."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ import signal
 import sys
 from pathlib import Path
 
-from tests.support import servers
-from tests.support.debian import cache
-from tests.support.unavailable import Unavailable
+from testkit import servers
+from testkit.debian import cache
+from testkit.unavailable import Unavailable
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m tests.support.servers", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m testkit.servers", description=__doc__)
     parser.add_argument("verb", choices=["start", "stop", "kill"])
     parser.add_argument("kind", choices=sorted(servers.KINDS))
     parser.add_argument(

@@ -1,0 +1,1 @@
+"""The benchmark scenarios that need the tests' fixtures. bench/README.md describes them."""
