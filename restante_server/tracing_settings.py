@@ -13,12 +13,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from urllib.parse import urlsplit
 
-from restante_server.tracing import (
-    ENDPOINT_VARIABLES,
-    is_exporter_installed,
-    is_tracing_configured,
-    make_tracer_provider,
-)
+from restante_server import tracing
 
 MISSING_EXPORTER = (
     "OTEL_EXPORTER_OTLP_ENDPOINT is set, but the OpenTelemetry exporter is not installed. "
@@ -33,10 +28,10 @@ def find_tracing_error(environ: Mapping[str, str]) -> str | None:
     The sentence never has the value, because headers and URLs can contain credentials. Call this
     before starting threads, because it changes `os.environ` for a moment.
     """
-    if not is_tracing_configured(environ) or not is_exporter_installed():
+    if not tracing.is_tracing_configured(environ) or not tracing.is_exporter_installed():
         return None
     variables = {name: text for name, text in environ.items() if name.startswith("OTEL_") and text}
-    endpoint = next(name for name in ENDPOINT_VARIABLES if name in variables)
+    endpoint = next(name for name in tracing.ENDPOINT_VARIABLES if name in variables)
     if not _is_http_url(variables[endpoint]):
         return f"{endpoint} must be an http or https URL, such as http://collector:4318."
     protocol = _get_exporter_variable(variables, "PROTOCOL")
@@ -80,7 +75,7 @@ def _is_readable(path: str) -> bool:
 def _is_accepted_by_sdk(variables: Mapping[str, str]) -> bool:
     with _replace_variables(variables), _capture_sdk_warnings() as warnings:
         try:
-            provider = make_tracer_provider(variables)
+            provider = tracing.make_tracer_provider(variables)
         except Exception:  # noqa: BLE001 - The SDK raises many types, and its text can hold a secret.
             return False
         if provider is not None:

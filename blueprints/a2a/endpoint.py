@@ -15,19 +15,9 @@ from flask import Blueprint, Response, request
 
 from blueprints.a2a.call import A2ACall, serialize_error
 from blueprints.a2a.methods import METHODS
+from blueprints.api import json_rpc
 from blueprints.api.auth import PUBLISH_ACCESS, requires
 from blueprints.api.call import LATENCY_START_KEY
-from blueprints.api.json_rpc import (
-    ForeignOrigin,
-    InvalidRequest,
-    MethodNotFound,
-    RpcError,
-    check_origin,
-    get_id,
-    read_body,
-    read_message,
-    respond,
-)
 from blueprints.api.problems import UnsupportedMediaType
 from blueprints.api.protocol_auth import authenticate
 from blueprints.api.quotas import count_request
@@ -53,20 +43,22 @@ def serve_a2a(agent_id: str) -> Response:
     state = app_state()
     body: dict[str, Any] = {}
     try:
-        check_origin(request)
+        json_rpc.check_origin(request)
         if "Authorization" not in request.headers:
             # Do not ask a client to log in for an agent that it could not call afterwards.
             state.database.run(lambda session: find_agent(session, agent_id))
         call = authenticate(request, AgentProtocol.A2A)
         state.rate_limiter.acquire(call.principal.id)
         state.database.run(lambda session: open_channel(session, call.principal, agent_id))
-        body = read_body(call, _RAW_FIELDS)
-        message = read_message(body)
+        body = json_rpc.read_body(call, _RAW_FIELDS)
+        message = json_rpc.read_message(body)
         if message.id is None:
-            raise InvalidRequest("The request has no id. A2A has no notifications, so add one.")
+            raise json_rpc.InvalidRequest(
+                "The request has no id. A2A has no notifications, so add one."
+            )
         _check_version()
         if message.method not in METHODS:
-            raise MethodNotFound(
+            raise json_rpc.MethodNotFound(
                 f"The method {message.method[:100]!r} does not exist in A2A {VERSION}. To start a "
                 "task, use SendMessage."
             )
@@ -74,12 +66,14 @@ def serve_a2a(agent_id: str) -> Response:
             count_request(call.caller)
         return METHODS[message.method](A2ACall(state, call, agent_id, message))
     except UnsupportedMediaType as error:
-        return respond(None, 415, error=serialize_error(ContentTypeNotSupported(error.detail)))
+        return json_rpc.respond(
+            None, 415, error=serialize_error(ContentTypeNotSupported(error.detail))
+        )
     except A2AError as error:
-        return respond(get_id(body), 200, error=serialize_error(error))
-    except RpcError as error:
-        status = error.status if isinstance(error, ForeignOrigin) else 200
-        return respond(get_id(body), status, error=error.serialize())
+        return json_rpc.respond(json_rpc.get_id(body), 200, error=serialize_error(error))
+    except json_rpc.RpcError as error:
+        status = error.status if isinstance(error, json_rpc.ForeignOrigin) else 200
+        return json_rpc.respond(json_rpc.get_id(body), status, error=error.serialize())
 
 
 def _check_version() -> None:

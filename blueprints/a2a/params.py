@@ -9,21 +9,14 @@ from pydantic import BeforeValidator, Field, ValidationError
 
 from blueprints.api.fields import coerce_whole_float
 from blueprints.api.raw_json import RawJson
+from restante.a2a import models
 from restante.a2a.errors import InvalidParams
-from restante.a2a.models import (
-    CallerMessage,
-    Identifier,
-    ProtoModel,
-    StateField,
-    TaskState,
-    describe_error,
-)
 from restante.inbox.json_text import parse_exactly
 
 DEFAULT_PAGE_SIZE = 50
 MAX_PAGE_SIZE = 100
 
-ModelT = TypeVar("ModelT", bound=ProtoModel)
+ModelT = TypeVar("ModelT", bound=models.ProtoModel)
 
 
 def _read_integer(value: Any) -> Any:
@@ -51,7 +44,7 @@ def _read_exactly(value: Any) -> Any:
 HistoryLength = Annotated[int, Field(ge=0, lt=2**31), BeforeValidator(_read_integer)]
 
 
-class SendConfiguration(ProtoModel):
+class SendConfiguration(models.ProtoModel):
     """How the caller wants the response to a message."""
 
     return_immediately: bool = False
@@ -59,14 +52,14 @@ class SendConfiguration(ProtoModel):
     task_push_notification_config: Any = None
 
 
-class SendParams(ProtoModel):
+class SendParams(models.ProtoModel):
     """The parameters of SendMessage and SendStreamingMessage."""
 
-    message: Annotated[CallerMessage, BeforeValidator(_read_exactly)]
+    message: Annotated[models.CallerMessage, BeforeValidator(_read_exactly)]
     configuration: SendConfiguration = SendConfiguration()
 
 
-class TaskParams(ProtoModel):
+class TaskParams(models.ProtoModel):
     """The parameters of CancelTask and SubscribeToTask."""
 
     id: Annotated[str, Field(min_length=1)]
@@ -78,11 +71,11 @@ class GetTaskParams(TaskParams):
     history_length: HistoryLength | None = None
 
 
-class ListTasksParams(ProtoModel):
+class ListTasksParams(models.ProtoModel):
     """The parameters of ListTasks."""
 
-    context_id: Identifier = ""
-    status: StateField = TaskState.UNSPECIFIED
+    context_id: models.Identifier = ""
+    status: models.StateField = models.TaskState.UNSPECIFIED
     status_timestamp_after: Annotated[datetime, BeforeValidator(_read_timestamp)] | None = None
     page_size: Annotated[int, Field(ge=1, le=MAX_PAGE_SIZE), BeforeValidator(_read_integer)] = (
         DEFAULT_PAGE_SIZE
@@ -97,4 +90,4 @@ def read_params(model: type[ModelT], params: dict[str, Any]) -> ModelT:
     try:
         return model.model_validate(params)
     except ValidationError as error:
-        raise InvalidParams(describe_error(error, "params")) from None
+        raise InvalidParams(models.describe_error(error, "params")) from None

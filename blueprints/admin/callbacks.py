@@ -25,14 +25,9 @@ from blueprints.api.responses import NextPageToken, PageItems, ResponseModel
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed
 from restante.permissions.roles import Permission
 from restante.session import Session
+from restante.webhooks import callbacks as webhook_callbacks
 from restante.webhooks.approval import MAX_REASON_LENGTH, apply_decision
 from restante.webhooks.attempts import list_attempts
-from restante.webhooks.callbacks import (
-    CallbackTransition,
-    Status,
-    list_all_callbacks,
-    read_callback,
-)
 from restante_server.extensions import app_state
 
 router = Router(admin, tag="Webhook administration", changes=Affects.CALLBACKS)
@@ -73,8 +68,8 @@ def list_tenant_webhooks(
     session: Session, call: ApiRequest, query: CallbacksQuery
 ) -> TenantWebhookList:
     """Return a page of the callbacks of all agents in the tenant."""
-    status = None if query.status is None else Status(query.status)
-    page = list_all_callbacks(
+    status = None if query.status is None else webhook_callbacks.Status(query.status)
+    page = webhook_callbacks.list_all_callbacks(
         session, call.admin, limit=query.limit, token=query.page_token, status=status
     )
     return TenantWebhookList.of(page)
@@ -89,7 +84,7 @@ def list_tenant_webhooks(
 )
 def get_tenant_webhook(session: Session, call: ApiRequest, callback_id: str) -> TenantWebhook:
     """Return one callback with the result of its challenge."""
-    return TenantWebhook.of(read_callback(session, call.admin, callback_id))
+    return TenantWebhook.of(webhook_callbacks.read_callback(session, call.admin, callback_id))
 
 
 @attempts_endpoint(
@@ -136,7 +131,7 @@ def approve_webhook(
     call: ApiRequest, callback_id: str, body: WebhookDecisionRequest
 ) -> TenantWebhook:
     """Activate a callback that has passed its challenge."""
-    step = CallbackTransition.APPROVE
+    step = webhook_callbacks.CallbackTransition.APPROVE
     callback = app_state().challenger.activate(call.admin, callback_id, step, reason=body.reason)
     return TenantWebhook.of(callback)
 
@@ -155,7 +150,7 @@ def resume_webhook(
     call: ApiRequest, callback_id: str, body: WebhookDecisionRequest
 ) -> TenantWebhook:
     """Reactivate a suspended callback."""
-    step = CallbackTransition.RESUME
+    step = webhook_callbacks.CallbackTransition.RESUME
     callback = app_state().challenger.activate(call.admin, callback_id, step, reason=body.reason)
     return TenantWebhook.of(callback)
 
@@ -171,7 +166,7 @@ def reject_webhook(
     session: Session, call: ApiRequest, callback_id: str, body: WebhookDecisionRequest
 ) -> TenantWebhook:
     """Reject a callback, so that it receives nothing."""
-    step = CallbackTransition.REJECT
+    step = webhook_callbacks.CallbackTransition.REJECT
     callback = apply_decision(session, call.admin, callback_id, step, reason=body.reason)
     return TenantWebhook.of(callback)
 
@@ -187,6 +182,6 @@ def suspend_webhook(
     session: Session, call: ApiRequest, callback_id: str, body: WebhookDecisionRequest
 ) -> TenantWebhook:
     """Stop deliveries to a callback until it is resumed."""
-    step = CallbackTransition.SUSPEND
+    step = webhook_callbacks.CallbackTransition.SUSPEND
     callback = apply_decision(session, call.admin, callback_id, step, reason=body.reason)
     return TenantWebhook.of(callback)

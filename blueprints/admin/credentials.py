@@ -7,19 +7,11 @@ from typing import Any, Literal
 from pydantic import Field
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api import schemas
+from blueprints.api import responses, schemas
 from blueprints.api.call import Affects, ApiRequest
 from blueprints.api.endpoint import Router
 from blueprints.api.fields import ListQuery, RequestModel
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, reject_idempotency_key, run_once
-from blueprints.api.responses import (
-    NextPageToken,
-    OptionalText,
-    PageItems,
-    PublicId,
-    ResponseModel,
-    UtcTimestamp,
-)
 from restante.auth.credentials import (
     MAX_PUBLIC_KEYS,
     Credential,
@@ -50,15 +42,15 @@ class CreateCredentialRequest(RequestModel):
     )
 
 
-class ClientCredential(ResponseModel):
+class ClientCredential(responses.ResponseModel):
     """An active credential of an agent or a service."""
 
-    credential_id: PublicId
+    credential_id: responses.PublicId
     type: Literal["client_secret", "public_jwk", "device", "a2a_push"] = Field(
         validation_alias="kind"
     )
-    created_at: UtcTimestamp
-    expires_at: UtcTimestamp | None = Field(
+    created_at: responses.UtcTimestamp
+    expires_at: responses.UtcTimestamp | None = Field(
         description="When a device login or an A2A push token expires. Null for other types."
     )
     host: str | None = Field(
@@ -66,7 +58,7 @@ class ClientCredential(ResponseModel):
         "browser login redirected to."
     )
     public_jwk: dict[str, str] | None
-    description: OptionalText = Field(
+    description: responses.OptionalText = Field(
         default=None,
         description="The inbox and project that an A2A push token publishes to, or the MCP client "
         "of a browser login. A browser login has the type `device`.",
@@ -77,21 +69,21 @@ class CreateCredentialResponse(ClientCredential):
     """The new credential. A `client_secret` is returned only once."""
 
     client_id: str
-    client_secret: OptionalText = Field(default=None, validation_alias="secret")
+    client_secret: responses.OptionalText = Field(default=None, validation_alias="secret")
 
 
-class CredentialList(ResponseModel):
+class CredentialList(responses.ResponseModel):
     """A page of active credentials, oldest first."""
 
-    credentials: PageItems[ClientCredential]
-    next_page_token: NextPageToken
+    credentials: responses.PageItems[ClientCredential]
+    next_page_token: responses.NextPageToken
 
 
-class RevokeCredentialResponse(ResponseModel):
+class RevokeCredentialResponse(responses.ResponseModel):
     """The revoked credential, which can no longer be used to authenticate."""
 
     credential_id: str
-    revoked_at: UtcTimestamp
+    revoked_at: responses.UtcTimestamp
 
 
 _SECRET_EXAMPLE: dict[str, Any] = {

@@ -7,14 +7,8 @@ from typing import Annotated
 
 from pydantic import Field, model_validator
 
+from blueprints.admin import jobs
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.admin.jobs import (
-    DRY_RUN_DESCRIPTION,
-    DRY_RUN_EXAMPLE,
-    JOB_EXAMPLE,
-    Job,
-    start_or_preview_job,
-)
 from blueprints.api import schemas
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
@@ -114,7 +108,7 @@ _CANCEL_FIELDS = {
     "reason": _CANCEL_REASON,
     "removed": None,
     "later_settled": 0,
-    "total": JOB_EXAMPLE["matched"],
+    "total": jobs.JOB_EXAMPLE["matched"],
 }
 
 
@@ -130,17 +124,19 @@ _CANCEL_FIELDS = {
         "dry_run": {"filter": {"project": "main", "type": "build.finished"}, "dry_run": True},
     },
     response_examples={
-        "started": {**JOB_EXAMPLE, **_CANCEL_FIELDS},
-        "dry_run": {**DRY_RUN_EXAMPLE, **_CANCEL_FIELDS},
+        "started": {**jobs.JOB_EXAMPLE, **_CANCEL_FIELDS},
+        "dry_run": {**jobs.DRY_RUN_EXAMPLE, **_CANCEL_FIELDS},
     },
     status=202,
-    other_statuses={200: (DRY_RUN_DESCRIPTION, "dry_run")},
+    other_statuses={200: (jobs.DRY_RUN_DESCRIPTION, "dry_run")},
     problems=IDEMPOTENCY_PROBLEMS,
     idempotent=True,
     changes=Affects.QUARANTINE,
 )
-def cancel_events(session: Session, call: ApiRequest, body: BulkCancelRequest) -> ApiResponse[Job]:
+def cancel_events(
+    session: Session, call: ApiRequest, body: BulkCancelRequest
+) -> ApiResponse[jobs.Job]:
     """Start a job that cancels pending and scheduled events."""
     chosen = WaitingFilter(**body.filter.model_dump())
     request = TriageRequest(action=TriageAction.CANCEL, chosen=chosen, reason=body.reason or "")
-    return start_or_preview_job(session, call, request, dry_run=body.dry_run)
+    return jobs.start_or_preview_job(session, call, request, dry_run=body.dry_run)

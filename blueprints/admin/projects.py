@@ -12,15 +12,7 @@ from blueprints.api.endpoint import Router
 from blueprints.api.fields import JSON_INT, AgentAddress, ListQuery, RequestModel, Slug
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
 from blueprints.api.responses import NextPageToken, PageItems, PublicId, ResponseModel, UtcTimestamp
-from restante.accounts.projects import (
-    MAX_HOPS,
-    MAX_KEEP_PAYLOAD_SECONDS,
-    MAX_UNREAD_SECONDS,
-    OPERATORS,
-    add_project,
-    change_project,
-    read_project,
-)
+from restante.accounts import projects as tenant_projects
 from restante.accounts.projects import list_projects as load_projects
 from restante.errors import RecipientRefused
 from restante.permissions.principal import DEFAULT_MAX_HOPS
@@ -58,23 +50,23 @@ class UpdateProjectRequest(RequestModel):
         "`skip`, the next event can be claimed. With `hold`, later events wait until the "
         "quarantined event is redriven or discarded.",
     )
-    unread_after_seconds: Annotated[int, Field(ge=1, le=MAX_UNREAD_SECONDS), JSON_INT] | None = (
-        Field(
-            default=None,
-            description="Escalate a pending event that is neither read nor claimed within this many "
-            "seconds. Null turns escalation off.",
-        )
+    unread_after_seconds: (
+        Annotated[int, Field(ge=1, le=tenant_projects.MAX_UNREAD_SECONDS), JSON_INT] | None
+    ) = Field(
+        default=None,
+        description="Escalate a pending event that is neither read nor claimed within this many "
+        "seconds. Null turns escalation off.",
     )
     unread_escalate_to: AgentAddress = Field(
-        default=OPERATORS,
+        default=tenant_projects.OPERATORS,
         description="The recipient of escalations: an agent's name or ID, or `operators`.",
     )
-    max_hops: Annotated[int, Field(ge=1, le=MAX_HOPS), JSON_INT] = Field(
+    max_hops: Annotated[int, Field(ge=1, le=tenant_projects.MAX_HOPS), JSON_INT] = Field(
         default=DEFAULT_MAX_HOPS, description=_MAX_HOPS_DESCRIPTION
     )
-    keep_payload_seconds: Annotated[int, Field(ge=0, le=MAX_KEEP_PAYLOAD_SECONDS), JSON_INT] = (
-        Field(default=0, description=_KEEP_PAYLOAD_DESCRIPTION)
-    )
+    keep_payload_seconds: Annotated[
+        int, Field(ge=0, le=tenant_projects.MAX_KEEP_PAYLOAD_SECONDS), JSON_INT
+    ] = Field(default=0, description=_KEEP_PAYLOAD_DESCRIPTION)
 
 
 class Project(ResponseModel):
@@ -110,7 +102,7 @@ PROJECT_EXAMPLE: dict[str, Any] = {
     "slug": "main",
     "on_quarantine": "skip",
     "unread_after_seconds": None,
-    "unread_escalate_to": OPERATORS,
+    "unread_escalate_to": tenant_projects.OPERATORS,
     "max_hops": DEFAULT_MAX_HOPS,
     "keep_payload_seconds": 0,
     "created_at": "2031-05-01T09:30:00.125000Z",
@@ -131,8 +123,10 @@ PROJECT_EXAMPLE: dict[str, Any] = {
 )
 def create_project(session: Session, call: ApiRequest, body: CreateProjectRequest) -> Project:
     """Create a project."""
-    slug = run_once(session, call, lambda: add_project(session, call.admin, body.slug).slug)
-    return Project.of(read_project(session, call.admin, slug))
+    slug = run_once(
+        session, call, lambda: tenant_projects.add_project(session, call.admin, body.slug).slug
+    )
+    return Project.of(tenant_projects.read_project(session, call.admin, slug))
 
 
 @router.get(
@@ -160,7 +154,10 @@ def list_projects(session: Session, call: ApiRequest, query: ListQuery) -> Proje
     "lost its grant or does not read the escalation.",
     examples={
         "hold": {"on_quarantine": "hold"},
-        "escalate to operators": {"unread_after_seconds": 3600, "unread_escalate_to": OPERATORS},
+        "escalate to operators": {
+            "unread_after_seconds": 3600,
+            "unread_escalate_to": tenant_projects.OPERATORS,
+        },
         "escalate to an agent": {
             "unread_after_seconds": 900,
             "unread_escalate_to": "agt_0198c5a1f3dc7a19a1b3c5d7e9f01234",
@@ -176,4 +173,4 @@ def update_project(
 ) -> Project:
     """Update a project's settings."""
     changes = body.model_dump(exclude_unset=True)
-    return Project.of(change_project(session, call.admin, slug, changes))
+    return Project.of(tenant_projects.change_project(session, call.admin, slug, changes))

@@ -12,30 +12,12 @@ from orjson import Fragment
 from pydantic import BaseModel, Field, model_validator
 from pydantic_core import PydanticCustomError
 
+from blueprints.admin import jobs
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.admin.jobs import (
-    DRY_RUN_DESCRIPTION,
-    DRY_RUN_EXAMPLE,
-    JOB_EXAMPLE,
-    PATCH_DRY_RUN_EXAMPLE,
-    Job,
-    start_or_preview_job,
-)
-from blueprints.api import schemas
+from blueprints.api import fields, schemas
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
-from blueprints.api.fields import (
-    JSON_FLOAT,
-    AgentAddress,
-    IdText,
-    ListQuery,
-    Payload,
-    Reason,
-    RequestModel,
-    Slug,
-    Timestamp,
-)
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS
 from blueprints.api.parsing import RAW_FIELDS, check_payload_size
 from blueprints.api.responses import EventId, NextPageToken, ResponseModel, UtcTimestamp
@@ -66,10 +48,10 @@ class QuarantineFilterFields(BaseModel):
     failure_signature: Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")] | None = Field(
         default=None, description="Filter by the `failure_signature` of a failure group."
     )
-    recipient_id: AgentAddress | None = Field(
+    recipient_id: fields.AgentAddress | None = Field(
         default=None, description="Filter by agent name or ID."
     )
-    project: Slug | None = Field(default=None, description="Filter by project slug.")
+    project: fields.Slug | None = Field(default=None, description="Filter by project slug.")
     code: Annotated[str, Field(min_length=1, max_length=128)] | None = Field(
         None, description="Filter by the `code` of the last error."
     )
@@ -77,10 +59,10 @@ class QuarantineFilterFields(BaseModel):
         None,
         description="Filter by reason: `attempts_exhausted`, `release_loop`, `rejected` or `loop`.",
     )
-    since: Timestamp | None = Field(
+    since: fields.Timestamp | None = Field(
         None, description="Select events that were quarantined at this time or later (RFC 3339)."
     )
-    until: Timestamp | None = Field(
+    until: fields.Timestamp | None = Field(
         None, description="Select events that were quarantined before this time (RFC 3339)."
     )
 
@@ -104,7 +86,7 @@ class QuarantineFilterFields(BaseModel):
         )
 
 
-class QuarantineQuery(QuarantineFilterFields, ListQuery):
+class QuarantineQuery(QuarantineFilterFields, fields.ListQuery):
     """The query parameters that select a page of quarantined events."""
 
 
@@ -208,27 +190,29 @@ def _serialize_group(group: FailureCause) -> dict[str, Any]:
     return FailureGroup.of(group, count=min(group.count, COUNT_CAP)).to_dict()
 
 
-class QuarantineFilter(QuarantineFilterFields, RequestModel):
+class QuarantineFilter(QuarantineFilterFields, fields.RequestModel):
     """A filter. An event must match all given fields, and `{}` matches every event now in quarantine."""
 
 
-class Amendment(RequestModel):
+class Amendment(fields.RequestModel):
     """The payload of the corrected event."""
 
-    payload: Payload = Field(description="The JSON object that replaces the original payload.")
+    payload: fields.Payload = Field(
+        description="The JSON object that replaces the original payload."
+    )
 
 
-class TriageFields(RequestModel):
+class TriageFields(fields.RequestModel):
     """The events to act on, and the reason. A dry run needs no reason."""
 
     filter: QuarantineFilter | None = Field(
         default=None,
         description="Selects events by their attributes. Provide either this or `event_ids`.",
     )
-    event_ids: Annotated[list[IdText], Field(min_length=1, max_length=MAX_EVENT_IDS)] | None = (
-        Field(default=None, description="The IDs of the events. Provide either this or `filter`.")
-    )
-    reason: Reason | None = Field(
+    event_ids: (
+        Annotated[list[fields.IdText], Field(min_length=1, max_length=MAX_EVENT_IDS)] | None
+    ) = Field(default=None, description="The IDs of the events. Provide either this or `filter`.")
+    reason: fields.Reason | None = Field(
         None,
         description="The reason, which is recorded with each event. Required unless `dry_run` is "
         "true.",
@@ -239,9 +223,9 @@ class TriageFields(RequestModel):
         description="Also redrive events that might run twice or in the wrong order. A dry run "
         "counts them in `later_settled` and `beyond_dedup_horizon`.",
     )
-    stagger_seconds: Annotated[float, Field(ge=0, le=3600, allow_inf_nan=False), JSON_FLOAT] = (
-        Field(default=0.0, description="The pause between events, in seconds.")
-    )
+    stagger_seconds: Annotated[
+        float, Field(ge=0, le=3600, allow_inf_nan=False), fields.JSON_FLOAT
+    ] = Field(default=0.0, description="The pause between events, in seconds.")
 
     @model_validator(mode="after")
     def _validate_required_fields(self) -> TriageFields:
@@ -284,7 +268,7 @@ class RedriveRequest(TriageFields):
         "`corrects` field is the ID of the original. Requires exactly one ID in `event_ids`.",
     )
 
-    merge_patch: Payload | None = Field(
+    merge_patch: fields.Payload | None = Field(
         None,
         description="A JSON Merge Patch (RFC 7396) for the payloads. Each event is discarded and "
         "replaced by a patched copy, whose `corrects` field is the ID of the original. Events "
@@ -313,17 +297,17 @@ class RedriveRequest(TriageFields):
 
 TRIAGE_EXAMPLE: dict[str, Any] = {
     "filter": {"failure_signature": GROUP_EXAMPLE["failure_signature"]},
-    "reason": JOB_EXAMPLE["reason"],
+    "reason": jobs.JOB_EXAMPLE["reason"],
 }
 REDRIVE_JOB_EXAMPLES = {
-    "started": JOB_EXAMPLE,
-    "dry_run": DRY_RUN_EXAMPLE,
-    "merge_patch_dry_run": PATCH_DRY_RUN_EXAMPLE,
+    "started": jobs.JOB_EXAMPLE,
+    "dry_run": jobs.DRY_RUN_EXAMPLE,
+    "merge_patch_dry_run": jobs.PATCH_DRY_RUN_EXAMPLE,
 }
 _DISCARD_FIELDS = {"action": "discard", "reason": "These builds are obsolete.", "removed": None}
 DISCARD_JOB_EXAMPLES = {
-    "started": {**JOB_EXAMPLE, **_DISCARD_FIELDS},
-    "dry_run": {**DRY_RUN_EXAMPLE, **_DISCARD_FIELDS},
+    "started": {**jobs.JOB_EXAMPLE, **_DISCARD_FIELDS},
+    "dry_run": {**jobs.DRY_RUN_EXAMPLE, **_DISCARD_FIELDS},
 }
 TRIAGE_PROBLEMS = (*IDEMPOTENCY_PROBLEMS, PayloadTooLarge)
 
@@ -341,19 +325,21 @@ TRIAGE_PROBLEMS = (*IDEMPOTENCY_PROBLEMS, PayloadTooLarge)
         "canary": {**TRIAGE_EXAMPLE, "canary": True, "stagger_seconds": 0.05},
         "amend": {
             "event_ids": [schemas.EVENT_ID],
-            "reason": JOB_EXAMPLE["reason"],
+            "reason": jobs.JOB_EXAMPLE["reason"],
             "amend": {"payload": {"type": "build.finished", "currency": "EUR"}},
         },
         "merge_patch": {**TRIAGE_EXAMPLE, "merge_patch": {"currency": "EUR", "price": None}},
     },
     response_examples=REDRIVE_JOB_EXAMPLES,
     status=202,
-    other_statuses={200: (DRY_RUN_DESCRIPTION, "dry_run", "merge_patch_dry_run")},
+    other_statuses={200: (jobs.DRY_RUN_DESCRIPTION, "dry_run", "merge_patch_dry_run")},
     problems=TRIAGE_PROBLEMS,
     idempotent=True,
     body_limit=BodyLimit.BATCH,
 )
-def redrive_events(session: Session, call: ApiRequest, body: RedriveRequest) -> ApiResponse[Job]:
+def redrive_events(
+    session: Session, call: ApiRequest, body: RedriveRequest
+) -> ApiResponse[jobs.Job]:
     """Start a job that returns events to their inboxes or publishes corrected copies."""
     action, options = TriageAction.REDRIVE, dict[str, Any](canary=body.canary)
     if body.amend is not None:
@@ -368,7 +354,7 @@ def redrive_events(session: Session, call: ApiRequest, body: RedriveRequest) -> 
                 f"has the field {name[:64]!r} twice in one object. Send each field once.",
             )
     job_request = body.to_job_request(session, action, call.principal, **options)
-    return start_or_preview_job(session, call, job_request, dry_run=body.dry_run)
+    return jobs.start_or_preview_job(session, call, job_request, dry_run=body.dry_run)
 
 
 @router.post(
@@ -383,12 +369,14 @@ def redrive_events(session: Session, call: ApiRequest, body: RedriveRequest) -> 
     },
     response_examples=DISCARD_JOB_EXAMPLES,
     status=202,
-    other_statuses={200: (DRY_RUN_DESCRIPTION, "dry_run")},
+    other_statuses={200: (jobs.DRY_RUN_DESCRIPTION, "dry_run")},
     problems=TRIAGE_PROBLEMS,
     idempotent=True,
     body_limit=BodyLimit.BATCH,
 )
-def discard_events(session: Session, call: ApiRequest, body: DiscardRequest) -> ApiResponse[Job]:
+def discard_events(
+    session: Session, call: ApiRequest, body: DiscardRequest
+) -> ApiResponse[jobs.Job]:
     """Start a job that cancels quarantined events."""
     job_request = body.to_job_request(session, TriageAction.DISCARD, call.principal)
-    return start_or_preview_job(session, call, job_request, dry_run=body.dry_run)
+    return jobs.start_or_preview_job(session, call, job_request, dry_run=body.dry_run)

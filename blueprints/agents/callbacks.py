@@ -41,13 +41,6 @@ from restante.webhooks.callbacks import (
     list_agent_callbacks,
 )
 from restante.webhooks.challenger import RegistrationKey
-from restante.webhooks.registration import (
-    DEFAULT_IN_FLIGHT,
-    MAX_IN_FLIGHT,
-    CallbackConfig,
-    check_callback_url,
-    describe_url_error,
-)
 from restante_server.extensions import app_state
 
 router = Router(agents, tag="Webhooks", changes=Affects.CALLBACKS)
@@ -56,7 +49,7 @@ router = Router(agents, tag="Webhooks", changes=Affects.CALLBACKS)
 ACCESS = own_agent(ScopeAction.CALLBACK)
 MAX_PROJECTS = 50
 Projects = Annotated[list[Slug], Field(min_length=1, max_length=MAX_PROJECTS)]
-MaxInFlight = Annotated[int, Field(ge=1, le=MAX_IN_FLIGHT), JSON_INT]
+MaxInFlight = Annotated[int, Field(ge=1, le=registration.MAX_IN_FLIGHT), JSON_INT]
 CHALLENGE_PROBLEMS = (CallbackRefused, ChallengeFailed, CallbackConflict)
 
 
@@ -86,7 +79,7 @@ class CreateWebhookRequest(RequestModel):
     max_in_flight: MaxInFlight | None = Field(
         default=None,
         description="The maximum number of deliveries in progress at once. Defaults to "
-        f"{DEFAULT_IN_FLIGHT}.",
+        f"{registration.DEFAULT_IN_FLIGHT}.",
     )
 
 
@@ -117,7 +110,7 @@ def check_webhook_url(
     session: Session, call: ApiRequest, body: CheckWebhookUrlRequest
 ) -> CheckWebhookUrlResponse:
     """Check a callback URL without resolving or calling it."""
-    check_callback_url(body.url, app_state().challenger.policy)
+    registration.check_callback_url(body.url, app_state().challenger.policy)
     return CheckWebhookUrlResponse(allowed=True)
 
 
@@ -156,11 +149,11 @@ def create_webhook(call: ApiRequest, body: CreateWebhookRequest) -> Webhook:
     """Register a callback and send its verification challenge."""
     challenger = app_state().challenger
     projects = _authorize_projects(call, body.projects)
-    config = CallbackConfig(
+    config = registration.CallbackConfig(
         _check_url_and_audit(call, body.url),
         CallbackMode(body.mode),
         projects,
-        body.max_in_flight or DEFAULT_IN_FLIGHT,
+        body.max_in_flight or registration.DEFAULT_IN_FLIGHT,
     )
     header_value = idempotency_key(call.http_request)
     key = None if header_value is None else RegistrationKey(header_value, hash_request(call))
@@ -224,10 +217,10 @@ def _check_url_and_audit(call: ApiRequest, url: str) -> Target:
     """
     state = app_state()
     try:
-        return check_callback_url(url, state.challenger.policy)
+        return registration.check_callback_url(url, state.challenger.policy)
     except CallbackRefused as error:
         caller_id = call.principal.public_id
-        reason, route = describe_url_error(error), describe_route(call.http_request)
+        reason, route = registration.describe_url_error(error), describe_route(call.http_request)
         action = Action.CALLBACK_REGISTER
         state.denials.record(DeniedRequest(call.audit, caller_id, route, reason, action))
         raise
@@ -319,9 +312,9 @@ def update_webhook(call: ApiRequest, callback_id: str, body: UpdateWebhookReques
     target = None if body.url is None else _check_url_and_audit(call, body.url)
     policy = app_state().challenger.policy
 
-    def apply_changes(current: Callback) -> CallbackConfig:
-        return CallbackConfig(
-            target or check_callback_url(current.url, policy),
+    def apply_changes(current: Callback) -> registration.CallbackConfig:
+        return registration.CallbackConfig(
+            target or registration.check_callback_url(current.url, policy),
             current.mode if body.mode is None else CallbackMode(body.mode),
             projects if "projects" in body.model_fields_set else current.projects,
             current.max_in_flight if body.max_in_flight is None else body.max_in_flight,

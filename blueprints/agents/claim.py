@@ -17,26 +17,12 @@ from pydantic import Field
 
 from blueprints.agents.blueprint import agents, resolve_projects
 from blueprints.agents.settle import SettleRequest, SettleResult, settle_then_claim
-from blueprints.api import schemas
+from blueprints.api import fields, schemas
 from blueprints.api.auth import own_agent
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse, Settled
 from blueprints.api.cloud_events import prefers_cloud_events
 from blueprints.api.endpoint import Router
-from blueprints.api.fields import (
-    Consumer,
-    Cursor,
-    Epoch,
-    LeaseSeconds,
-    Limit,
-    PageToken,
-    PrintableText,
-    QueryLimit,
-    QueryModel,
-    RequestModel,
-    Slug,
-    WaitSeconds,
-)
 from blueprints.api.parsing import traceparent
 from blueprints.api.responses import NextPageToken, ResponseModel, UtcTimestamp
 from blueprints.api.schemas import ClaimedEvent
@@ -64,7 +50,7 @@ _SETTLEMENT_FIELDS = frozenset(SettleRequest.model_fields)
 class ClaimRequest(SettleRequest):
     """A request to claim events, optionally after settling earlier ones."""
 
-    limit: Limit = 10
+    limit: fields.Limit = 10
     prefetch: int = Field(
         default=0,
         ge=0,
@@ -75,32 +61,32 @@ class ClaimRequest(SettleRequest):
         "if the agent has `max_claims_per_hour`, or if one of the first `limit` events is being "
         "retried or is on its last attempt.",
     )
-    lease_seconds: LeaseSeconds | None = Field(
+    lease_seconds: fields.LeaseSeconds | None = Field(
         default=None,
         description="The length of the lease, in seconds. The default is 60, unless the server "
         "is configured otherwise.",
     )
-    consumer: Consumer | None = Field(
+    consumer: fields.Consumer | None = Field(
         default=None,
         description="A name for the process that holds the leases. Use it to list or release "
         "that process's claims.",
     )
-    claim_id: Annotated[PrintableText, Field(min_length=16, max_length=64)] | None = Field(
+    claim_id: Annotated[fields.PrintableText, Field(min_length=16, max_length=64)] | None = Field(
         default=None,
         description="An idempotency key. Use a new value for each claim, and reuse it only to "
         "retry that claim.",
     )
-    projects: Annotated[list[Slug], Field(min_length=1, max_length=50)] | None = Field(
+    projects: Annotated[list[fields.Slug], Field(min_length=1, max_length=50)] | None = Field(
         default=None,
         description="The projects to claim from. Defaults to all projects that the token covers.",
     )
-    wait_seconds: WaitSeconds = 0
-    after_cursor: Cursor | None = Field(
+    wait_seconds: fields.WaitSeconds = 0
+    after_cursor: fields.Cursor | None = Field(
         default=None,
         description="The agent's saved cursor. It does not filter events. The server returns 410 "
         "if the cursor has expired.",
     )
-    epoch: Epoch = None
+    epoch: fields.Epoch = None
 
 
 class ClaimResponse(ResponseModel):
@@ -134,14 +120,14 @@ class ClaimResponse(ResponseModel):
     )
 
 
-class ClaimListQuery(QueryModel):
+class ClaimListQuery(fields.QueryModel):
     """The query parameters that select a page of live claims."""
 
-    consumer: Consumer | None = Field(
+    consumer: fields.Consumer | None = Field(
         default=None, description="Return only this consumer's claims."
     )
-    limit: QueryLimit = 1000
-    page_token: PageToken | None = None
+    limit: fields.QueryLimit = 1000
+    page_token: fields.PageToken | None = None
 
 
 class ClaimList(ResponseModel):
@@ -151,10 +137,12 @@ class ClaimList(ResponseModel):
     next_page_token: NextPageToken
 
 
-class ReleaseClaimsRequest(RequestModel):
+class ReleaseClaimsRequest(fields.RequestModel):
     """The consumer whose claims to release."""
 
-    consumer: Consumer = Field(description="The `consumer` name that was sent with the claims.")
+    consumer: fields.Consumer = Field(
+        description="The `consumer` name that was sent with the claims."
+    )
 
 
 class ReleaseClaimsResponse(ResponseModel):

@@ -8,47 +8,17 @@ from pydantic import Field, WithJsonSchema
 
 from blueprints.agents.blueprint import agents, resolve_projects
 from blueprints.agents.read import QueryProjects
-from blueprints.api import schemas
+from blueprints.api import fields, schemas
 from blueprints.api.auth import Access, own_agent
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import NO_STORE, REVALIDATE_HEADERS, Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
-from blueprints.api.fields import (
-    MAX_INT64,
-    QUERY_INT,
-    QueryLimit,
-    QueryModel,
-    RawObject,
-    RawValue,
-    RequestModel,
-)
 from blueprints.api.parsing import RAW_FIELDS, read_precondition
 from blueprints.api.responses import ResponseModel, UtcTimestamp
+from restante import errors
 from restante.accounts.names import resolve_agent_id
-from restante.coordination.memory import (
-    MAX_VALUE_BYTES,
-    Delete,
-    KeyWrite,
-    Merge,
-    Put,
-    StoredEntry,
-    check_key,
-    may_read,
-    read_entry,
-    require_writable_project,
-    write_action,
-    write_one,
-)
+from restante.coordination import memory
 from restante.coordination.memory_changes import read_changes
-from restante.errors import (
-    CursorGone,
-    InboxFull,
-    InsufficientScope,
-    PayloadTooLarge,
-    RecipientRefused,
-    TooManyKeys,
-    VersionConflict,
-)
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.session import Session
@@ -62,9 +32,9 @@ class WriterAccess(Access):
 
     def authorize(self, principal: Principal, path: dict[str, str]) -> None:
         """Raise InsufficientScope if the caller has the required action in no project."""
-        action = write_action(principal, decode_id(Prefix.AGENT, path["agent_id"]))
+        action = memory.write_action(principal, decode_id(Prefix.AGENT, path["agent_id"]))
         if not principal.has(TenantScope.MEMORY_WRITE) and not principal.allowed_projects(action):
-            raise InsufficientScope(f"agent:{path['project']}:{action}")
+            raise errors.InsufficientScope(f"agent:{path['project']}:{action}")
 
 
 WRITE_ACCESS = WriterAccess(
@@ -73,17 +43,17 @@ WRITE_ACCESS = WriterAccess(
 _KEY_RULE = "/memory/<project>/<key:key>"
 
 Value = Annotated[
-    RawValue,
+    fields.RawValue,
     WithJsonSchema(
         {
-            "description": f"Any JSON value, including null, of up to {MAX_VALUE_BYTES // 1024} "
+            "description": f"Any JSON value, including null, of up to {memory.MAX_VALUE_BYTES // 1024} "
             "KiB. It is stored byte for byte.",
         }
     ),
 ]
 
 
-class SetMemoryRequest(RequestModel):
+class SetMemoryRequest(fields.RequestModel):
     """The key's new value."""
 
     raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"value"}
@@ -91,13 +61,13 @@ class SetMemoryRequest(RequestModel):
     value: Value
 
 
-class MergeMemoryRequest(RequestModel):
+class MergeMemoryRequest(fields.RequestModel):
     """A patch to merge into the key's value."""
 
     raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"merge"}
 
     merge: Annotated[
-        RawObject,
+        fields.RawObject,
         WithJsonSchema(
             {
                 "type": "object",
@@ -108,7 +78,7 @@ class MergeMemoryRequest(RequestModel):
     ]
 
 
-class NotifyQuery(QueryModel):
+class NotifyQuery(fields.QueryModel):
     """Whether the agent gets an event for its own write. Writes by other callers always send one."""
 
     notify: Literal["true", "false"] = Field(
@@ -118,15 +88,19 @@ class NotifyQuery(QueryModel):
     )
 
 
-class ChangesQuery(QueryModel):
+class ChangesQuery(fields.QueryModel):
     """The query parameters that select a page of memory changes."""
 
-    after_revision: Annotated[int | None, Field(ge=0, le=MAX_INT64), QUERY_INT] = Field(
-        default=None,
-        description="The `memory_revision` of the previous page or of the agent's state. Omit it "
-        "to start at the oldest retained change.",
+    after_revision: Annotated[int | None, Field(ge=0, le=fields.MAX_INT64), fields.QUERY_INT] = (
+        Field(
+            default=None,
+            description="The `memory_revision` of the previous page or of the agent's state. Omit it "
+            "to start at the oldest retained change.",
+        )
     )
-    limit: QueryLimit = Field(default=10, description="The maximum number of keys to return.")
+    limit: fields.QueryLimit = Field(
+        default=10, description="The maximum number of keys to return."
+    )
     projects: QueryProjects = None
 
 
@@ -187,25 +161,34 @@ _WRITE_DESCRIPTION = (
     "An agent needs the `memory` scope to write its own memory. Other callers need `peer_memory` "
     "or `tenant:memory:write`, and their writes send the agent a `memory_update` event."
 )
-_WRITE_PROBLEMS = (VersionConflict, RecipientRefused, PayloadTooLarge, TooManyKeys, InboxFull)
+_WRITE_PROBLEMS = (
+    errors.VersionConflict,
+    errors.RecipientRefused,
+    errors.PayloadTooLarge,
+    errors.TooManyKeys,
+    errors.InboxFull,
+)
 
 
 def _apply_change(
-    session: Session, call: ApiRequest, query: NotifyQuery, change: Put | Merge | Delete
+    session: Session,
+    call: ApiRequest,
+    query: NotifyQuery,
+    change: memory.Put | memory.Merge | memory.Delete,
 ) -> ApiResponse[MemoryWriteResponse]:
     """Apply a change to the key that the path names."""
     writer, key = call.principal, call.path["key"]
     agent_id = resolve_agent_id(session, writer.tenant_id, call.path["agent_id"])
-    project = require_writable_project(writer, agent_id, call.path["project"])
-    check_key(key, "key")
+    project = memory.require_writable_project(writer, agent_id, call.path["project"])
+    memory.check_key(key, "key")
     expect = read_precondition(call.http_request)
-    write = KeyWrite(project=project, key=key, change=change, expect=expect)
-    written = write_one(session, writer, agent_id, write, notify=query.notify == "true")
-    return _entry_response(written, NO_STORE, with_value=may_read(writer, agent_id, project))
+    write = memory.KeyWrite(project=project, key=key, change=change, expect=expect)
+    written = memory.write_one(session, writer, agent_id, write, notify=query.notify == "true")
+    return _entry_response(written, NO_STORE, with_value=memory.may_read(writer, agent_id, project))
 
 
 def _entry_response(
-    entry: StoredEntry, headers: dict[str, str], *, with_value: bool = True
+    entry: memory.StoredEntry, headers: dict[str, str], *, with_value: bool = True
 ) -> ApiResponse[Any]:
     content = entry.to_dict() if with_value else entry.to_summary_dict()
     return ApiResponse(content, 200, {"ETag": f'"{entry.version}"', **headers})
@@ -228,7 +211,7 @@ def set_memory_key(
     session: Session, call: ApiRequest, query: NotifyQuery, body: SetMemoryRequest
 ) -> ApiResponse[MemoryWriteResponse]:
     """Set a key's value."""
-    return _apply_change(session, call, query, Put(body.value.text))
+    return _apply_change(session, call, query, memory.Put(body.value.text))
 
 
 @router.patch(
@@ -249,7 +232,7 @@ def merge_memory_key(
     session: Session, call: ApiRequest, query: NotifyQuery, body: MergeMemoryRequest
 ) -> ApiResponse[MemoryWriteResponse]:
     """Apply a JSON Merge Patch (RFC 7396) to a key's value."""
-    return _apply_change(session, call, query, Merge(body.merge.text))
+    return _apply_change(session, call, query, memory.Merge(body.merge.text))
 
 
 @router.delete(
@@ -267,7 +250,7 @@ def delete_memory_key(
     session: Session, call: ApiRequest, query: NotifyQuery
 ) -> ApiResponse[MemoryWriteResponse]:
     """Delete a key, leaving a tombstone."""
-    return _apply_change(session, call, query, Delete())
+    return _apply_change(session, call, query, memory.Delete())
 
 
 @router.get(
@@ -283,7 +266,7 @@ def get_memory_key(
     session: Session, call: ApiRequest, project: str, key: str
 ) -> ApiResponse[MemoryEntry]:
     """Return one key, or 304 if its version matches `If-None-Match`."""
-    entry = read_entry(session, call.principal, project, key)
+    entry = memory.read_entry(session, call.principal, project, key)
     response = _entry_response(entry, REVALIDATE_HEADERS)
     if_none_match = call.http_request.environ.get("HTTP_IF_NONE_MATCH", "")
     if response.headers["ETag"] in if_none_match or if_none_match.strip() == "*":
@@ -304,7 +287,7 @@ def get_memory_key(
             "has_more": False,
         }
     },
-    problems=(CursorGone,),
+    problems=(errors.CursorGone,),
 )
 def list_memory_changes(
     session: Session, call: ApiRequest, query: ChangesQuery

@@ -13,19 +13,10 @@ from pydantic import BeforeValidator, Field, WithJsonSchema
 from pydantic_core import PydanticCustomError
 
 from blueprints.agents.blueprint import agents, resolve_projects
-from blueprints.api import schemas
+from blueprints.api import fields, schemas
 from blueprints.api.auth import own_agent
 from blueprints.api.call import REVALIDATE_HEADERS, Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
-from blueprints.api.fields import (
-    Cursor,
-    Epoch,
-    QueryCursor,
-    QueryLimit,
-    QueryModel,
-    QueryWait,
-    RequestModel,
-)
 from blueprints.api.parsing import parse_id
 from blueprints.api.responses import ResponseModel, UtcTimestamp
 from blueprints.api.schemas import Event, LastError, LastProgress, StoredResult
@@ -65,24 +56,24 @@ QueryProjects = Annotated[
 ]
 
 
-class InboxQuery(QueryModel):
+class InboxQuery(fields.QueryModel):
     """The query parameters that select a page of events."""
 
-    after_cursor: QueryCursor | None = Field(
+    after_cursor: fields.QueryCursor | None = Field(
         default=None,
         description="The `next_cursor` of the previous page. Omit it to start at the oldest "
         "retained event.",
     )
-    limit: QueryLimit = 10
+    limit: fields.QueryLimit = 10
     projects: QueryProjects = None
     status: Literal["open"] | None = Field(
         default=None, description="Set to `open` to omit events that have reached a final status."
     )
-    wait_seconds: QueryWait = 0
-    epoch: Epoch = None
+    wait_seconds: fields.QueryWait = 0
+    epoch: fields.Epoch = None
 
 
-class StatsQuery(QueryModel):
+class StatsQuery(fields.QueryModel):
     """The projects whose events are counted."""
 
     projects: QueryProjects = None
@@ -106,13 +97,13 @@ class InboxPage(ResponseModel):
     next_poll_ms: int = Field(description="How long to wait before the next poll, in milliseconds.")
 
 
-class CommitRequest(RequestModel):
+class CommitRequest(fields.RequestModel):
     """The cursor up to which the reader has processed all events."""
 
-    through_cursor: Cursor = Field(
+    through_cursor: fields.Cursor = Field(
         description="The sequence number of the last event that you processed."
     )
-    epoch: Epoch = None
+    epoch: fields.Epoch = None
 
 
 class CommitResponse(ResponseModel):

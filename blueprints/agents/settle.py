@@ -21,20 +21,12 @@ from pydantic import AfterValidator, Field, WithJsonSchema, model_validator
 from pydantic_core import PydanticCustomError
 
 from blueprints.agents.blueprint import agents
+from blueprints.api import fields as api_fields
 from blueprints.api import schemas
 from blueprints.api.auth import own_agent
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router, grouped
-from blueprints.api.fields import (
-    Generation,
-    IdText,
-    LeaseSeconds,
-    RawObject,
-    RawValue,
-    RequestModel,
-    Seconds,
-)
 from blueprints.api.parsing import parse_id
 from blueprints.api.problems import serialize_problem
 from blueprints.api.raw_json import RawJson
@@ -72,11 +64,11 @@ def _max_bytes(limit: int) -> AfterValidator:
 
 
 Result = Annotated[
-    RawValue,
+    api_fields.RawValue,
     WithJsonSchema({"description": "Any JSON value, which is stored byte for byte."}),
 ]
 Progress = Annotated[
-    RawObject,
+    api_fields.RawObject,
     _max_bytes(PROGRESS_BYTES),
     WithJsonSchema(
         {"type": "object", "description": f"A JSON object of up to {PROGRESS_BYTES} bytes."}
@@ -84,7 +76,7 @@ Progress = Annotated[
 ]
 
 
-class AttemptError(RequestModel):
+class AttemptError(api_fields.RequestModel):
     """The error that caused an attempt to fail."""
 
     code: Annotated[str, Field(min_length=1, max_length=128)] = Field(
@@ -101,10 +93,10 @@ class AttemptError(RequestModel):
     )
 
 
-class AckRequest(RequestModel):
+class AckRequest(api_fields.RequestModel):
     """A request to complete a claimed event, with an optional result."""
 
-    claim_generation: Generation
+    claim_generation: api_fields.Generation
     result: Result | None = Field(
         default=None,
         description="A JSON value that the producer can read in the receipt. The payload size "
@@ -118,11 +110,11 @@ class AckRequest(RequestModel):
         )
 
 
-class ReleaseRequest(RequestModel):
+class ReleaseRequest(api_fields.RequestModel):
     """A request to return a claimed event to the inbox. With `error`, the attempt counts as failed."""
 
-    claim_generation: Generation
-    delay_seconds: Seconds | None = Field(
+    claim_generation: api_fields.Generation
+    delay_seconds: api_fields.Seconds | None = Field(
         default=None,
         description="How long to wait before the event can be claimed again, in seconds. "
         "Defaults to the retry backoff if you send `error`, and to 0 otherwise.",
@@ -142,10 +134,10 @@ class ReleaseRequest(RequestModel):
         return Release(event_id, self.claim_generation, self.delay_seconds, failure)
 
 
-class RejectRequest(RequestModel):
+class RejectRequest(api_fields.RequestModel):
     """A request to quarantine a claimed event that can never be processed."""
 
-    claim_generation: Generation
+    claim_generation: api_fields.Generation
     reason: Annotated[str, Field(min_length=1, max_length=2000)] = Field(
         description="Why the event cannot be processed."
     )
@@ -155,11 +147,11 @@ class RejectRequest(RequestModel):
         return Reject(event_id, self.claim_generation, self.reason)
 
 
-class RenewRequest(RequestModel):
+class RenewRequest(api_fields.RequestModel):
     """A request to extend a lease, with optional progress."""
 
-    claim_generation: Generation
-    lease_seconds: LeaseSeconds | None = Field(
+    claim_generation: api_fields.Generation
+    lease_seconds: api_fields.LeaseSeconds | None = Field(
         default=None,
         description="The new length of the lease, in seconds from now. The default is 60, unless "
         "the server is configured otherwise.",
@@ -179,31 +171,31 @@ class RenewRequest(RequestModel):
 class AckItem(AckRequest):
     """An ack in a batch, with the ID of its event."""
 
-    event_id: IdText = Field(description="The ID of the event to acknowledge.")
+    event_id: api_fields.IdText = Field(description="The ID of the event to acknowledge.")
 
 
 class ReleaseItem(ReleaseRequest):
     """A release in a batch, with the ID of its event."""
 
-    event_id: IdText = Field(description="The ID of the event to release.")
+    event_id: api_fields.IdText = Field(description="The ID of the event to release.")
 
 
 class RejectItem(RejectRequest):
     """A rejection in a batch, with the ID of its event."""
 
-    event_id: IdText = Field(description="The ID of the event to reject.")
+    event_id: api_fields.IdText = Field(description="The ID of the event to reject.")
 
 
 class RenewItem(RenewRequest):
     """A renewal in a batch, with the ID of its event."""
 
-    event_id: IdText = Field(description="The ID of the event whose lease to renew.")
+    event_id: api_fields.IdText = Field(description="The ID of the event whose lease to renew.")
 
 
 BatchItem = AckItem | ReleaseItem | RejectItem | RenewItem
 
 
-def validate_settlements(body: RequestModel, *fields: str) -> None:
+def validate_settlements(body: api_fields.RequestModel, *fields: str) -> None:
     """Validate the settlements in a batch.
 
     Args:
@@ -266,7 +258,7 @@ class RenewResponse(ResponseModel):
     deadline_passed: bool = Field(description="Whether the event's `expires_at` has passed.")
 
 
-class SettleRequest(RequestModel):
+class SettleRequest(api_fields.RequestModel):
     """A batch of acks, releases, rejections and renewals. Each event may appear only once."""
 
     ack: list[AckItem] | None = Field(default=None, description="The events to acknowledge.")

@@ -18,16 +18,9 @@ from pydantic import (
 )
 from pydantic_core import core_schema
 
+from blueprints.agents import settle
 from blueprints.agents.blueprint import agents
 from blueprints.agents.memory import ENTRY_EXAMPLE, Value
-from blueprints.agents.settle import (
-    AckItem,
-    AckResponse,
-    RejectItem,
-    ReleaseItem,
-    ReleaseResponse,
-    validate_settlements,
-)
 from blueprints.api import schemas
 from blueprints.api.auth import Access
 from blueprints.api.body_limits import BodyLimit
@@ -40,22 +33,8 @@ from blueprints.api.parsing import RAW_FIELDS, idempotency_key, rewrite_pointers
 from blueprints.api.problems import serialize_problem
 from blueprints.api.responses import ResponseModel, UtcTimestamp
 from blueprints.producers import publish as publishing
-from blueprints.producers.schemas import (
-    MAX_EVENTS,
-    AddressedPublication,
-    AddressedPublicationBatch,
-    build_publications,
-    list_addresses,
-    validate_distinct_envelopes,
-)
-from restante.coordination.memory import (
-    MAX_KEY_LENGTH,
-    Delete,
-    KeyWrite,
-    Precondition,
-    Put,
-    check_key,
-)
+from blueprints.producers import schemas as producer_schemas
+from restante.coordination import memory as agent_memory
 from restante.coordination.turn import Turn, TurnErrors, require_scopes, take_turn
 from restante.errors import InboxFull, NotFound, PayloadTooLarge, TurnConflict, ValidationFailed
 from restante.inbox.publishing.publication import Publication, serialize_published
@@ -95,7 +74,7 @@ class MemoryWrite(RequestModel):
     """A change that sets or deletes one memory key."""
 
     project: Slug = Field(description="The project's slug.")
-    key: Annotated[str, Field(min_length=1, max_length=MAX_KEY_LENGTH)] = Field(
+    key: Annotated[str, Field(min_length=1, max_length=agent_memory.MAX_KEY_LENGTH)] = Field(
         description="The memory key."
     )
     value: Value = Field(description="The new JSON value. Null deletes the key if it exists.")
@@ -105,7 +84,7 @@ class MemoryWrite(RequestModel):
         "not exist.",
     )
 
-    def to_write(self, agent: Principal) -> KeyWrite:
+    def to_write(self, agent: Principal) -> agent_memory.KeyWrite:
         """Convert the body to a memory write.
 
         Raises:
@@ -113,15 +92,15 @@ class MemoryWrite(RequestModel):
         """
         expect = None
         if self.if_version is not None:
-            expect = Precondition(
+            expect = agent_memory.Precondition(
                 frozenset({self.if_version}) - {0}, None if self.if_version else False
             )
-        return KeyWrite(
+        return agent_memory.KeyWrite(
             project=agent.require(ScopeAction.MEMORY, self.project),
             key=self.key,
-            change=Put(self.value.text)
+            change=agent_memory.Put(self.value.text)
             if self.value.value is not None
-            else Delete(must_exist=False),
+            else agent_memory.Delete(must_exist=False),
             expect=expect,
         )
 
@@ -131,13 +110,13 @@ class TurnRequest(RequestModel):
 
     raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"value"}
 
-    ack: Annotated[list[AckItem], _OneOrMany()] | None = Field(
+    ack: Annotated[list[settle.AckItem], _OneOrMany()] | None = Field(
         default=None, description="The events to acknowledge."
     )
-    release: Annotated[list[ReleaseItem], _OneOrMany()] | None = Field(
+    release: Annotated[list[settle.ReleaseItem], _OneOrMany()] | None = Field(
         default=None, description="The events to release."
     )
-    reject: Annotated[list[RejectItem], _OneOrMany()] | None = Field(
+    reject: Annotated[list[settle.RejectItem], _OneOrMany()] | None = Field(
         default=None, description="The events to move to quarantine."
     )
     memory: Annotated[list[MemoryWrite], Field(max_length=MAX_MEMORY_WRITES)] | None = Field(
@@ -145,19 +124,19 @@ class TurnRequest(RequestModel):
     )
     publish: (
         Annotated[
-            list[AddressedPublication],
-            Field(max_length=MAX_EVENTS),
-            WrapValidator(validate_distinct_envelopes),
+            list[producer_schemas.AddressedPublication],
+            Field(max_length=producer_schemas.MAX_EVENTS),
+            WrapValidator(producer_schemas.validate_distinct_envelopes),
         ]
         | None
     ) = Field(default=None, description="The events to publish.")
 
     @model_validator(mode="after")
     def _validate_parts(self) -> TurnRequest:
-        validate_settlements(self, "ack", "release", "reject")
+        settle.validate_settlements(self, "ack", "release", "reject")
         keys: set[tuple[str, str]] = set()
         for index, write in enumerate(self.memory or ()):
-            check_key(write.key, f"/memory/{index}/key")
+            agent_memory.check_key(write.key, f"/memory/{index}/key")
             if (write.project, write.key) in keys:
                 raise ValidationFailed.at(
                     f"/memory/{index}/key",
@@ -203,7 +182,9 @@ def _build_settlements(part: str, items: Sequence[Any] | None, failures: TurnErr
 
 
 def _build_publications(
-    call: ApiRequest, messages: list[AddressedPublication], agent_ids: Mapping[str, bytes]
+    call: ApiRequest,
+    messages: list[producer_schemas.AddressedPublication],
+    agent_ids: Mapping[str, bytes],
 ) -> list[Publication]:
     """Return the publications for the request's `publish` list.
 
@@ -214,8 +195,8 @@ def _build_publications(
     if not messages:
         return []
     try:
-        return build_publications(
-            AddressedPublicationBatch.model_construct(events=messages),
+        return producer_schemas.build_publications(
+            producer_schemas.AddressedPublicationBatch.model_construct(events=messages),
             app_state().settings,
             agent_ids,
             path_agent_id=None,
@@ -248,9 +229,9 @@ class MemoryWriteResult(ResponseModel):
 class TurnResponse(ResponseModel):
     """The results of each part, in request order. An omitted part has an empty list."""
 
-    ack: list[AckResponse]
-    release: list[ReleaseResponse]
-    reject: list[ReleaseResponse]
+    ack: list[settle.AckResponse]
+    release: list[settle.ReleaseResponse]
+    reject: list[settle.ReleaseResponse]
     memory: list[MemoryWriteResult]
     publish: list[publishing.PublishedEvent]
 
@@ -327,7 +308,7 @@ def commit_turn(session: Session, call: ApiRequest, body: TurnRequest) -> ApiRes
     publications: list[Publication] = []
 
     def create() -> dict[str, Any]:
-        addresses = list_addresses(publish, None)
+        addresses = producer_schemas.list_addresses(publish, None)
         agent_ids = resolve_addresses(session, call.principal.tenant_id, addresses)
         publications.extend(_build_publications(call, publish, agent_ids))
         try:

@@ -20,27 +20,15 @@ from flask import Request
 
 from blueprints.api.admission import admit_caller
 from blueprints.api.call import build_audit_context, read_form, request_id
+from restante import errors as engine_errors
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import EXPIRED, Claims
 from restante.auth.audiences import Audience
 from restante.auth.authenticator import Caller
 from restante.auth.denials import DeniedRequest
+from restante.auth.signatures import errors
 from restante.auth.signatures.base import RawRequest
-from restante.auth.signatures.errors import (
-    DigestError,
-    SignatureError,
-    SignatureExpired,
-    SignatureMissing,
-    SignatureNotYetValid,
-)
 from restante.auth.signatures.verify import record_nonce, verify
-from restante.errors import (
-    AmbiguousCredentials,
-    InsufficientScope,
-    OtherAgentPath,
-    RestanteError,
-    Unauthenticated,
-)
 from restante.operations.self_test import INVALID_TOKEN
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission
@@ -93,7 +81,7 @@ class Access:
         if self.own_agent_only and not (
             principal.kind is PrincipalKind.AGENT and path["agent_id"] == principal.public_id
         ):
-            raise OtherAgentPath
+            raise engine_errors.OtherAgentPath
         for scope in self.scopes:
             if isinstance(scope, TenantScope):
                 if scope in principal.scopes:
@@ -102,9 +90,9 @@ class Access:
                 return
         first = self.scopes[0]
         if isinstance(first, TenantScope):
-            raise InsufficientScope(first.value)
+            raise engine_errors.InsufficientScope(first.value)
         if "project" in path:
-            raise InsufficientScope(f"agent:{path['project']}:{first}")
+            raise engine_errors.InsufficientScope(f"agent:{path['project']}:{first}")
         tenant_scope = next((s for s in self.scopes if isinstance(s, TenantScope)), None)
         raise principal.build_action_error(first, tenant_scope)
 
@@ -217,16 +205,16 @@ def read_bearer_token(request: Request) -> str:
     environ = request.environ
     header: str = environ.get("HTTP_AUTHORIZATION", "").strip()
     if not header:
-        raise Unauthenticated
+        raise engine_errors.Unauthenticated
     # WSGI joins a repeated header with a comma, which no token contains.
     if "," in header or _has_token_in_query_or_form(request):
-        raise AmbiguousCredentials
+        raise engine_errors.AmbiguousCredentials
     scheme, _, token = header.partition(" ")
     if scheme.lower() != "bearer":
-        raise Unauthenticated
+        raise engine_errors.Unauthenticated
     token = token.strip()
     if not _TOKEN.fullmatch(token):
-        raise Unauthenticated("malformed", presented=True)
+        raise engine_errors.Unauthenticated("malformed", presented=True)
     return token
 
 
@@ -239,7 +227,7 @@ def _has_token_in_query_or_form(request: Request) -> bool:
     return request.mimetype == _FORM and "access_token" in read_form(request)
 
 
-def build_bearer_challenge(error: RestanteError, request: Request) -> str:
+def build_bearer_challenge(error: engine_errors.RestanteError, request: Request) -> str:
     """Return the WWW-Authenticate header for an error (RFC 6750, section 3).
 
     An endpoint with its own audience tells the client how to log in (RFC 9728, section 5.1).
@@ -249,12 +237,12 @@ def build_bearer_challenge(error: RestanteError, request: Request) -> str:
     if audience is not Audience.API:
         metadata_url = audience.build_url(app_state().settings.public_url + RESOURCE_METADATA_PATH)
         text = f'Bearer resource_metadata="{metadata_url}"'
-    if isinstance(error, InsufficientScope):
+    if isinstance(error, engine_errors.InsufficientScope):
         # A scope can contain a project name from the caller, which could corrupt the header.
         scopes = " ".join(filter(_SCOPE_TOKEN.fullmatch, map(str, error.scopes)))
         scope_parameter = f', scope="{scopes}"' if scopes else ""
         return f'{text}, error="insufficient_scope"{scope_parameter}'
-    if isinstance(error, Unauthenticated) and error.presented:
+    if isinstance(error, engine_errors.Unauthenticated) and error.presented:
         return f'{text}, error="invalid_token"'
     return text
 
@@ -280,10 +268,10 @@ def check_signature(request: Request, caller: Caller, read_content: Callable[[],
     try:
         try:
             signature = verify_request(now=state.authenticator.estimate_time())
-        except (SignatureExpired, SignatureNotYetValid):
+        except (errors.SignatureExpired, errors.SignatureNotYetValid):
             confirm_now(caller)  # This also corrects the estimate of the clock.
             signature = verify_request(now=state.authenticator.estimate_time())
-    except RestanteError:
+    except engine_errors.RestanteError:
         confirm_now(caller)
         raise
     caller.signed, caller.signature = True, signature
@@ -292,7 +280,7 @@ def check_signature(request: Request, caller: Caller, read_content: Callable[[],
 def check_unsigned(request: Request, principal: Principal) -> None:
     """Raise SignatureMissing if the request is unsigned although the tenant requires a signature."""
     if principal.must_sign and not principal.signed and request.method not in SAFE_METHODS:
-        raise SignatureMissing(
+        raise errors.SignatureMissing(
             "This tenant requires signed write requests (RFC 9421). Create a key with "
             f"POST /api/v1/agents/{principal.public_id}/signing-keys, then sign the request."
         )
@@ -346,7 +334,7 @@ def _group_headers(environ: Environ) -> dict[str, Sequence[str]]:
     return dict(fields)
 
 
-def audit_denial(error: RestanteError, request: Request) -> None:
+def audit_denial(error: engine_errors.RestanteError, request: Request) -> None:
     """Write a denied request to the audit log, unless its token was only missing or expired.
 
     This opens its own transaction after the request's. The response is the same if it fails.
@@ -356,25 +344,25 @@ def audit_denial(error: RestanteError, request: Request) -> None:
         app_state().denials.record(denial)
 
 
-def _build_denial(error: RestanteError, request: Request) -> DeniedRequest | None:
+def _build_denial(error: engine_errors.RestanteError, request: Request) -> DeniedRequest | None:
     principal = get_caller(request)
-    if principal is not None and isinstance(error, SignatureError | DigestError):
+    if principal is not None and isinstance(error, errors.SignatureError | errors.DigestError):
         # The caller has a valid token, but may not have the key.
         audit, name = build_audit_context(request, principal), type(error).__name__
         agent_id = principal.public_id
         return DeniedRequest(audit, agent_id, agent_id, name, Action.SIGNATURE_REFUSE)
-    if isinstance(error, Unauthenticated):
+    if isinstance(error, engine_errors.Unauthenticated):
         from_doctor = request.headers.get("Authorization") == f"Bearer {INVALID_TOKEN}"
         if not error.presented or error.reason == EXPIRED or from_doctor:
             return None
         reason = f"invalid access token ({error.reason})"
-    elif isinstance(error, InsufficientScope):
+    elif isinstance(error, engine_errors.InsufficientScope):
         reason = error.detail
-    elif isinstance(error, OtherAgentPath):
+    elif isinstance(error, engine_errors.OtherAgentPath):
         reason = "the URL belongs to another agent"
     else:
         return None
-    principal_id = error.bearer if isinstance(error, Unauthenticated) else None
+    principal_id = error.bearer if isinstance(error, engine_errors.Unauthenticated) else None
     if principal_id is None and principal is not None:
         audit, principal_id = build_audit_context(request, principal), principal.public_id
     else:

@@ -6,26 +6,18 @@ from typing import Any, Literal
 
 from pydantic import Field
 
-from blueprints.api import schemas
+from blueprints.api import responses, schemas
 from blueprints.api.auth import Access
 from blueprints.api.endpoint import Endpoint, Router
-from blueprints.api.responses import (
-    AgentId,
-    NextPageToken,
-    PageItems,
-    PublicId,
-    ResponseModel,
-    UtcTimestamp,
-)
 
 CallbackStatus = Literal["challenge_failed", "pending_approval", "active", "suspended", "rejected"]
 
 
-class Webhook(ResponseModel):
+class Webhook(responses.ResponseModel):
     """A webhook. Its secret is never returned."""
 
-    callback_id: PublicId
-    agent_id: AgentId
+    callback_id: responses.PublicId
+    agent_id: responses.AgentId
     url: str = Field(description="The URL that the server posts to, in normalized form.")
     mode: Literal["notify", "deliver"] = Field(
         description="`notify` sends notifications only. `deliver` sends the events."
@@ -43,12 +35,12 @@ class Webhook(ResponseModel):
         description="Why the last challenge failed: no connection, or a wrong status, body or "
         "signature. Null if it passed or has not finished."
     )
-    challenged_at: UtcTimestamp | None = Field(
+    challenged_at: responses.UtcTimestamp | None = Field(
         description="When the webhook last passed a challenge."
     )
-    approved_at: UtcTimestamp | None
+    approved_at: responses.UtcTimestamp | None
     failures: int = Field(description="The number of consecutive failed deliveries.")
-    failing_since: UtcTimestamp | None = Field(
+    failing_since: responses.UtcTimestamp | None = Field(
         description="When the current series of failures began."
     )
     circuit: Literal["closed", "open", "half_open"] = Field(
@@ -56,17 +48,17 @@ class Webhook(ResponseModel):
         "`open`: deliveries are paused until `next_try_at`. `half_open`: the server sends one "
         "trial delivery."
     )
-    next_try_at: UtcTimestamp | None = Field(
+    next_try_at: responses.UtcTimestamp | None = Field(
         description="When the server will retry after a failure."
     )
-    suspended_at: UtcTimestamp | None
-    delivered_at: UtcTimestamp | None = Field(
+    suspended_at: responses.UtcTimestamp | None
+    delivered_at: responses.UtcTimestamp | None = Field(
         description="When the last successful delivery was made."
     )
-    created_at: UtcTimestamp
+    created_at: responses.UtcTimestamp
 
 
-class ChallengeDetails(ResponseModel):
+class ChallengeDetails(responses.ResponseModel):
     """Details of the connection on which the last challenge succeeded."""
 
     address: Literal["public_ipv4", "public_ipv6", "allowed"] = Field(
@@ -74,7 +66,7 @@ class ChallengeDetails(ResponseModel):
         "RESTANTE_EGRESS_ALLOW permits the address."
     )
     certificate_names: list[str] = Field(description="The host names in the TLS certificate.")
-    certificate_expires_at: UtcTimestamp | None
+    certificate_expires_at: responses.UtcTimestamp | None
     latency_ms: int = Field(ge=0, description="The response time, in milliseconds.")
 
 
@@ -120,10 +112,10 @@ ADMIN_CALLBACK_EXAMPLE: dict[str, Any] = {
 }
 
 
-class WebhookAttempt(ResponseModel):
+class WebhookAttempt(responses.ResponseModel):
     """A delivery attempt."""
 
-    at: UtcTimestamp
+    at: responses.UtcTimestamp
     event_id: str | None = Field(
         description="The ID of the delivered event. Null for a notification."
     )
@@ -140,17 +132,17 @@ class WebhookAttempt(ResponseModel):
         description="The duration in milliseconds. Null after a network error."
     )
     attempt: int = Field(description="The event's attempt number.")
-    next_try_at: UtcTimestamp | None = Field(
+    next_try_at: responses.UtcTimestamp | None = Field(
         description="When the server retries the webhook, or null if no retry was scheduled.",
         validation_alias="next_at",
     )
 
 
-class WebhookAttemptList(ResponseModel):
+class WebhookAttemptList(responses.ResponseModel):
     """A page of delivery attempts, newest first."""
 
-    attempts: PageItems[WebhookAttempt]
-    next_page_token: NextPageToken
+    attempts: responses.PageItems[WebhookAttempt]
+    next_page_token: responses.NextPageToken
 
 
 ATTEMPTS_EXAMPLE: dict[str, Any] = {

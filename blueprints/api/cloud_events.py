@@ -12,16 +12,10 @@ from flask import Request
 from orjson import Fragment, dumps
 from pydantic import BaseModel, ConfigDict, Field, RootModel
 
-from blueprints.api import cloud_event_format, schemas
+from blueprints.api import cloud_event_format, parsing, schemas
 from blueprints.api.call import ApiResponse
 from blueprints.api.cloud_event_format import MEDIA_TYPE, RESERVED_PREFIX
 from blueprints.api.fields import RequestModel
-from blueprints.api.parsing import (
-    MAX_FIELD_ERRORS,
-    parse_json_object,
-    rewrite_pointers,
-    validate_object,
-)
 from blueprints.api.raw_json import RawJson
 from restante.errors import ValidationFailed
 from restante.inbox.json_text import check_depth, iter_members
@@ -175,9 +169,9 @@ def cloud_event_parsers(
 
 
 def _parse_cloud_event(text: bytes, message: type[RequestModel]) -> RequestModel:
-    value = parse_json_object(text, _DATA)
+    value = parsing.parse_json_object(text, _DATA)
     if field_errors := cloud_event_format.find_errors(value):
-        raise ValidationFailed(errors=field_errors[:MAX_FIELD_ERRORS])
+        raise ValidationFailed(errors=field_errors[: parsing.MAX_FIELD_ERRORS])
     check_type(value["type"], "/type")
     if cloud_event_format.is_generated_source(value["source"], app_state().settings.public_url):
         raise ValidationFailed.at(
@@ -193,9 +187,9 @@ def _parse_cloud_event(text: bytes, message: type[RequestModel]) -> RequestModel
             **cloud_event_format.to_publication(value),
             "payload": RawJson(payload, dict(value), []),
         }
-        body: RequestModel = validate_object(fields, message)
+        body: RequestModel = parsing.validate_object(fields, message)
     except ValidationFailed as error:
-        raise rewrite_pointers(error, cloud_event_format.translate_pointer) from None
+        raise parsing.rewrite_pointers(error, cloud_event_format.translate_pointer) from None
     return body
 
 

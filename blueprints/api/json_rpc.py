@@ -10,16 +10,11 @@ from typing import Any, ClassVar
 import orjson
 from flask import Request, Response
 
+from blueprints.api import raw_json
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.parsing import read_bytes
 from blueprints.api.problems import MalformedJson
-from blueprints.api.raw_json import (
-    MAX_ENVELOPE_PARTS,
-    EnvelopeTooComplex,
-    InvalidJsonObject,
-    read_object,
-)
 from restante_server.extensions import app_state
 
 _LOOPBACK = re.compile(r"http://(localhost|127\.0\.0\.1|\[::1\])(:[0-9]+)?")
@@ -79,13 +74,13 @@ def parse_body(text: bytes, raw: frozenset[str]) -> dict[str, Any]:
         InvalidRequest: The body is a batch or a single value, repeats a field or is too complex.
     """
     try:
-        return read_object(text, raw)
-    except EnvelopeTooComplex:
+        return raw_json.read_object(text, raw)
+    except raw_json.EnvelopeTooComplex:
         raise InvalidRequest(
-            f"The message has more than {MAX_ENVELOPE_PARTS:,} fields and array items outside "
+            f"The message has more than {raw_json.MAX_ENVELOPE_PARTS:,} fields and array items outside "
             "its payloads. Send a smaller one."
         ) from None
-    except InvalidJsonObject as error:
+    except raw_json.InvalidJsonObject as error:
         if isinstance(error.__context__, orjson.JSONDecodeError):
             raise ParseError(str(error)) from None
         if text.lstrip().startswith(b"["):

@@ -15,15 +15,10 @@ from flask import Request
 from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 
+from blueprints.api import raw_json
 from blueprints.api.admission import read_admitted
 from blueprints.api.auth import get_header_lines
 from blueprints.api.problems import BodyTooLarge, MalformedJson, UnsupportedMediaType
-from blueprints.api.raw_json import (
-    MAX_ENVELOPE_PARTS,
-    EnvelopeTooComplex,
-    InvalidJsonObject,
-    read_object,
-)
 from restante.accounts.agents import DESCRIPTION_MESSAGE, DESCRIPTION_PATTERN
 from restante.accounts.names import (
     NO_CONTROLS_MESSAGE,
@@ -235,12 +230,12 @@ def parse_json_object(
     Raises MalformedJson and ValidationFailed.
     """
     try:
-        return read_object(text, raw, largest_raw=largest_raw)
-    except InvalidJsonObject as error:
+        return raw_json.read_object(text, raw, largest_raw=largest_raw)
+    except raw_json.InvalidJsonObject as error:
         raise MalformedJson(str(error)) from None
-    except EnvelopeTooComplex:
+    except raw_json.EnvelopeTooComplex:
         detail = (
-            f"The request has more than {MAX_ENVELOPE_PARTS:,} fields and array items outside its "
+            f"The request has more than {raw_json.MAX_ENVELOPE_PARTS:,} fields and array items outside its "
             "payloads. Split it into smaller requests."
         )
         raise ValidationFailed.at("", detail) from None

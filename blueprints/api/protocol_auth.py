@@ -4,13 +4,7 @@ from __future__ import annotations
 
 from flask import Request
 
-from blueprints.api.auth import (
-    check_signature,
-    check_unsigned,
-    confirm_now,
-    identify,
-    is_signed,
-)
+from blueprints.api.auth import check_signature, check_unsigned, confirm_now, identify, is_signed
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest
 from blueprints.api.parsing import read_content

@@ -12,19 +12,12 @@ from werkzeug.exceptions import HTTPException, MethodNotAllowed
 from blueprints.api import problems
 from blueprints.api.call import request_id
 from blueprints.api.quotas import count_refusal
+from blueprints.console import responses
 from blueprints.console.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.forms import InvalidInput
 from blueprints.console.guard import CsrfFailed, SignedOut, WrongHost, is_background_request
 from blueprints.console.layout import NAV_ITEMS
 from blueprints.console.login.sudo import sudo_url
-from blueprints.console.responses import (
-    htmx_redirect,
-    nearest_page,
-    no_content,
-    redirect,
-    render,
-    sign_in_url,
-)
 from restante import errors
 from restante.permissions.roles import PermissionDenied, SudoRequired
 from restante.storage.failures import is_database_refusal
@@ -118,9 +111,9 @@ def register_routing_errors(app: Flask) -> None:
 def _render_error(error: Exception) -> Response:
     if isinstance(error, SudoRequired):
         if is_background_request():
-            return no_content()
+            return responses.no_content()
         url = sudo_url(error.members.get("draft"))
-        return htmx_redirect(url) if htmx else redirect(url)
+        return responses.htmx_redirect(url) if htmx else responses.redirect(url)
     count_refusal(error)
     page = _choose_error_page(error)
     if page is _SERVER_ERROR:
@@ -132,10 +125,10 @@ def _render_error(error: Exception) -> Response:
     text = f"{error} {page.text}" if isinstance(error, PermissionDenied) else page.text
     home = app_state().settings.public_url if isinstance(error, WrongHost) else None
     back = error.back_url if isinstance(error, InvalidInput) else None
-    sign_in = sign_in_url() if isinstance(error, SignedOut) else None
+    sign_in = responses.sign_in_url() if isinstance(error, SignedOut) else None
     suggest = page is _NOT_FOUND and read_cookie(request, SESSION_COOKIE) is not None
     sections = [item for item in NAV_ITEMS if suggest and request.path.startswith(f"{item.path}/")]
-    response = render(
+    response = responses.render(
         "error.html",
         page.status,
         title=page.title,
@@ -144,7 +137,7 @@ def _render_error(error: Exception) -> Response:
         back_url=back,
         sign_in_url=sign_in,
         section=sections[0] if sections else None,
-        page_url=nearest_page() if page is _METHOD_NOT_ALLOWED else None,
+        page_url=responses.nearest_page() if page is _METHOD_NOT_ALLOWED else None,
     )
     if isinstance(error, errors.RateLimited):
         response.headers["Retry-After"] = str(error.retry_after_seconds)

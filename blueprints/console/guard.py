@@ -18,19 +18,10 @@ from blueprints.api.admission import admit_remembered, readmit_client
 from blueprints.api.auth import requires, signed_in
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, read_form
+from blueprints.console import responses
 from blueprints.console.cookies import SESSION_COOKIE, csrf_token, read_cookie
 from blueprints.console.drafts import save_form, save_interrupted_triage
 from blueprints.console.edit_form import EditForm
-from blueprints.console.responses import (
-    Page,
-    htmx_redirect,
-    match_rule,
-    redirect,
-    referring_page,
-    safe_next_url,
-    sign_in_url,
-    url_with_next,
-)
 from blueprints.console.user import current_user, forget_user, reload_user
 from restante.accounts.operators import Operator
 from restante.audit.chain import record_refusal
@@ -139,7 +130,7 @@ def permission_required(
                 readmit_client()
                 if result is None:
                     result = view(**path)
-                if isinstance(result, Page):
+                if isinstance(result, responses.Page):
                     result.render()
             finally:
                 forget_user()
@@ -176,7 +167,7 @@ def deny(session: Session, error: RestanteError) -> RestanteError:
 
 def find_sudo_form(path: str) -> SudoForm | None:
     """Return the sudo settings of the form that posts to `path`, or None if it has none."""
-    rule = match_rule(path, "POST")
+    rule = responses.match_rule(path, "POST")
     view = None if rule is None else current_app.view_functions[rule.endpoint]
     return getattr(view, _SUDO_FORM, None)
 
@@ -245,7 +236,9 @@ def _run_request(
     try:
         return run_in_db_session(work)
     except HTTPException as aborted:
-        if isinstance(aborted.response, Page):  # The view called `abort(page)` to roll back.
+        if isinstance(
+            aborted.response, responses.Page
+        ):  # The view called `abort(page)` to roll back.
             return aborted.response
         raise
 
@@ -304,15 +297,17 @@ def _save_interrupted_form(session: Session, operator: Operator) -> str | None:
     if (submitted := _find_submitted_sudo_form()) and not htmx:
         draft_id = save_form(session, operator, submitted.form)
         return None if draft_id is None else url_for("console.sudo.show_draft", draft_id=draft_id)
-    if request.method == "POST" or safe_next_url(request.full_path) is None:
+    if request.method == "POST" or responses.safe_next_url(request.full_path) is None:
         return save_interrupted_triage(session, operator)
     return None
 
 
 def _redirect_to_sign_in(next_url: str | None = None) -> Response:
     if htmx and not htmx.history_restore_request:
-        return htmx_redirect(url_with_next("console.sign_in.index", next_url or referring_page()))
-    return redirect(sign_in_url(next_url))
+        return responses.htmx_redirect(
+            responses.url_with_next("console.sign_in.index", next_url or responses.referring_page())
+        )
+    return responses.redirect(responses.sign_in_url(next_url))
 
 
 login_manager.unauthorized_handler(_handle_invalid_session)

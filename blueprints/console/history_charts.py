@@ -21,18 +21,9 @@ from restante.accounts.projects import load_projects
 from restante.lifecycle import Status
 from restante.reporting.alerts import is_offline
 from restante.reporting.inboxes import InboxOverview
+from restante.reporting.stats import series as time_series
 from restante.reporting.stats.counters import ActivityCounts
 from restante.reporting.stats.drain import WINDOW, DrainEstimate, Trend, estimate_drain
-from restante.reporting.stats.series import (
-    RANGES,
-    ChartPoint,
-    HistoryScope,
-    TimeRange,
-    choose_range,
-    load_series,
-    read_slots,
-    sum_counts,
-)
 from restante.reporting.stats.slots import MINUTE
 from restante.reporting.stats.tenant_history import MAX_SAMPLE_AGE
 from restante.session import Session
@@ -97,21 +88,21 @@ class ChartSet:
         obstacle: Why the agent cannot drain its backlog, such as "Agent offline", or "".
     """
 
-    scope: HistoryScope
+    scope: time_series.HistoryScope
     query: Mapping[str, str | None]
     projects: Sequence[str]
     range_name: str
-    points: Sequence[ChartPoint]
+    points: Sequence[time_series.ChartPoint]
     charts: Mapping[str, Chart]
     drain: DrainEstimate
     obstacle: str
 
-    ranges = RANGES
+    ranges = time_series.RANGES
 
     @property
-    def time_range(self) -> TimeRange:
+    def time_range(self) -> time_series.TimeRange:
         """The range that is shown."""
-        return RANGES[self.range_name]
+        return time_series.RANGES[self.range_name]
 
     def render_rows(self, name: str) -> Markup:
         """Return a chart's table rows, newest first. A page has hundreds, so they are kept short."""
@@ -140,13 +131,15 @@ def load_charts(
     """
     admin, now = current_user.admin, database_now(session)
     projects = load_projects(session, admin.tenant_id) if filtered else {}
-    range_name = _read_choice("range", list(RANGES)) if filtered else None
+    range_name = _read_choice("range", list(time_series.RANGES)) if filtered else None
     slug = _read_choice("project", sorted(projects)) if filtered else None
     query = {"range": range_name, "project": slug}
-    scope = HistoryScope(inbox.agent if inbox else None, projects[slug].id if slug else None)
-    range_name = range_name or choose_range(session, admin, scope)
-    points = load_series(session, admin, RANGES[range_name], scope)
-    recent = read_slots(session, admin, scope, MINUTE, now - MAX_SAMPLE_AGE - WINDOW)
+    scope = time_series.HistoryScope(
+        inbox.agent if inbox else None, projects[slug].id if slug else None
+    )
+    range_name = range_name or time_series.choose_range(session, admin, scope)
+    points = time_series.load_series(session, admin, time_series.RANGES[range_name], scope)
+    recent = time_series.read_slots(session, admin, scope, MINUTE, now - MAX_SAMPLE_AGE - WINDOW)
     drain, obstacle = estimate_drain(recent, now), ""
     # The live counts are newer than the last sample, but they are not split by project.
     if inbox is not None and not (inbox.counts[Status.PENDING] or inbox.counts[Status.CLAIMED]):
@@ -180,9 +173,9 @@ def find_obstacle(inbox: InboxOverview, now: datetime) -> str:
     return "Agent offline" if is_offline(inbox, now) else ""
 
 
-def build_charts(points: Sequence[ChartPoint]) -> dict[str, Chart]:
+def build_charts(points: Sequence[time_series.ChartPoint]) -> dict[str, Chart]:
     """Return all charts by name. `latency` is empty for an inbox, which has no histogram."""
-    total = sum_counts(points)
+    total = time_series.sum_counts(points)
 
     def sampled(label: str, style: str, attribute: str) -> Series:
         values = [attrgetter(attribute)(p.sample) if p.sample else None for p in points]

@@ -6,15 +6,9 @@ from datetime import datetime, timedelta
 
 from flask import Blueprint, Response, request
 
+from blueprints.console import responses
 from blueprints.console.cookies import INCIDENT_COOKIE, read_cookie, set_cookie
 from blueprints.console.guard import permission_required
-from blueprints.console.responses import (
-    MAX_URL_LENGTH,
-    NEXT_FIELD,
-    home_url,
-    redirect,
-    safe_next_url,
-)
 from blueprints.console.user import current_user
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import QuarantineSpike, find_spike, has_kept_spiking
@@ -33,8 +27,10 @@ _MAX_COOKIE_LENGTH = 2_000
 @permission_required(Permission.QUARANTINE_READ)
 def acknowledge(session: Session) -> Response:
     """Remember the time and the causes that are spiking in a cookie, and return to the page."""
-    next_url = safe_next_url(request.form.get(NEXT_FIELD), max_length=MAX_URL_LENGTH)
-    response = redirect(next_url or home_url())
+    next_url = responses.safe_next_url(
+        request.form.get(responses.NEXT_FIELD), max_length=responses.MAX_URL_LENGTH
+    )
+    response = responses.redirect(next_url or responses.home_url())
     if (spike := find_spike(session, current_user.admin, cap=0)) is not None:
         value = ".".join([database_now(session).strftime(_TIME_FORMAT), *spike.signatures])
         set_cookie(response, INCIDENT_COOKIE, value, max_age=LIFETIME)

@@ -9,27 +9,12 @@ from typing import Any
 
 from flask import Blueprint, Response, request, url_for
 
-from blueprints.console.cookies import (
-    THEME_COOKIE,
-    THEMES,
-    delete_cookie,
-    set_cookie,
-)
+from blueprints.console import responses
+from blueprints.console.cookies import THEME_COOKIE, THEMES, delete_cookie, set_cookie
 from blueprints.console.forms import FormError, new_form_key
 from blueprints.console.guard import LIVE_HEADER, login_required
 from blueprints.console.incident import is_acknowledged
 from blueprints.console.login.passkey_forms import needs_passkey
-from blueprints.console.responses import (
-    MAX_URL_LENGTH,
-    NEXT_FIELD,
-    home_url,
-    nearest_page,
-    no_content,
-    redirect,
-    render,
-    requested_url,
-    safe_next_url,
-)
 from blueprints.console.user import current_user, is_local_demo
 from restante.auth.login.sessions import LoginMethod
 from restante.permissions.roles import Permission
@@ -139,7 +124,7 @@ def render_page(
     """
     current_url = _current_url()
     error = error or FormError(status=status)
-    return render(
+    return responses.render(
         template,
         error.status,
         error=error.message,
@@ -170,8 +155,8 @@ def _should_suggest_passkey(session: Session) -> bool:
 def _current_url() -> str:
     """Return the page's URL. After a POST, return the URL of the page that held the form."""
     if request.method == "GET":
-        return requested_url()
-    return nearest_page(max_length=MAX_URL_LENGTH)
+        return responses.requested_url()
+    return responses.nearest_page(max_length=responses.MAX_URL_LENGTH)
 
 
 def load_badges(session: Session, cap: int) -> dict[str, Any]:
@@ -210,8 +195,14 @@ def load_badges(session: Session, cap: int) -> dict[str, Any]:
 @login_required()
 def set_theme(session: Session) -> Response:
     """Set or clear the theme cookie. Return 204 if the page has already changed its colors."""
-    next_url = safe_next_url(request.form.get(NEXT_FIELD), max_length=MAX_URL_LENGTH)
-    response = no_content() if LIVE_HEADER in request.headers else redirect(next_url or home_url())
+    next_url = responses.safe_next_url(
+        request.form.get(responses.NEXT_FIELD), max_length=responses.MAX_URL_LENGTH
+    )
+    response = (
+        responses.no_content()
+        if LIVE_HEADER in request.headers
+        else responses.redirect(next_url or responses.home_url())
+    )
     theme = request.form.get("theme", "")
     if theme in THEMES:
         set_cookie(response, THEME_COOKIE, theme, max_age=_THEME_COOKIE_LIFETIME)

@@ -11,20 +11,9 @@ import random
 from flask import Blueprint, Response, request
 from orjson import dumps
 
-from blueprints.agents.stream import (
-    HEADERS,
-    MEDIA_TYPE,
-    RETRY_MS,
-    FrameIterator,
-    final_frame,
-)
+from blueprints.agents.stream import HEADERS, MEDIA_TYPE, RETRY_MS, FrameIterator, final_frame
 from blueprints.api.stream_socket import StreamSocket
-from blueprints.console.guard import (
-    CsrfFailed,
-    deny,
-    is_same_origin,
-    login_required,
-)
+from blueprints.console.guard import CsrfFailed, deny, is_same_origin, login_required
 from blueprints.console.responses import SECURITY_HEADERS, add_hsts
 from blueprints.console.user import current_user
 from restante.auth.login.sessions import Watcher

@@ -19,16 +19,7 @@ from werkzeug.routing import RequestRedirect, Rule
 
 from blueprints.api.auth import get_access
 from blueprints.api.call import request_id
-from blueprints.console.cookies import (
-    NEXT_COOKIE,
-    SESSION_COOKIE,
-    VISITOR_COOKIE,
-    csrf_token,
-    get_theme,
-    is_https,
-    read_cookie,
-    set_cookie,
-)
+from blueprints.console import cookies
 from blueprints.console.user import current_user
 from restante.cooperation import checkpoint
 from restante_server.extensions import app_state
@@ -85,17 +76,21 @@ def render(
         context: Variables for the template.
 
     """
-    cookie = read_cookie(request, SESSION_COOKIE) if current_user.is_authenticated else visitor
+    cookie = (
+        cookies.read_cookie(request, cookies.SESSION_COOKIE)
+        if current_user.is_authenticated
+        else visitor
+    )
     page = Page(
         f"console/{template}",
         status,
-        csrf=None if cookie is None else csrf_token(cookie),
+        csrf=None if cookie is None else cookies.csrf_token(cookie),
         request_id=request_id(request),
-        theme=get_theme(request),
+        theme=cookies.get_theme(request),
         **context,
     )
     if visitor is not None:
-        set_cookie(page, VISITOR_COOKIE, visitor)
+        cookies.set_cookie(page, cookies.VISITOR_COOKIE, visitor)
     if not current_user.is_authenticated:
         page.render()
     return add_security_headers(page)
@@ -149,7 +144,7 @@ def allow_form_redirect(response: Response, scheme: str) -> Response:
 
 def add_hsts(response: Response) -> Response:
     """Add `Strict-Transport-Security` if the public URL uses HTTPS, and return the response."""
-    if is_https():
+    if cookies.is_https():
         response.headers["Strict-Transport-Security"] = "max-age=31536000"
     return response
 
@@ -226,5 +221,5 @@ def sign_in_url(next_url: str | None = None) -> str:
 def url_after_sign_in() -> str:
     """Return the URL that the browser asked for before it had to sign in."""
     # All tabs share the cookie, so a form's own field wins, even if it is empty.
-    url = request.form.get(NEXT_FIELD, read_cookie(request, NEXT_COOKIE))
+    url = request.form.get(NEXT_FIELD, cookies.read_cookie(request, cookies.NEXT_COOKIE))
     return safe_next_url(url) or home_url()

@@ -15,19 +15,9 @@ from flask import Blueprint, Response, request
 from mcp_types import SERVER_INFO_META_KEY
 from mcp_types.methods import CACHEABLE_METHODS, CLIENT_REQUESTS
 
+from blueprints.api import json_rpc
 from blueprints.api.auth import Access, requires
 from blueprints.api.call import LATENCY_START_KEY, NO_STORE, ApiRequest
-from blueprints.api.json_rpc import (
-    InvalidParams,
-    Message,
-    MethodNotFound,
-    RpcError,
-    check_origin,
-    get_id,
-    read_body,
-    read_message,
-    respond,
-)
 from blueprints.api.protocol_auth import authenticate
 from blueprints.api.quotas import count_request
 from blueprints.mcp import resources, tools
@@ -56,32 +46,34 @@ def serve_mcp() -> Response:
     request.environ[LATENCY_START_KEY] = perf_counter()
     body: dict[str, Any] = {}
     try:
-        check_origin(request)
+        json_rpc.check_origin(request)
         call = authenticate(request, AgentProtocol.MCP)
         app_state().rate_limiter.acquire(call.principal.id)
         if call.principal.kind is PrincipalKind.AGENT:
             app_state().presence.record(call.principal.id)
-        body = read_body(call, tools.RAW_ARGUMENTS)
-        message = read_message(body)
+        body = json_rpc.read_body(call, tools.RAW_ARGUMENTS)
+        message = json_rpc.read_message(body)
         version = select_version(message, request.headers)
-    except RpcError as error:
-        return respond(get_id(body), error.status, error=error.serialize())
+    except json_rpc.RpcError as error:
+        return json_rpc.respond(json_rpc.get_id(body), error.status, error=error.serialize())
     if message.id is None:
         return Response(status=202, headers=NO_STORE)
     try:
-        return respond(message.id, 200, result=_dispatch(call, message, version))
-    except RpcError as error:
+        return json_rpc.respond(message.id, 200, result=_dispatch(call, message, version))
+    except json_rpc.RpcError as error:
         # Older clients do not read the body of an error status, and take 404 for a lost session.
         status = error.status if version == CURRENT_VERSION else 200
-        return respond(message.id, status, error=error.serialize())
+        return json_rpc.respond(message.id, status, error=error.serialize())
 
 
-def _dispatch(call: ApiRequest, message: Message, version: str) -> Result:
+def _dispatch(call: ApiRequest, message: json_rpc.Message, version: str) -> Result:
     """Run a request's method and return the result in the form of the revision."""
     method = message.method
     if method not in METHODS or (method, version) not in CLIENT_REQUESTS:
         known = ", ".join(name for name in METHODS if (name, version) in CLIENT_REQUESTS)
-        raise MethodNotFound(f"The method {method[:100]!r} is not supported. Use one of: {known}.")
+        raise json_rpc.MethodNotFound(
+            f"The method {method[:100]!r} is not supported. Use one of: {known}."
+        )
     check_params(message, version)
     if method != "tools/call" or message.params["name"] not in tools.QUOTA_EXEMPT_TOOLS:
         count_request(call.caller)
@@ -112,7 +104,9 @@ def _initialize(call: ApiRequest, params: dict[str, Any], version: str) -> Resul
 
 def _list_tools(call: ApiRequest, params: dict[str, Any], version: str) -> Result:
     if params.get("cursor"):
-        raise InvalidParams("The cursor is invalid. The list has only one page, so leave it out.")
+        raise json_rpc.InvalidParams(
+            "The cursor is invalid. The list has only one page, so leave it out."
+        )
     return {"tools": tools.list_tools()}
 
 

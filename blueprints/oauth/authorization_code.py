@@ -23,24 +23,11 @@ from authlib.oauth2.rfc9207 import IssuerParameter
 from flask import Response, g, request
 from werkzeug.datastructures import MultiDict
 
+from blueprints.oauth import server
 from blueprints.oauth.clients import ALL_AUTH_METHODS, BrowserClient, build_attempt
-from blueprints.oauth.server import (
-    AuthorizationRequest,
-    InvalidTargetError,
-    current_session,
-    read_resource,
-    server,
-)
 from blueprints.oauth.token import IssueTokenMixin
 from restante.auth.audiences import InvalidTarget, check_login_audience, choose_login_audience
-from restante.auth.oauth.authorization_codes import (
-    StoredCode,
-    generate_code,
-    lock_code,
-    record_code_denial,
-    redeem_code,
-    save_code,
-)
+from restante.auth.oauth import authorization_codes
 from restante.auth.oauth.consent import Approval, LoginRequest
 from restante.auth.oauth.device_flow import validate_login_scopes
 from restante.auth.oauth.public_clients import PublicClient
@@ -61,7 +48,7 @@ _INVALID_CODE_MESSAGE = (
 class _Code:
     """An authorization code as authlib sees it."""
 
-    stored: StoredCode
+    stored: authorization_codes.StoredCode
     code_challenge: str
     code_challenge_method: str = CHALLENGE_METHOD
 
@@ -81,20 +68,22 @@ class _Grant(IssueTokenMixin, AuthorizationCodeGrant[Any, Any, Any]):
             names = drop_foreign_scopes(split_scopes(payload.scope))
             self.request.scope = validate_login_scopes(" ".join(names)) or ""
         except InvalidTarget as error:
-            raise InvalidTargetError(error.detail) from None
+            raise server.InvalidTargetError(error.detail) from None
         except InvalidScope as error:
             raise InvalidScopeError(error.detail) from None
 
     def generate_authorization_code(self) -> str:
-        return generate_code()
+        return authorization_codes.generate_code()
 
     def save_authorization_code(self, code: str, request: Any) -> None:
         challenge = request.payload.data["code_challenge"]
-        save_code(current_session(), code, request.user, code_challenge=challenge)
+        authorization_codes.save_code(
+            server.current_session(), code, request.user, code_challenge=challenge
+        )
 
     def query_authorization_code(self, code: str, client: Any) -> _Code:
-        stored = lock_code(
-            current_session(),
+        stored = authorization_codes.lock_code(
+            server.current_session(),
             code,
             client=client.name,
             redirect_uri=self.request.payload.redirect_uri,
@@ -106,10 +95,10 @@ class _Grant(IssueTokenMixin, AuthorizationCodeGrant[Any, Any, Any]):
 
     def create_token_response(self) -> JsonResponse:
         """Redeem the code, which has passed the checks of authlib and its PKCE extension."""
-        stored: StoredCode = self.request.authorization_code.stored
-        check_login_audience(read_resource(), stored.audience)
-        login = redeem_code(
-            current_session(),
+        stored: authorization_codes.StoredCode = self.request.authorization_code.stored
+        check_login_audience(server.read_resource(), stored.audience)
+        login = authorization_codes.redeem_code(
+            server.current_session(),
             stored,
             user_agent=request.headers.get("User-Agent"),
             audit=build_attempt(request).audit,
@@ -138,7 +127,9 @@ class _RequiredPkce(CodeChallenge):
         except OAuth2Error:
             agent = grant.request.authorization_code.stored.principal_id
             audit = build_attempt(request).audit
-            record_code_denial(current_session(), agent, "wrong code verifier", audit=audit)
+            authorization_codes.record_code_denial(
+                server.current_session(), agent, "wrong code verifier", audit=audit
+            )
             raise InvalidGrantError(_INVALID_CODE_MESSAGE) from None
 
 
@@ -147,8 +138,8 @@ class _Issuer(IssuerParameter):
         return app_state().settings.public_url
 
 
-server.register_grant(_Grant, [_RequiredPkce()])
-server.register_extension(_Issuer())
+server.server.register_grant(_Grant, [_RequiredPkce()])
+server.server.register_extension(_Issuer())
 
 
 class InvalidAuthorizationRequest(Exception):
@@ -183,19 +174,19 @@ def build_authorization_response(
     """Return the URL that gives the client a new code, or `access_denied` without an approval."""
     g.session = session
     grant = _validate(parameters, client)
-    response: Response = server.create_authorization_response(grant.request, approval, grant)
+    response: Response = server.server.create_authorization_response(grant.request, approval, grant)
     return response.headers["Location"]
 
 
 def _validate(parameters: MultiDict[str, str], client: PublicClient) -> Any:
     g.browser_client = BrowserClient(client)
-    oauth_request = AuthorizationRequest(parameters)
+    oauth_request = server.AuthorizationRequest(parameters)
     try:
         # Authlib reports errors to the client only if there is a user. Our callers ensure that.
-        return server.get_consent_grant(oauth_request, end_user=True)
+        return server.server.get_consent_grant(oauth_request, end_user=True)
     except OAuth2Error as error:
         url = None
         if error.redirect_uri:
-            url = server.handle_error_response(oauth_request, error).headers["Location"]
+            url = server.server.handle_error_response(oauth_request, error).headers["Location"]
         description = error.description or "The request is invalid."
         raise InvalidAuthorizationRequest(description, url) from None

@@ -10,20 +10,7 @@ from authlib.oauth2.rfc8628 import DeviceAuthorizationEndpoint
 from flask import Blueprint, Response, request
 
 from blueprints.api.auth import public, requires
-from blueprints.oauth.clients import (
-    ALL_AUTH_METHODS,
-    ALL_HTTP_METHODS,
-    OAuthClient,
-    build_attempt,
-    install_error_handlers,
-)
-from blueprints.oauth.server import (
-    AuthlibRequest,
-    current_session,
-    handle_oauth_request,
-    read_resource,
-    server,
-)
+from blueprints.oauth import clients, server
 from restante.auth.audiences import Audience, check_login_audience
 from restante.auth.denials import count_device_login
 from restante.auth.oauth.device_flow import start_device_login
@@ -32,26 +19,26 @@ from restante_server.extensions import app_state
 PATH = "/oauth/device_authorization"
 NAME = DeviceAuthorizationEndpoint.ENDPOINT_NAME
 blueprint = Blueprint("oauth_device", __name__)
-install_error_handlers(blueprint)
+clients.install_error_handlers(blueprint)
 
 
-class _DeviceAuthorization(DeviceAuthorizationEndpoint[OAuthClient, Any]):
-    CLIENT_AUTH_METHODS = ALL_AUTH_METHODS
+class _DeviceAuthorization(DeviceAuthorizationEndpoint[clients.OAuthClient, Any]):
+    CLIENT_AUTH_METHODS = clients.ALL_AUTH_METHODS
 
-    def create_endpoint_response(self, oauth_request: AuthlibRequest) -> JsonResponse:
+    def create_endpoint_response(self, oauth_request: server.AuthlibRequest) -> JsonResponse:
         client = self.authenticate_client(oauth_request)
         return JsonResponse(_start_login(client))
 
 
-def _start_login(client: OAuthClient) -> dict[str, Any]:
-    session, attempt = current_session(), build_attempt(request)
+def _start_login(client: clients.OAuthClient) -> dict[str, Any]:
+    session, attempt = server.current_session(), clients.build_attempt(request)
     count_device_login(
         session,
         attempt,
         authenticated=client.authenticated is not None,
         from_web_page="Origin" in request.headers,
     )
-    check_login_audience(read_resource(), Audience.API)
+    check_login_audience(server.read_resource(), Audience.API)
     login = start_device_login(
         session,
         client.name,
@@ -75,11 +62,11 @@ def _start_login(client: OAuthClient) -> dict[str, Any]:
     }
 
 
-server.register_endpoint(_DeviceAuthorization)
+server.server.register_endpoint(_DeviceAuthorization)
 
 
-@blueprint.route(PATH, methods=ALL_HTTP_METHODS)
+@blueprint.route(PATH, methods=clients.ALL_HTTP_METHODS)
 @requires(public("a device has no token before it logs in"))
 def device_authorization() -> Response:
     """Return the device and user codes, and the URL where an operator approves the login."""
-    return handle_oauth_request(lambda: server.create_endpoint_response(NAME))
+    return server.handle_oauth_request(lambda: server.server.create_endpoint_response(NAME))

@@ -11,12 +11,7 @@ import orjson
 from flask import Blueprint, Response
 
 from blueprints.api.auth import RESOURCE_METADATA_PATH, public, requires
-from blueprints.oauth import authorization_code, device, revocation
-from blueprints.oauth.clients import (
-    ALL_AUTH_METHODS,
-    CONFIDENTIAL_AUTH_METHODS,
-    install_error_handlers,
-)
+from blueprints.oauth import authorization_code, clients, device, revocation
 from blueprints.oauth.server import TOKEN_PATH, server
 from restante.auth.audiences import Audience
 from restante.auth.oauth.assertions import ALGORITHMS
@@ -25,7 +20,7 @@ from restante_server.extensions import app_state
 CACHE_SECONDS = 300
 
 blueprint = Blueprint("oauth_discovery", __name__)
-install_error_handlers(blueprint)
+clients.install_error_handlers(blueprint)
 
 
 @blueprint.get("/.well-known/oauth-authorization-server")
@@ -49,11 +44,13 @@ def metadata() -> Response:
             "code_challenge_methods_supported": [authorization_code.CHALLENGE_METHOD],
             "authorization_response_iss_parameter_supported": True,
             "client_id_metadata_document_supported": True,
-            "token_endpoint_auth_methods_supported": list(ALL_AUTH_METHODS),
+            "token_endpoint_auth_methods_supported": list(clients.ALL_AUTH_METHODS),
             "token_endpoint_auth_signing_alg_values_supported": algorithms,
-            "revocation_endpoint_auth_methods_supported": list(ALL_AUTH_METHODS),
+            "revocation_endpoint_auth_methods_supported": list(clients.ALL_AUTH_METHODS),
             "revocation_endpoint_auth_signing_alg_values_supported": algorithms,
-            "introspection_endpoint_auth_methods_supported": list(CONFIDENTIAL_AUTH_METHODS),
+            "introspection_endpoint_auth_methods_supported": list(
+                clients.CONFIDENTIAL_AUTH_METHODS
+            ),
             "introspection_endpoint_auth_signing_alg_values_supported": algorithms,
             "service_documentation": f"{issuer}/api/docs",
         }

@@ -9,14 +9,7 @@ from authlib.oauth2.rfc7662 import IntrospectionEndpoint
 from flask import Blueprint, Response, request
 
 from blueprints.api.auth import public, requires
-from blueprints.oauth.clients import (
-    ALL_AUTH_METHODS,
-    ALL_HTTP_METHODS,
-    CONFIDENTIAL_AUTH_METHODS,
-    OAuthClient,
-    build_attempt,
-    install_error_handlers,
-)
+from blueprints.oauth import clients
 from blueprints.oauth.server import AuthlibRequest, current_session, handle_oauth_request, server
 from restante.a2a.push import PushTokenCodec
 from restante.auth.oauth.revocation import ActiveToken, TokenHolder, introspect, revoke
@@ -25,18 +18,18 @@ from restante_server.extensions import app_state
 INTROSPECTION_PATH = "/oauth/introspect"
 INTROSPECTION_NAME = IntrospectionEndpoint.ENDPOINT_NAME
 blueprint = Blueprint("oauth_revocation", __name__)
-install_error_handlers(blueprint)
+clients.install_error_handlers(blueprint)
 
 REVOCATION_PATH = "/oauth/revoke"
 REVOCATION_NAME = RevocationEndpoint.ENDPOINT_NAME
 
 
-class _Introspection(IntrospectionEndpoint[OAuthClient, Any, Any]):
+class _Introspection(IntrospectionEndpoint[clients.OAuthClient, Any, Any]):
     # A public client needs no introspection: the token response had the same information.
-    CLIENT_AUTH_METHODS = CONFIDENTIAL_AUTH_METHODS
+    CLIENT_AUTH_METHODS = clients.CONFIDENTIAL_AUTH_METHODS
 
     def authenticate_token(
-        self, request: AuthlibRequest, client: OAuthClient
+        self, request: AuthlibRequest, client: clients.OAuthClient
     ) -> ActiveToken | None:
         state = app_state()
         return introspect(
@@ -74,7 +67,7 @@ class _Introspection(IntrospectionEndpoint[OAuthClient, Any, Any]):
 server.register_endpoint(_Introspection)
 
 
-@blueprint.route(INTROSPECTION_PATH, methods=ALL_HTTP_METHODS)
+@blueprint.route(INTROSPECTION_PATH, methods=clients.ALL_HTTP_METHODS)
 @requires(public("the client authenticates with its own credentials"))
 def introspection() -> Response:
     """Return a token's current scopes and expiry, or report that it is inactive."""
@@ -83,11 +76,11 @@ def introspection() -> Response:
     )
 
 
-class _Revocation(RevocationEndpoint[OAuthClient, Any, Any]):
-    CLIENT_AUTH_METHODS = ALL_AUTH_METHODS
+class _Revocation(RevocationEndpoint[clients.OAuthClient, Any, Any]):
+    CLIENT_AUTH_METHODS = clients.ALL_AUTH_METHODS
 
     def authenticate_token(
-        self, oauth_request: AuthlibRequest, client: OAuthClient
+        self, oauth_request: AuthlibRequest, client: clients.OAuthClient
     ) -> bytes | None:
         """Revoke the token and return its principal's id. Another client's token counts as unknown."""
         session, state = current_session(), app_state()
@@ -98,7 +91,7 @@ class _Revocation(RevocationEndpoint[OAuthClient, Any, Any]):
             holder=TokenHolder(client.name, client.authenticated),
             keys=state.token_keys,
             verify_push_token=PushTokenCodec(state.settings.secret_keys).read_claims,
-            audit=client.audit_context(build_attempt(request)),
+            audit=client.audit_context(clients.build_attempt(request)),
         )
 
     def revoke_token(self, token: bytes, oauth_request: AuthlibRequest) -> None:
@@ -108,7 +101,7 @@ class _Revocation(RevocationEndpoint[OAuthClient, Any, Any]):
 server.register_endpoint(_Revocation)
 
 
-@blueprint.route(REVOCATION_PATH, methods=ALL_HTTP_METHODS)
+@blueprint.route(REVOCATION_PATH, methods=clients.ALL_HTTP_METHODS)
 @requires(public("the client identifies itself and presents the token to revoke"))
 def revocation() -> Response:
     """Revoke a token. The status is 200 whether or not the token existed."""

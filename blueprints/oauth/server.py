@@ -22,24 +22,10 @@ from authlib.oauth2.rfc6749.requests import BasicOAuth2Payload, OAuth2Payload
 from flask import Response, g, request
 from werkzeug.datastructures import MultiDict
 
-from blueprints.oauth.clients import (
-    BASIC_CHALLENGE,
-    OAuthClient,
-    build_attempt,
-    oauth_error,
-    read_credentials,
-    reject_invalid_form,
-    render_rate_limit,
-    verify_credentials,
-)
+from blueprints.oauth import clients
 from restante.audit.entries import Action
+from restante.auth import denials
 from restante.auth.audiences import Audience, InvalidTarget, parse_resource
-from restante.auth.denials import (
-    DeniedRequest,
-    count_invalid_grant,
-    count_wrong_secret,
-    record_token_denial,
-)
 from restante.errors import RateLimited, TenantSuspended
 from restante.permissions.token_scopes import InvalidScope
 from restante.session import Session
@@ -48,7 +34,7 @@ from restante_server.extensions import app_state
 TOKEN_PATH = "/oauth/token"
 
 
-AuthlibRequest = OAuth2Request[OAuthClient, Any]
+AuthlibRequest = OAuth2Request[clients.OAuthClient, Any]
 
 
 class _Request(AuthlibRequest):
@@ -94,7 +80,7 @@ class InvalidTargetError(OAuth2Error):
     error = "invalid_target"
 
 
-class _Server(AuthorizationServer[OAuthClient, Any]):
+class _Server(AuthorizationServer[clients.OAuthClient, Any]):
     @property
     def grant_types(self) -> list[str]:
         """The grant types that the token endpoint supports."""
@@ -103,19 +89,19 @@ class _Server(AuthorizationServer[OAuthClient, Any]):
     def create_oauth2_request(self, oauth_request: object) -> Any:
         return oauth_request or _Request()
 
-    def query_client(self, client_id: str) -> OAuthClient | None:
+    def query_client(self, client_id: str) -> clients.OAuthClient | None:
         """Return the client of the current authorization request, which is loaded in advance."""
-        client: OAuthClient = g.browser_client
+        client: clients.OAuthClient = g.browser_client
         return client if client.name == client_id else None
 
     def authenticate_client(
         self, oauth_request: AuthlibRequest, methods: Sequence[str], endpoint: str = "token"
-    ) -> OAuthClient:
+    ) -> clients.OAuthClient:
         """Authenticate the client. Unknown clients and wrong or missing credentials get one error."""
         issuer = app_state().settings.public_url
-        client = verify_credentials(
+        client = clients.verify_credentials(
             current_session(),
-            read_credentials(request),
+            clients.read_credentials(request),
             methods=methods,
             audiences=(issuer, issuer + TOKEN_PATH),
         )
@@ -156,10 +142,10 @@ def read_resource() -> Audience | None:
 
 def handle_oauth_request(work: Callable[[], Response], *required: str) -> Response:
     """Validate the form and its `required` parameters, then run `work` in one transaction."""
-    error_response = reject_invalid_form(*required)
+    error_response = clients.reject_invalid_form(*required)
     if error_response is not None:
         return error_response
-    attempt = build_attempt(request)
+    attempt = clients.build_attempt(request)
 
     def run(session: Session) -> Response:
         g.session = session
@@ -170,34 +156,38 @@ def handle_oauth_request(work: Callable[[], Response], *required: str) -> Respon
         except InvalidTarget as error:
             return _handle_oauth_error(InvalidTargetError(error.detail))
         except RateLimited as error:
-            return render_rate_limit(error)
+            return clients.render_rate_limit(error)
 
     try:
         return app_state().database.run(run)
     except TenantSuspended as error:
         if (client := error.bearer) is not None:
             reason = "the tenant is suspended"
-            denial = DeniedRequest(attempt.audit, client, client, reason, Action.TOKEN_REFUSE)
+            denial = denials.DeniedRequest(
+                attempt.audit, client, client, reason, Action.TOKEN_REFUSE
+            )
             app_state().denials.record(denial)
-        return oauth_error("invalid_client", error.detail, 401, WWW_Authenticate=BASIC_CHALLENGE)
+        return clients.oauth_error(
+            "invalid_client", error.detail, 401, WWW_Authenticate=clients.BASIC_CHALLENGE
+        )
 
 
 def _handle_oauth_error(error: OAuth2Error) -> Response:
     """Convert an OAuth error to a response, counting and auditing it as its type requires."""
-    session, attempt = current_session(), build_attempt(request)
+    session, attempt = current_session(), clients.build_attempt(request)
     text = error.description or "The server rejected the request."
     if error.error == "invalid_client":
         reason = "client authentication failed"
-        record_token_denial(session, attempt.client, reason, audit=attempt.audit)
-        credentials = read_credentials(request)
+        denials.record_token_denial(session, attempt.client, reason, audit=attempt.audit)
+        credentials = clients.read_credentials(request)
         if credentials.basic or credentials.assertion:
-            count_wrong_secret(session, attempt)
-        return oauth_error(error.error, text, 401, WWW_Authenticate=BASIC_CHALLENGE)
+            denials.count_wrong_secret(session, attempt)
+        return clients.oauth_error(error.error, text, 401, WWW_Authenticate=clients.BASIC_CHALLENGE)
     if error.error == "invalid_grant":
-        count_invalid_grant(session, attempt)
+        denials.count_invalid_grant(session, attempt)
     elif error.error in ("invalid_scope", "invalid_target", "unauthorized_client"):
-        record_token_denial(session, attempt.client, error.error, audit=attempt.audit)
-    return oauth_error(error.error or "invalid_request", text, error.status_code)
+        denials.record_token_denial(session, attempt.client, error.error, audit=attempt.audit)
+    return clients.oauth_error(error.error or "invalid_request", text, error.status_code)
 
 
 def _skip_saving_token(token: dict[str, Any], request: AuthlibRequest) -> None:

@@ -22,21 +22,7 @@ from authlib.oauth2.rfc8628 import (
 from flask import Blueprint, Response, request
 
 from blueprints.api.auth import public, requires
-from blueprints.oauth.clients import (
-    ALL_AUTH_METHODS,
-    ALL_HTTP_METHODS,
-    CONFIDENTIAL_AUTH_METHODS,
-    OAuthClient,
-    build_attempt,
-    install_error_handlers,
-)
-from blueprints.oauth.server import (
-    TOKEN_PATH,
-    current_session,
-    handle_oauth_request,
-    read_resource,
-    server,
-)
+from blueprints.oauth import clients, server
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.accounts.grants import get_grants
 from restante.accounts.names import load_client_name
@@ -45,14 +31,9 @@ from restante.accounts.tenants import require_active_tenant, requires_signatures
 from restante.auth.audiences import Audience, InvalidTarget, check_login_audience
 from restante.auth.oauth.device_flow import DevicePollError, poll_device_login
 from restante.auth.oauth.refresh_tokens import LoginGrant, rotate_refresh_token
+from restante.permissions import token_scopes
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope
-from restante.permissions.token_scopes import (
-    list_publish_scopes,
-    replace_granted,
-    scopes_for_token,
-    split_scopes,
-)
 from restante_server.extensions import app_state
 
 _INVALID_GRANT_MESSAGE = (
@@ -87,7 +68,7 @@ class _TokenGrant:
     audience: Audience
     refresh_token: str | None = field(default=None, repr=False)
 
-    def check_client(self, client: OAuthClient) -> bool:
+    def check_client(self, client: clients.OAuthClient) -> bool:
         # The operation that loaded the grant has already checked the client.
         return True
 
@@ -108,9 +89,11 @@ class IssueTokenMixin:
         """Return the fields of the token response (RFC 6749, section 5.1)."""
         granted = self.granted
         # Every grant type ends here. The error rolls back, so no code or refresh token is used up.
-        require_active_tenant(current_session(), granted.client.tenant_id, granted.client.public_id)
+        require_active_tenant(
+            server.current_session(), granted.client.tenant_id, granted.client.public_id
+        )
         issued = app_state().token_keys.issue(
-            current_session(), granted.client, granted.scopes, granted.audience
+            server.current_session(), granted.client, granted.scopes, granted.audience
         )
         fields = {
             "access_token": issued.access_token,
@@ -121,7 +104,7 @@ class IssueTokenMixin:
         if granted.refresh_token is None:
             return fields
         # The client of a login may not know which agent the operator chose.
-        name = load_client_name(current_session(), granted.client.principal_id)
+        name = load_client_name(server.current_session(), granted.client.principal_id)
         return fields | {"refresh_token": granted.refresh_token, "agent_name": name}
 
     def grant_login(self, result: LoginGrant) -> _TokenGrant:
@@ -136,17 +119,19 @@ class IssueTokenMixin:
         return self.granted
 
 
-class _ClientCredentialsGrant(IssueTokenMixin, ClientCredentialsGrant[OAuthClient, _TokenGrant]):
-    TOKEN_ENDPOINT_AUTH_METHODS = CONFIDENTIAL_AUTH_METHODS
+class _ClientCredentialsGrant(
+    IssueTokenMixin, ClientCredentialsGrant[clients.OAuthClient, _TokenGrant]
+):
+    TOKEN_ENDPOINT_AUTH_METHODS = clients.CONFIDENTIAL_AUTH_METHODS
 
     def validate_requested_scope(self) -> None:
         """Choose the token's scopes. A request for more than is granted fails, and is not narrowed."""
-        session = current_session()
+        session = server.current_session()
         client: AuthenticatedClient = self.request.client.confidential
         grants = get_grants(session, client.principal_id)
         slugs = load_projects(session, client.tenant_id)
 
-        audience = read_resource() or Audience.API
+        audience = server.read_resource() or Audience.API
         if (
             audience is not Audience.API
             and client.kind is PrincipalKind.AGENT
@@ -157,11 +142,13 @@ class _ClientCredentialsGrant(IssueTokenMixin, ClientCredentialsGrant[OAuthClien
                 "This tenant requires agents to sign requests. Omit the resource parameter and "
                 "sign your requests, or log in through /oauth/authorize."
             )
-        requested = replace_granted(self.request.payload.scope, grants=grants, slugs=slugs)
+        requested = token_scopes.replace_granted(
+            self.request.payload.scope, grants=grants, slugs=slugs
+        )
         if not requested and audience is Audience.A2A and client.kind is PrincipalKind.AGENT:
             # An agent's usual default, read and claim, would allow no A2A method.
-            requested = list_publish_scopes(grants=grants, slugs=slugs)
-        scopes = scopes_for_token(requested, client.kind, grants=grants, slugs=slugs)
+            requested = token_scopes.list_publish_scopes(grants=grants, slugs=slugs)
+        scopes = token_scopes.scopes_for_token(requested, client.kind, grants=grants, slugs=slugs)
         self.granted = _TokenGrant(client, scopes, self.request.client.name, audience)
 
     def resolve_scope(self, scope: str | None) -> str:
@@ -169,19 +156,19 @@ class _ClientCredentialsGrant(IssueTokenMixin, ClientCredentialsGrant[OAuthClien
         return self.granted.get_scope()
 
 
-class _RefreshGrant(IssueTokenMixin, RefreshTokenGrant[OAuthClient, _TokenGrant, Any]):
-    TOKEN_ENDPOINT_AUTH_METHODS = ALL_AUTH_METHODS
+class _RefreshGrant(IssueTokenMixin, RefreshTokenGrant[clients.OAuthClient, _TokenGrant, Any]):
+    TOKEN_ENDPOINT_AUTH_METHODS = clients.ALL_AUTH_METHODS
     INCLUDE_NEW_REFRESH_TOKEN = True
 
     def authenticate_refresh_token(self, refresh_token: str) -> _TokenGrant:
         result = rotate_refresh_token(
-            current_session(),
+            server.current_session(),
             refresh_token,
             client=self.request.client.name,
             requested_scope=self.request.payload.scope,
-            requested_audience=read_resource(),
+            requested_audience=server.read_resource(),
             tokens=app_state().refresh_tokens,
-            audit=self.request.client.audit_context(build_attempt(request)),
+            audit=self.request.client.audit_context(clients.build_attempt(request)),
         )
         if result is None:
             raise InvalidGrantError(_INVALID_GRANT_MESSAGE)
@@ -197,18 +184,18 @@ class _RefreshGrant(IssueTokenMixin, RefreshTokenGrant[OAuthClient, _TokenGrant,
         """Do nothing, because the old refresh token is already used up."""
 
 
-class _DeviceCodeGrant(IssueTokenMixin, DeviceCodeGrant[OAuthClient, _TokenGrant, Any]):
-    TOKEN_ENDPOINT_AUTH_METHODS = ALL_AUTH_METHODS
+class _DeviceCodeGrant(IssueTokenMixin, DeviceCodeGrant[clients.OAuthClient, _TokenGrant, Any]):
+    TOKEN_ENDPOINT_AUTH_METHODS = clients.ALL_AUTH_METHODS
 
     def query_device_credential(self, device_code: str) -> _TokenGrant:
         # The approval fixed the scopes, but a malformed parameter is still an error.
-        split_scopes(self.request.payload.scope)
-        check_login_audience(read_resource(), Audience.API)
+        token_scopes.split_scopes(self.request.payload.scope)
+        check_login_audience(server.read_resource(), Audience.API)
         result = poll_device_login(
-            current_session(),
+            server.current_session(),
             device_code,
             client=self.request.client.name,
-            audit=self.request.client.audit_context(build_attempt(request)),
+            audit=self.request.client.audit_context(clients.build_attempt(request)),
         )
         if isinstance(result, DevicePollError):
             error_class, text = _POLL_ERRORS[result]
@@ -223,13 +210,13 @@ GRANTS = (_ClientCredentialsGrant, _RefreshGrant, _DeviceCodeGrant)
 
 
 blueprint = Blueprint("oauth_token", __name__)
-install_error_handlers(blueprint)
+clients.install_error_handlers(blueprint)
 for _grant in GRANTS:
-    server.register_grant(_grant)
+    server.server.register_grant(_grant)
 
 
-@blueprint.route(TOKEN_PATH, methods=ALL_HTTP_METHODS)
+@blueprint.route(server.TOKEN_PATH, methods=clients.ALL_HTTP_METHODS)
 @requires(public("the client presents its credentials, a refresh token or a code"))
 def token() -> Response:
     """Issue an access token, or return an OAuth error."""
-    return handle_oauth_request(server.create_token_response, "grant_type")
+    return server.handle_oauth_request(server.server.create_token_response, "grant_type")

@@ -7,38 +7,20 @@ from typing import Annotated, Any, Literal
 from orjson import Fragment
 from pydantic import Field, model_validator
 
-from blueprints.api import schemas
+from blueprints.api import fields, schemas
 from blueprints.api.auth import PUBLISH_ACCESS, any_of
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
-from blueprints.api.fields import (
-    JSON_FLOAT,
-    JSON_INT,
-    AgentAddress,
-    OutcomeQuery,
-    Payload,
-    PositiveSeconds,
-    PrintableText,
-    Reason,
-    RequestModel,
-    Slug,
-)
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
 from blueprints.api.parsing import check_payload_size
 from blueprints.api.responses import ResponseModel, UtcTimestamp
 from blueprints.api.schemas import StoredResult
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.schemas import CausationId
+from restante import errors
 from restante.coordination import assignments
 from restante.coordination.routing import MAX_CANDIDATES, RoutingPolicy, list_decisions
-from restante.errors import (
-    EventFinal,
-    InboxFull,
-    PayloadTooLarge,
-    RecipientRefused,
-    ValidationFailed,
-)
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction, TenantScope
@@ -174,19 +156,21 @@ CANCEL_ACCESS = any_of(ScopeAction.PUBLISH, TenantScope.EVENTS_PUBLISH, TenantSc
 MAX_UNREAD_SECONDS = 14 * 86_400
 
 
-class CreateAssignmentRequest(RequestModel):
+class CreateAssignmentRequest(fields.RequestModel):
     """The work to assign, and the rules for choosing an agent."""
 
-    project: Slug = Field(
+    project: fields.Slug = Field(
         description="The project's slug. Candidates need the `claim` grant in the project."
     )
-    capability: Annotated[PrintableText, Field(min_length=1, max_length=128)] | None = Field(
+    capability: Annotated[fields.PrintableText, Field(min_length=1, max_length=128)] | None = Field(
         default=None, description="A capability that the agent must have."
     )
-    candidates: Annotated[list[AgentAddress], Field(max_length=MAX_CANDIDATES)] | None = Field(
-        default=None,
-        description="The names or IDs of the agents to choose from. Defaults to all agents that "
-        "qualify.",
+    candidates: Annotated[list[fields.AgentAddress], Field(max_length=MAX_CANDIDATES)] | None = (
+        Field(
+            default=None,
+            description="The names or IDs of the agents to choose from. Defaults to all agents that "
+            "qualify.",
+        )
     )
     policy: Literal["least_loaded", "sticky", "in_order"] = Field(
         default="least_loaded",
@@ -194,25 +178,26 @@ class CreateAssignmentRequest(RequestModel):
         "`sticky` prefers the agent that last had the same `sticky_key`. `in_order` picks the "
         "first eligible candidate.",
     )
-    sticky_key: Annotated[PrintableText, Field(min_length=1, max_length=200)] | None = Field(
+    sticky_key: Annotated[fields.PrintableText, Field(min_length=1, max_length=200)] | None = Field(
         None,
         description="Assignments with the same key go to the same agent if it is eligible. "
         "Required with the `sticky` policy, and not allowed otherwise.",
     )
-    payload: Payload = Field(
+    payload: fields.Payload = Field(
         description="A JSON object that describes the task. The default size limit is 256 KiB."
     )
-    deadline_seconds: PositiveSeconds | None = Field(
+    deadline_seconds: fields.PositiveSeconds | None = Field(
         None, description="The assignment expires if no agent starts it within this many seconds."
     )
     unread_timeout_seconds: (
-        Annotated[float, Field(gt=0, le=MAX_UNREAD_SECONDS, allow_inf_nan=False), JSON_FLOAT] | None
+        Annotated[float, Field(gt=0, le=MAX_UNREAD_SECONDS, allow_inf_nan=False), fields.JSON_FLOAT]
+        | None
     ) = Field(
         default=None,
         description="The assignment moves to the next candidate if the agent does not claim it "
         "within this many seconds.",
     )
-    max_candidates: Annotated[int, Field(ge=1, le=MAX_CANDIDATES), JSON_INT] = Field(
+    max_candidates: Annotated[int, Field(ge=1, le=MAX_CANDIDATES), fields.JSON_INT] = Field(
         default=2,
         description="The assignment becomes `unroutable` after this many agents have failed it.",
     )
@@ -227,16 +212,16 @@ class CreateAssignmentRequest(RequestModel):
     @model_validator(mode="after")
     def _check_sticky_key(self) -> CreateAssignmentRequest:
         if (self.policy == "sticky") != (self.sticky_key is not None):
-            raise ValidationFailed.at(
+            raise errors.ValidationFailed.at(
                 "/sticky_key", 'is required when policy is "sticky", and not allowed otherwise'
             )
         return self
 
 
-class CancelAssignmentRequest(RequestModel):
+class CancelAssignmentRequest(fields.RequestModel):
     """A request to cancel an assignment."""
 
-    reason: Reason = Field(description="The reason for the cancellation.")
+    reason: fields.Reason = Field(description="The reason for the cancellation.")
 
 
 @router.post(
@@ -260,7 +245,12 @@ class CancelAssignmentRequest(RequestModel):
     },
     response_examples={"created": ASSIGNMENT_EXAMPLE},
     status=201,
-    problems=(RecipientRefused, InboxFull, PayloadTooLarge, *IDEMPOTENCY_PROBLEMS),
+    problems=(
+        errors.RecipientRefused,
+        errors.InboxFull,
+        errors.PayloadTooLarge,
+        *IDEMPOTENCY_PROBLEMS,
+    ),
     idempotent=True,
     body_limit=BodyLimit.PAYLOAD,
 )
@@ -306,7 +296,7 @@ def create_assignment(
     response_examples={"basic": ASSIGNMENT_EXAMPLE},
 )
 def get_assignment(
-    session: Session, call: ApiRequest, assignment_id: str, query: OutcomeQuery
+    session: Session, call: ApiRequest, assignment_id: str, query: fields.OutcomeQuery
 ) -> ApiResponse[Assignment]:
     """Return an assignment, or keep waiting while it is assigned."""
     raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
@@ -328,7 +318,7 @@ def get_assignment(
         "requested": ASSIGNMENT_EXAMPLE,
     },
     other_statuses={202: ("The event is claimed, so the agent was asked to stop.", "requested")},
-    problems=(EventFinal,),
+    problems=(errors.EventFinal,),
 )
 def cancel_assignment(
     session: Session, call: ApiRequest, assignment_id: str, body: CancelAssignmentRequest

@@ -16,7 +16,7 @@ from flask import Blueprint
 from pydantic import Field, model_validator
 
 from blueprints.agents.blueprint import agents
-from blueprints.api import schemas
+from blueprints.api import fields, schemas
 from blueprints.api.admission import record_write
 from blueprints.api.auth import PUBLISH_ACCESS, any_of
 from blueprints.api.body_limits import BodyLimit
@@ -27,15 +27,6 @@ from blueprints.api.cloud_events import (
     cloud_event_parsers,
 )
 from blueprints.api.endpoint import Router, grouped
-from blueprints.api.fields import (
-    AgentAddress,
-    OutcomeQuery,
-    PageToken,
-    QueryLimit,
-    QueryModel,
-    Reason,
-    RequestModel,
-)
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, get_request_key
 from blueprints.api.middleware import get_event_traceparent, record_published
 from blueprints.api.parsing import parse_id, rewrite_pointers
@@ -52,14 +43,8 @@ from blueprints.producers.schemas import (
     list_addresses,
     list_messages,
 )
+from restante import errors
 from restante.accounts.names import resolve_agent_id
-from restante.errors import (
-    EventFinal,
-    InboxFull,
-    PayloadTooLarge,
-    RecipientRefused,
-    ValidationFailed,
-)
 from restante.inbox.cancel import cancel
 from restante.inbox.publishing import requests
 from restante.inbox.publishing.publication import Publication
@@ -76,7 +61,12 @@ from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import run_before_commit
 from restante_server.extensions import app_state
 
-PUBLISH_ERRORS = (RecipientRefused, *IDEMPOTENCY_PROBLEMS, InboxFull, PayloadTooLarge)
+PUBLISH_ERRORS = (
+    errors.RecipientRefused,
+    *IDEMPOTENCY_PROBLEMS,
+    errors.InboxFull,
+    errors.PayloadTooLarge,
+)
 PUBLISH_DESCRIPTION = (
     "The request is atomic: the server stores all of the events or none. It can create up to "
     f"{MAX_EVENTS:,} events with {MAX_TOTAL_BYTES // 2**20} MiB of payloads, counting each "
@@ -181,7 +171,7 @@ def handle_publish(
     )
     try:
         events, call.replayed = _publish(call, request, event_count)
-    except ValidationFailed as error:
+    except errors.ValidationFailed as error:
         if not isinstance(body, AgentPublication):
             raise
         # The engine reports a single publication as the first of a batch.
@@ -281,7 +271,7 @@ class Receipt(ResponseModel):
     last_error: LastError | None
 
 
-class ReceiptsQuery(QueryModel):
+class ReceiptsQuery(fields.QueryModel):
     """The filter and page of a list of receipts."""
 
     correlation_id: Annotated[str, Field(min_length=1, max_length=200)] | None = Field(
@@ -289,18 +279,20 @@ class ReceiptsQuery(QueryModel):
         description="Return the events with this correlation ID. Provide either this or "
         "`recipient`.",
     )
-    recipient: AgentAddress | None = Field(
+    recipient: fields.AgentAddress | None = Field(
         default=None,
         description="Return the events for the agent with this name or ID. Provide either this or "
         "`correlation_id`.",
     )
-    limit: QueryLimit = Field(default=10, description="The maximum number of receipts to return.")
-    page_token: PageToken | None = None
+    limit: fields.QueryLimit = Field(
+        default=10, description="The maximum number of receipts to return."
+    )
+    page_token: fields.PageToken | None = None
 
     @model_validator(mode="after")
     def _require_one_filter(self) -> ReceiptsQuery:
         if (self.correlation_id is None) == (self.recipient is None):
-            raise ValidationFailed.at(
+            raise errors.ValidationFailed.at(
                 "", "Provide either correlation_id or recipient, but not both."
             )
         return self
@@ -313,10 +305,10 @@ class ReceiptList(ResponseModel):
     next_page_token: NextPageToken
 
 
-class CancelEventRequest(RequestModel):
+class CancelEventRequest(fields.RequestModel):
     """A request to cancel an event."""
 
-    reason: Reason = Field(description="The reason for the cancellation.")
+    reason: fields.Reason = Field(description="The reason for the cancellation.")
 
 
 class CancelEventResponse(ResponseModel):
@@ -433,7 +425,7 @@ def list_receipts(
     response_examples={"completed": RECEIPT_EXAMPLE},
 )
 def get_receipt(
-    session: Session, call: ApiRequest, event_id: str, query: OutcomeQuery
+    session: Session, call: ApiRequest, event_id: str, query: fields.OutcomeQuery
 ) -> ApiResponse[Receipt]:
     """Return the receipt of one event, or keep waiting if the event has no outcome yet."""
     load = watch_receipt if call.may_wait else load_receipt
@@ -456,7 +448,7 @@ def get_receipt(
         "requested": {"event_id": schemas.EVENT_ID, "status": "cancel_requested"},
     },
     other_statuses={202: ("The event is claimed, so the consumer was asked to stop.", "requested")},
-    problems=(EventFinal,),
+    problems=(errors.EventFinal,),
 )
 def cancel_event(
     session: Session, call: ApiRequest, event_id: str, body: CancelEventRequest

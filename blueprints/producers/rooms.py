@@ -8,33 +8,14 @@ from orjson import Fragment
 from pydantic import AfterValidator, AliasPath, Field, WithJsonSchema
 from pydantic_core import PydanticCustomError
 
-from blueprints.api import schemas
+from blueprints.api import fields, responses, schemas
 from blueprints.api.auth import PUBLISH_ACCESS, any_of
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
-from blueprints.api.fields import (
-    AgentAddress,
-    ListQuery,
-    PrintableText,
-    QueryCursor,
-    QueryLimit,
-    QueryModel,
-    RawValue,
-    RequestModel,
-    Slug,
-)
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
 from blueprints.api.parsing import RAW_FIELDS
 from blueprints.api.raw_json import RawJson
-from blueprints.api.responses import (
-    AgentId,
-    NextPageToken,
-    PageItems,
-    ResponseModel,
-    RoomId,
-    UtcTimestamp,
-)
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.schemas import CausationId
 from restante.accounts.names import resolve_agent_id
@@ -53,29 +34,29 @@ router = Router(coordination, tag="Rooms", changes=Affects.ROOMS)
 READ_ACCESS = any_of(ScopeAction.READ, TenantScope.EVENTS_READ)
 
 
-class CreateRoomRequest(RequestModel):
+class CreateRoomRequest(fields.RequestModel):
     """A room to create. An agent that creates a room always becomes a member."""
 
-    project: Slug = Field(description="The project's slug.")
-    name: Annotated[PrintableText, Field(min_length=1, max_length=190)] = Field(
+    project: fields.Slug = Field(description="The project's slug.")
+    name: Annotated[fields.PrintableText, Field(min_length=1, max_length=190)] = Field(
         description="The room's name."
     )
-    members: Annotated[list[AgentAddress], Field(max_length=rooms.MAX_MEMBERS)] = Field(
+    members: Annotated[list[fields.AgentAddress], Field(max_length=rooms.MAX_MEMBERS)] = Field(
         description="The names or IDs of the member agents. Each agent needs a grant in the project."
     )
 
 
-class RoomMember(ResponseModel):
+class RoomMember(responses.ResponseModel):
     """A member of a room, with its read position."""
 
-    agent_id: AgentId
-    joined_at: UtcTimestamp
+    agent_id: responses.AgentId
+    joined_at: responses.UtcTimestamp
     read_number: int = Field(
         description="The number of the last post that the member has read, or 0."
     )
 
 
-class Room(ResponseModel):
+class Room(responses.ResponseModel):
     """A room and its members, in the order in which they joined."""
 
     room_id: str
@@ -84,26 +65,26 @@ class Room(ResponseModel):
     members: list[str] = Field(description="The IDs of the member agents.")
     read: list[RoomMember] = Field(description="The read position of each member.")
     created_by: str = Field(description="The ID of the agent or service that created the room.")
-    created_at: UtcTimestamp
+    created_at: responses.UtcTimestamp
     last_number: int = Field(description="The number of the latest post, or 0.")
 
 
-class RoomSummary(ResponseModel):
+class RoomSummary(responses.ResponseModel):
     """A room without its members."""
 
-    room_id: RoomId = Field(validation_alias="id")
+    room_id: responses.RoomId = Field(validation_alias="id")
     project: str = Field(validation_alias=AliasPath("project", "slug"))
     name: str
     created_by: str = Field(description="The ID of the agent or service that created the room.")
-    created_at: UtcTimestamp
+    created_at: responses.UtcTimestamp
     last_number: int = Field(description="The number of the latest post, or 0.")
 
 
-class RoomList(ResponseModel):
+class RoomList(responses.ResponseModel):
     """A page of rooms, oldest first."""
 
-    rooms: PageItems[RoomSummary]
-    next_page_token: NextPageToken
+    rooms: responses.PageItems[RoomSummary]
+    next_page_token: responses.NextPageToken
 
 
 ROOM_ID = "room_0198c5a1f3f17e3692a4b6c8dae1f357"
@@ -167,7 +148,7 @@ def create_room(session: Session, call: ApiRequest, body: CreateRoomRequest) -> 
     "scope, it returns all rooms in the tenant.",
     response_examples={"basic": {"rooms": [SUMMARY_EXAMPLE], "next_page_token": None}},
 )
-def list_rooms(session: Session, call: ApiRequest, query: ListQuery) -> RoomList:
+def list_rooms(session: Session, call: ApiRequest, query: fields.ListQuery) -> RoomList:
     """List the rooms that the caller may read."""
     page = rooms.list_rooms(session, call.principal, limit=query.limit, token=query.page_token)
     return RoomList.of(page)
@@ -243,7 +224,7 @@ def _check_content(content: RawJson) -> RawJson:
 
 
 Content = Annotated[
-    RawValue,
+    fields.RawValue,
     AfterValidator(_check_content),
     WithJsonSchema(
         {
@@ -257,7 +238,7 @@ Content = Annotated[
 ]
 
 
-class CreatePostRequest(RequestModel):
+class CreatePostRequest(fields.RequestModel):
     """The content of a new post."""
 
     raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"content"}
@@ -266,7 +247,7 @@ class CreatePostRequest(RequestModel):
     causation_id: CausationId = None
 
 
-class RoomPost(ResponseModel):
+class RoomPost(responses.ResponseModel):
     """A post in a room."""
 
     post_id: str
@@ -276,25 +257,25 @@ class RoomPost(ResponseModel):
         "operator who wrote it in the console."
     )
     content: str | dict[str, Any]
-    created_at: UtcTimestamp
+    created_at: responses.UtcTimestamp
 
 
-class RoomPostList(ResponseModel):
+class RoomPostList(responses.ResponseModel):
     """A page of posts, oldest first."""
 
     posts: list[RoomPost]
     has_more: bool
 
 
-class PostsQuery(QueryModel):
+class PostsQuery(fields.QueryModel):
     """The page of posts to return. Posts up to `after` are marked as read."""
 
-    after: QueryCursor = Field(
+    after: fields.QueryCursor = Field(
         default=0,
         description="Return the posts after this number, and mark the posts up to it as read. It "
         "must not exceed the room's `last_number`.",
     )
-    limit: QueryLimit = Field(
+    limit: fields.QueryLimit = Field(
         default=10,
         description="The maximum number of posts to return. The server returns fewer if "
         "their content exceeds 4 MiB.",

@@ -17,20 +17,7 @@ from pydantic import (
 )
 from pydantic_core import PydanticCustomError
 
-from blueprints.api.fields import (
-    JSON_INT,
-    AgentAddress,
-    Backoff,
-    IdText,
-    Key,
-    Payload,
-    PositiveSeconds,
-    PrintableText,
-    RequestModel,
-    Seconds,
-    Slug,
-    Timestamp,
-)
+from blueprints.api import fields
 from blueprints.api.raw_json import RawJson
 from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls
 from restante.cooperation import checkpoint
@@ -45,7 +32,7 @@ MAX_EVENTS = 1000
 MAX_TOTAL_BYTES = 32 * 1024 * 1024
 
 _NO_REPORT: frozenset[str] = frozenset()
-ShortText = Annotated[PrintableText, Field(min_length=1, max_length=200)]
+ShortText = Annotated[fields.PrintableText, Field(min_length=1, max_length=200)]
 CausationId = Annotated[
     ShortText | None,
     Field(
@@ -100,29 +87,29 @@ def check_size(
         )
 
 
-class AgentPublication(RequestModel):
+class AgentPublication(fields.RequestModel):
     """An event to publish, without its recipients."""
 
-    project: Slug = Field(
+    project: fields.Slug = Field(
         description="The project's slug. Every recipient needs a grant in the project."
     )
-    type: Annotated[PrintableText, Field(min_length=1, max_length=128)] | None = Field(
+    type: Annotated[fields.PrintableText, Field(min_length=1, max_length=128)] | None = Field(
         default=None,
         description="The event type, such as `build.finished`. Required unless the payload has a "
         "`type` field.",
     )
-    payload: Payload = Field(
+    payload: fields.Payload = Field(
         description="A JSON object, which is delivered byte for byte. The default size limit is "
         "256 KiB."
     )
-    priority: Annotated[int, Field(ge=-100, le=100), JSON_INT] = Field(
+    priority: Annotated[int, Field(ge=-100, le=100), fields.JSON_INT] = Field(
         default=0, description="Higher priorities are claimed first."
     )
     correlation_id: ShortText | None = Field(
         None, description="Your ID for a group of related events. You can list receipts by this ID."
     )
     causation_id: CausationId = None
-    reply_to: AgentAddress | None = Field(
+    reply_to: fields.AgentAddress | None = Field(
         None,
         description="The name or ID of the agent that should receive replies. The server does "
         "not send replies automatically.",
@@ -132,40 +119,40 @@ class AgentPublication(RequestModel):
         description="Events with the same key in one inbox and project are processed one at a "
         "time, in order. A scheduled event takes its place in that order when it becomes due.",
     )
-    available_at: Timestamp | None = Field(
+    available_at: fields.Timestamp | None = Field(
         None,
         description="Schedules the event for this time (RFC 3339). The default limit is 366 days "
         "ahead. Cannot be combined with `delay_seconds`.",
     )
-    delay_seconds: Seconds | None = Field(
+    delay_seconds: fields.Seconds | None = Field(
         None,
         description="Schedules the event for this many seconds from now. The default limit is "
         "366 days. Cannot be combined with `available_at`.",
     )
-    expires_at: Timestamp | None = Field(
+    expires_at: fields.Timestamp | None = Field(
         None,
         description="When the event expires if it is still waiting (RFC 3339). Cannot be "
         "combined with `expires_in_seconds`.",
     )
-    expires_in_seconds: PositiveSeconds | None = Field(
+    expires_in_seconds: fields.PositiveSeconds | None = Field(
         None,
         description="The event expires if it is still waiting this many seconds after it becomes "
         "available. Cannot be combined with `expires_at`.",
     )
-    max_attempts: Annotated[int, Field(ge=1, le=100), JSON_INT] | None = Field(
+    max_attempts: Annotated[int, Field(ge=1, le=100), fields.JSON_INT] | None = Field(
         None,
         description="The number of failed attempts after which the event moves to quarantine. "
         "The default is 5, unless the server is configured otherwise.",
     )
-    backoff: Backoff | None = Field(
+    backoff: fields.Backoff | None = Field(
         None,
         description="The delay between retries, to which the server applies random jitter. By "
         "default, it starts at 5 seconds and doubles up to 900 seconds.",
     )
-    corrects: Annotated[IdText, Field(pattern="^evt_[0-9a-f]{32}$")] | None = Field(
+    corrects: Annotated[fields.IdText, Field(pattern="^evt_[0-9a-f]{32}$")] | None = Field(
         default=None, description="The ID of an earlier event that this event corrects."
     )
-    idempotency_key: Key | None = Field(
+    idempotency_key: fields.Key | None = Field(
         None,
         description="Prevents duplicates of this event. If you already sent a recipient an event "
         "with this key, the server returns that event with its current status. A repeat may have "
@@ -210,8 +197,10 @@ class AgentPublication(RequestModel):
 class AddressedPublication(AgentPublication):
     """An event to publish to each of its recipients."""
 
-    recipients: Annotated[list[AgentAddress], Field(min_length=1, max_length=MAX_EVENTS)] = Field(
-        description="The names or IDs of the agents to publish to. Each agent gets its own event."
+    recipients: Annotated[list[fields.AgentAddress], Field(min_length=1, max_length=MAX_EVENTS)] = (
+        Field(
+            description="The names or IDs of the agents to publish to. Each agent gets its own event."
+        )
     )
 
     def named_recipients(self) -> Sequence[str]:
@@ -244,7 +233,7 @@ def _count_siblings(item: Any) -> int:
     return len(payload.siblings) if type(payload) is RawJson else 0
 
 
-class AgentPublicationBatch(RequestModel):
+class AgentPublicationBatch(fields.RequestModel):
     """A batch of events for the agent in the URL."""
 
     events: Annotated[
@@ -254,7 +243,7 @@ class AgentPublicationBatch(RequestModel):
     ] = Field(description="The events to publish, in order.")
 
 
-class AddressedPublicationBatch(RequestModel):
+class AddressedPublicationBatch(fields.RequestModel):
     """A batch of events, each with its own recipients."""
 
     events: Annotated[
@@ -268,7 +257,7 @@ class PublishRequest(RootModel[AddressedPublication | AddressedPublicationBatch]
     """One event with its recipients, or a batch in `events`."""
 
     @staticmethod
-    def variant(value: dict[str, Any]) -> type[RequestModel]:
+    def variant(value: dict[str, Any]) -> type[fields.RequestModel]:
         """Return the model that validates this body."""
         return AddressedPublicationBatch if "events" in value else AddressedPublication
 
@@ -277,7 +266,7 @@ class PublishToAgentRequest(RootModel[AgentPublication | AgentPublicationBatch])
     """One event for the agent in the URL, or a batch in `events`."""
 
     @staticmethod
-    def variant(value: dict[str, Any]) -> type[RequestModel]:
+    def variant(value: dict[str, Any]) -> type[fields.RequestModel]:
         """Return the model that validates this body."""
         return AgentPublicationBatch if "events" in value else AgentPublication
 

@@ -17,15 +17,7 @@ from blueprints.api.call import Affects, ApiResponse
 from blueprints.api.middleware import record_published
 from blueprints.api.parsing import media_type, read_content
 from blueprints.api.problems import BodyTooLarge, MalformedJson, UnsupportedMediaType
-from restante.errors import (
-    InboxFull,
-    NotFound,
-    QuotaExceeded,
-    RecipientRefused,
-    RestanteError,
-    SourceSignatureInvalid,
-    ValidationFailed,
-)
+from restante import errors
 from restante.inbox.json_text import MAX_DEPTH, find_end
 from restante.inbox.publishing.publication import serialize_published
 from restante.instrumentation import EngineMetric, Measurement
@@ -39,15 +31,15 @@ from restante_server.fairness.semaphore import Owner
 
 blueprint = Blueprint("sources", __name__)
 
-_CAUSES: dict[type[RestanteError], Outcome] = {
-    SourceSignatureInvalid: Outcome.BAD_SIGNATURE,
+_CAUSES: dict[type[errors.RestanteError], Outcome] = {
+    errors.SourceSignatureInvalid: Outcome.BAD_SIGNATURE,
     BodyTooLarge: Outcome.TOO_LARGE,
     MalformedJson: Outcome.MALFORMED,
     UnsupportedMediaType: Outcome.MALFORMED,
-    ValidationFailed: Outcome.MALFORMED,
-    RecipientRefused: Outcome.NO_RECIPIENT,
-    InboxFull: Outcome.INBOX_FULL,
-    QuotaExceeded: Outcome.OVER_QUOTA,
+    errors.ValidationFailed: Outcome.MALFORMED,
+    errors.RecipientRefused: Outcome.NO_RECIPIENT,
+    errors.InboxFull: Outcome.INBOX_FULL,
+    errors.QuotaExceeded: Outcome.OVER_QUOTA,
 }
 
 
@@ -67,11 +59,11 @@ class _SignedRequest(NamedTuple):
 def receive_webhook(source_id: str) -> Response:
     """Publish a provider's delivery, and return 200 once it is committed."""
     if (raw_id := decode_id(Prefix.SOURCE, source_id)) is None:
-        raise NotFound
+        raise errors.NotFound
     try:
         signed = admit_caller(request, lambda: _verify(raw_id), _SignedRequest.get_owner)
         return ApiResponse(_receive(*signed)).to_flask()
-    except RestanteError as error:
+    except errors.RestanteError as error:
         _count_refusal(raw_id, error)
         raise
 
@@ -137,7 +129,7 @@ def _parse_body(body: bytes) -> Content:
     return content
 
 
-def _count_refusal(source_id: bytes, error: RestanteError) -> None:
+def _count_refusal(source_id: bytes, error: errors.RestanteError) -> None:
     """Count an error that refuses a delivery. Others, such as a database outage, are not counted."""
     if (cause := _CAUSES.get(type(error))) is not None:
         state = app_state()

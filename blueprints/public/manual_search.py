@@ -15,13 +15,7 @@ from functools import cache
 
 from markupsafe import Markup, escape
 
-from blueprints.public.manual_pages import (
-    INDEX,
-    ManualPage,
-    ManualSection,
-    list_page_names,
-    load_page,
-)
+from blueprints.public import manual_pages
 from restante.cooperation import cooperative
 
 MAX_RESULTS = 30
@@ -46,8 +40,8 @@ _DECISIONS = "explanation/decisions/"
 class ManualSearchResult:
     """A section that matches a search, with a highlighted excerpt."""
 
-    page: ManualPage
-    section: ManualSection
+    page: manual_pages.ManualPage
+    section: manual_pages.ManualSection
     excerpt: Markup
 
 
@@ -90,8 +84,12 @@ def _score_sections(prefix: str) -> dict[int, int]:
 
 
 @cache
-def _all_sections() -> list[tuple[ManualPage, ManualSection]]:
-    pages = (load_page(name) for name in cooperative(list_page_names()) if name != INDEX)
+def _all_sections() -> list[tuple[manual_pages.ManualPage, manual_pages.ManualSection]]:
+    pages = (
+        manual_pages.load_page(name)
+        for name in cooperative(manual_pages.list_page_names())
+        if name != manual_pages.INDEX
+    )
     return [(page, section) for page in pages for section in page.sections]
 
 
@@ -111,7 +109,7 @@ def _count_words(text: str) -> Counter[str]:
     return Counter(_WORD.findall(text.lower()))
 
 
-def _excerpt(section: ManualSection, prefixes: re.Pattern[str]) -> Markup:
+def _excerpt(section: manual_pages.ManualSection, prefixes: re.Pattern[str]) -> Markup:
     """Return the text around the first match, with all matches highlighted."""
     text = " ".join(section.text.split())
     position = first.start() if (first := prefixes.search(text)) else 0

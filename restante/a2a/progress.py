@@ -12,20 +12,11 @@ from dataclasses import replace
 
 from sqlalchemy import select, update
 
+from restante.a2a import tasks
 from restante.a2a.agents import Channel
 from restante.a2a.errors import TaskNotCancelable
 from restante.a2a.models import AgentMessage, Part, TaskState
 from restante.a2a.results import Outcome, read_result
-from restante.a2a.tasks import (
-    MAX_TASK_BYTES,
-    Task,
-    TaskWriter,
-    find_open_events,
-    find_task,
-    lock_events,
-    lock_ordering_key,
-    lock_task,
-)
 from restante.errors import EventFinal
 from restante.inbox import failures, timeline
 from restante.inbox.cancel import withdraw
@@ -54,10 +45,10 @@ def update_tasks(session: Session, changes: Sequence[Change]) -> None:
             by_task.setdefault(task_ids[change.row.event_id], []).append(change)
     # The end of one event can cancel the task's other events, which must be locked before the task.
     ending = {t for t, moved in by_task.items() if any(c.state in ENDED_STATES for c in moved)}
-    open_events = find_open_events(session, ending) if ending else {}
-    lock_events(session, open_events.keys() - task_ids.keys())
+    open_events = tasks.find_open_events(session, ending) if ending else {}
+    tasks.lock_events(session, open_events.keys() - task_ids.keys())
     for task_id, moved in sorted(by_task.items()):
-        writer = lock_task(session, task_id)
+        writer = tasks.lock_task(session, task_id)
         remaining = {event_id for event_id, owner in open_events.items() if owner == task_id}
         for change in moved:
             if not writer.task.is_terminal:
@@ -65,18 +56,18 @@ def update_tasks(session: Session, changes: Sequence[Change]) -> None:
         writer.save()
 
 
-def cancel_task(session: Session, channel: Channel, public_id: str) -> Task:
+def cancel_task(session: Session, channel: Channel, public_id: str) -> tasks.Task:
     """Cancel a task at once, and return it. The holder of a claimed event is asked to stop.
 
     Raises:
         TaskNotFound: The caller has no such task with this agent.
         TaskNotCancelable: The task has already ended.
     """
-    task = find_task(session, channel, public_id)
-    lock_ordering_key(session, task)
-    open_events = find_open_events(session, [task.task_id])
-    lock_events(session, open_events)
-    writer = lock_task(session, task.task_id)
+    task = tasks.find_task(session, channel, public_id)
+    tasks.lock_ordering_key(session, task)
+    open_events = tasks.find_open_events(session, [task.task_id])
+    tasks.lock_events(session, open_events)
+    writer = tasks.lock_task(session, task.task_id)
     if writer.task.is_terminal:
         raise TaskNotCancelable(
             f"The task cannot be canceled, because it has already ended in {writer.task.state}."
@@ -88,7 +79,7 @@ def cancel_task(session: Session, channel: Channel, public_id: str) -> Task:
 
 
 def _follow_event(
-    session: Session, writer: TaskWriter, change: Change, open_events: set[bytes]
+    session: Session, writer: tasks.TaskWriter, change: Change, open_events: set[bytes]
 ) -> None:
     if change.state in ENDED_STATES:
         end_message(
@@ -101,18 +92,25 @@ def _follow_event(
 
 
 def end_message(
-    session: Session, writer: TaskWriter, event_id: bytes, outcome: Outcome, open_events: set[bytes]
+    session: Session,
+    writer: tasks.TaskWriter,
+    event_id: bytes,
+    outcome: Outcome,
+    open_events: set[bytes],
 ) -> None:
     """Apply the outcome of an event to its task, and remove it from the locked `open_events`."""
     open_events.discard(event_id)
     _close_events(session, [event_id])
     for artifact in outcome.artifacts:
         writer.add_artifact(artifact)
-    if outcome.state is TaskState.INPUT_REQUIRED and writer.task.stored_bytes >= MAX_TASK_BYTES:
+    if (
+        outcome.state is TaskState.INPUT_REQUIRED
+        and writer.task.stored_bytes >= tasks.MAX_TASK_BYTES
+    ):
         outcome = Outcome.with_text(
             TaskState.FAILED,
             f"The agent asked for more input, but the task has reached its limit of "
-            f"{MAX_TASK_BYTES:,} bytes. Start a new task in the same context.",
+            f"{tasks.MAX_TASK_BYTES:,} bytes. Start a new task in the same context.",
         )
     if outcome.state is TaskState.INPUT_REQUIRED:
         writer.set_status(outcome.state, outcome.message)

@@ -8,16 +8,7 @@ from typing import Annotated, Any
 
 from pydantic import ConfigDict, Field, ValidationError, field_validator
 
-from restante.a2a.models import (
-    TERMINAL_STATES,
-    AgentMessage,
-    Artifact,
-    Part,
-    ProtoModel,
-    StateField,
-    TaskState,
-    describe_error,
-)
+from restante.a2a import models
 from restante.inbox.json_text import compile_nested, parse_exactly
 
 MAX_DATA_DEPTH = 32
@@ -27,35 +18,37 @@ MAX_ARTIFACTS = 100
 _SHALLOW_DATA = compile_nested(MAX_DATA_DEPTH)
 # The data of an artifact is at /a2a/artifacts/0/parts/0/data.
 _SHALLOW_RESULT = compile_nested(MAX_DATA_DEPTH + 6)
-_RESULT_STATES = (*TERMINAL_STATES, TaskState.INPUT_REQUIRED)
+_RESULT_STATES = (*models.TERMINAL_STATES, models.TaskState.INPUT_REQUIRED)
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
     """The effect of an event's end on its task."""
 
-    state: TaskState
-    message: AgentMessage | None = None
-    artifacts: Sequence[Artifact] = ()
+    state: models.TaskState
+    message: models.AgentMessage | None = None
+    artifacts: Sequence[models.Artifact] = ()
 
     @classmethod
-    def with_text(cls, state: TaskState, text: str) -> Outcome:
+    def with_text(cls, state: models.TaskState, text: str) -> Outcome:
         """Return an outcome whose message is one text."""
-        return cls(state, AgentMessage(parts=[Part(text=text)]))
+        return cls(state, models.AgentMessage(parts=[models.Part(text=text)]))
 
 
-class A2AResult(ProtoModel):
+class A2AResult(models.ProtoModel):
     """The `a2a` field of a result, with which an agent sets the outcome itself."""
 
     model_config = ConfigDict(extra="forbid")
 
-    state: StateField = TaskState.COMPLETED
-    message: AgentMessage | None = None
-    artifacts: Annotated[list[Artifact], Field(max_length=MAX_ARTIFACTS, fail_fast=True)] = []
+    state: models.StateField = models.TaskState.COMPLETED
+    message: models.AgentMessage | None = None
+    artifacts: Annotated[
+        list[models.Artifact], Field(max_length=MAX_ARTIFACTS, fail_fast=True)
+    ] = []
 
     @field_validator("state", mode="wrap")
     @classmethod
-    def _check_state(cls, value: Any, parse: Callable[[Any], TaskState]) -> TaskState:
+    def _check_state(cls, value: Any, parse: Callable[[Any], models.TaskState]) -> models.TaskState:
         expected = f"Input should be one of {', '.join(_RESULT_STATES)}"
         try:
             state = parse(value)
@@ -76,16 +69,18 @@ def read_result(result: bytes | None) -> Outcome:
     text = (result or b"null").strip()
     value = parse_exactly(text)
     if value is None:
-        return Outcome(TaskState.COMPLETED)
+        return Outcome(models.TaskState.COMPLETED)
     if type(value) is dict and value.keys() == {"a2a"}:
         return _read_a2a_result(text, value["a2a"])
     if type(value) is str:
-        part = Part(text=value)
+        part = models.Part(text=value)
     elif type(value) in (dict, list) and not _SHALLOW_DATA.match(text):
-        part = Part(text=text.decode(), media_type="application/json")
+        part = models.Part(text=text.decode(), media_type="application/json")
     else:
-        part = Part(data=value)
-    return Outcome(TaskState.COMPLETED, artifacts=[Artifact(name="result", parts=[part])])
+        part = models.Part(data=value)
+    return Outcome(
+        models.TaskState.COMPLETED, artifacts=[models.Artifact(name="result", parts=[part])]
+    )
 
 
 def _read_a2a_result(text: bytes, fields: Any) -> Outcome:
@@ -94,9 +89,11 @@ def _read_a2a_result(text: bytes, fields: Any) -> Outcome:
     try:
         result = A2AResult.model_validate(fields)
     except ValidationError as error:
-        return _fail(describe_error(error, "a2a"))
+        return _fail(models.describe_error(error, "a2a"))
     return Outcome(result.state, result.message, result.artifacts)
 
 
 def _fail(problem: str) -> Outcome:
-    return Outcome.with_text(TaskState.FAILED, f"The agent's a2a result is malformed. {problem}")
+    return Outcome.with_text(
+        models.TaskState.FAILED, f"The agent's a2a result is malformed. {problem}"
+    )

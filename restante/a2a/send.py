@@ -9,21 +9,11 @@ from typing import Any
 import orjson
 from sqlalchemy import insert, select
 
+from restante.a2a import tasks
 from restante.a2a.agents import Channel
 from restante.a2a.errors import InvalidParams, UnsupportedOperation
 from restante.a2a.models import CallerMessage, TaskState
 from restante.a2a.progress import describe_quarantine, end_message
-from restante.a2a.tasks import (
-    MAX_MESSAGES,
-    MAX_TASK_BYTES,
-    Task,
-    create_task,
-    find_open_events,
-    find_task,
-    lock_events,
-    lock_ordering_key,
-    lock_task,
-)
 from restante.accounts.names import NO_CONTROLS_PATTERN
 from restante.context import context
 from restante.errors import NotFound, PayloadTooLarge
@@ -43,7 +33,7 @@ MAX_CORRELATION_ID_LENGTH = 200
 
 def send_message(
     session: Session, channel: Channel, message: CallerMessage, *, traceparent: str | None = None
-) -> Task:
+) -> tasks.Task:
     """Add a message to its task, or start a task with it, and return the task.
 
     A repeat of an earlier message changes nothing, and returns that message's task.
@@ -70,15 +60,19 @@ def send_message(
     # With this lock, a concurrent repeat waits here and then finds the first request's message.
     lock_inboxes(session, [channel.agent_id])
     if (earlier := _find_earlier_task(session, message, **hashes)) is not None:
-        return find_task(session, channel, earlier)
+        return tasks.find_task(session, channel, earlier)
     task = (_continue_task if message.task_id else _build_task)(session, channel, message)
     event = _publish(session, channel, task, message, traceparent)
     open_events: set[bytes] = set()
     if event.state is State.QUARANTINED:
         # This ends the task and cancels its other events, which must be locked before the task.
-        open_events.update(find_open_events(session, [task.task_id]))
-        lock_events(session, open_events)
-    writer = lock_task(session, task.task_id) if message.task_id else create_task(session, task)
+        open_events.update(tasks.find_open_events(session, [task.task_id]))
+        tasks.lock_events(session, open_events)
+    writer = (
+        tasks.lock_task(session, task.task_id)
+        if message.task_id
+        else tasks.create_task(session, task)
+    )
     session.execute(
         insert(a2a_message),
         {"event_id": event.event_id, "task_id": task.task_id, "is_open": True, **hashes},
@@ -109,9 +103,9 @@ def _find_earlier_task(
     return encode_id(Prefix.TASK, row.task_id)
 
 
-def _build_task(session: Session, channel: Channel, message: CallerMessage) -> Task:
+def _build_task(session: Session, channel: Channel, message: CallerMessage) -> tasks.Task:
     context_id = message.context_id or encode_id(Prefix.CONTEXT, new_id())
-    return Task(
+    return tasks.Task(
         task_id=new_id(),
         tenant_id=channel.caller.tenant_id,
         agent_id=channel.agent_id,
@@ -123,9 +117,9 @@ def _build_task(session: Session, channel: Channel, message: CallerMessage) -> T
     )
 
 
-def _continue_task(session: Session, channel: Channel, message: CallerMessage) -> Task:
+def _continue_task(session: Session, channel: Channel, message: CallerMessage) -> tasks.Task:
     """Lock the ordering key of a message's task, and return the task if it accepts the message."""
-    task = find_task(session, channel, message.task_id)
+    task = tasks.find_task(session, channel, message.task_id)
     if message.context_id and message.context_id.encode() != task.context_id:
         raise InvalidParams("The contextId is not that of the task. Leave it out, or correct it.")
     slug = _get_project_slug(message)
@@ -133,22 +127,26 @@ def _continue_task(session: Session, channel: Channel, message: CallerMessage) -
         raise InvalidParams(
             f"The task is not in the project {slug}. Leave out metadata.project, or start a new task."
         )
-    lock_ordering_key(session, task)
-    task = find_task(session, channel, message.task_id)  # It may have ended before the lock.
+    tasks.lock_ordering_key(session, task)
+    task = tasks.find_task(session, channel, message.task_id)  # It may have ended before the lock.
     if task.is_terminal:
         raise UnsupportedOperation(
             f"The task has ended in {task.state}. Leave out taskId to start a new task."
         )
-    if task.message_count >= MAX_MESSAGES or task.stored_bytes >= MAX_TASK_BYTES:
+    if task.message_count >= tasks.MAX_MESSAGES or task.stored_bytes >= tasks.MAX_TASK_BYTES:
         raise UnsupportedOperation(
-            f"The task has reached its limit of {MAX_MESSAGES} messages or {MAX_TASK_BYTES:,} "
+            f"The task has reached its limit of {tasks.MAX_MESSAGES} messages or {tasks.MAX_TASK_BYTES:,} "
             "bytes. Leave out taskId to start a new task in the same context."
         )
     return task
 
 
 def _publish(
-    session: Session, channel: Channel, task: Task, message: CallerMessage, traceparent: str | None
+    session: Session,
+    channel: Channel,
+    task: tasks.Task,
+    message: CallerMessage,
+    traceparent: str | None,
 ) -> Published:
     context_id = task.context_id.decode()
     payload = {"task_id": task.public_id, "context_id": context_id, "message": message.serialize()}

@@ -18,16 +18,9 @@ from typing import Any
 import orjson
 from sqlalchemy import delete, insert, select, update
 
+from restante.a2a import models
 from restante.a2a.agents import Channel
 from restante.a2a.errors import TaskNotFound
-from restante.a2a.models import (
-    ACTIVE_STATES,
-    TERMINAL_STATES,
-    AgentMessage,
-    Artifact,
-    CallerMessage,
-    TaskState,
-)
 from restante.context import PAGE_BYTES
 from restante.inbox import ordering
 from restante.inbox.publishing.publication import hash_key
@@ -67,7 +60,7 @@ class Task:
     context_id: bytes
     context_hash: bytes
     status_at: datetime
-    state: str = TaskState.UNSPECIFIED
+    state: str = models.TaskState.UNSPECIFIED
     status_number: int = 0
     last_number: int = 0
     message_count: int = 0
@@ -92,12 +85,12 @@ class Task:
     @property
     def is_active(self) -> bool:
         """Whether the task waits for its agent."""
-        return self.state in ACTIVE_STATES
+        return self.state in models.ACTIVE_STATES
 
     @property
     def is_terminal(self) -> bool:
         """Whether the task has ended. It then never changes again."""
-        return self.state in TERMINAL_STATES
+        return self.state in models.TERMINAL_STATES
 
 
 def find_task(session: Session, channel: Channel, public_id: str) -> Task:
@@ -162,18 +155,20 @@ class TaskWriter:
         self._now = max(database_now(session), task.status_at)
         self._entries: list[dict[str, Any]] = []
 
-    def add_message(self, message: CallerMessage) -> None:
+    def add_message(self, message: models.CallerMessage) -> None:
         """Add a caller's message to the history."""
         self.task.message_count += 1
         self._add(EntryKind.MESSAGE, message.serialize() | self.task.ids)
 
-    def add_artifact(self, artifact: Artifact) -> None:
+    def add_artifact(self, artifact: models.Artifact) -> None:
         """Add an artifact. It replaces an earlier one with the same id."""
         artifact_id = artifact.artifact_id or encode_id(Prefix.ARTIFACT, new_id())
         body = artifact.serialize() | {"artifactId": artifact_id}
         self._add(EntryKind.ARTIFACT, body, artifact_hash=hash_key(artifact_id))
 
-    def set_status(self, state: TaskState, message: AgentMessage | None = None) -> None:
+    def set_status(
+        self, state: models.TaskState, message: models.AgentMessage | None = None
+    ) -> None:
         """Change the task's status. Its message also becomes part of the history."""
         task, body = self.task, None
         if message is not None:
@@ -195,7 +190,7 @@ class TaskWriter:
             .values({name: getattr(task, name) for name in _CHANGING_COLUMNS})
         )
         # An agent can claim and release an event any number of times.
-        if task.state == TaskState.SUBMITTED and task.status_number > KEPT_RETRY_ENTRIES:
+        if task.state == models.TaskState.SUBMITTED and task.status_number > KEPT_RETRY_ENTRIES:
             self._session.execute(
                 delete(a2a_entry).where(
                     a2a_entry.c.task_id == task.task_id,

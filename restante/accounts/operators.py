@@ -20,17 +20,8 @@ from restante.accounts.approved_logins import cancel_unused_approvals
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, Actor, ActorKind, AuditContext
 from restante.errors import InsufficientScope, NotFound, ValidationFailed
+from restante.permissions import roles
 from restante.permissions.principal import NoSingleScope, Principal
-from restante.permissions.roles import (
-    RULES,
-    Permission,
-    PermissionDenied,
-    Role,
-    SudoRequired,
-    permission_error,
-    role_allows,
-    scopes_for_permission,
-)
 from restante.permissions.scopes import Scope, TenantScope
 from restante.session import Session
 from restante.storage.clock import database_now
@@ -61,7 +52,7 @@ class Operator:
     tenant_id: bytes | None
     tenant_name: str | None
     email: str
-    role: Role
+    role: roles.Role
     status: OperatorStatus
     subject_key: bytes | None = None
     """The hash of the operator's identity at the OIDC provider, once the account is bound to it."""
@@ -104,7 +95,7 @@ def invite_operator(
     tenant_id: bytes | None,
     *,
     email: str,
-    role: Role,
+    role: roles.Role,
     audit: AuditContext = IN_PROCESS,
 ) -> Operator:
     """Create an operator with the status `invited`. The caller creates the sign-in link.
@@ -114,9 +105,9 @@ def invite_operator(
             does not fit `tenant_id`. Only the platform role has no tenant.
     """
     email = check_email(email)
-    if tenant_id is None and role is not Role.PLATFORM_ADMIN:
+    if tenant_id is None and role is not roles.Role.PLATFORM_ADMIN:
         raise ValidationFailed.at("/tenant", f"is required for the {role} role")
-    if tenant_id is not None and role is Role.PLATFORM_ADMIN:
+    if tenant_id is not None and role is roles.Role.PLATFORM_ADMIN:
         raise ValidationFailed.at("/tenant", f"must be omitted for the {role} role")
     if lookup_operator(session, email, tenant_id) is not None:
         raise ValidationFailed.at("/email", f"must be unique, but {email} is already an operator")
@@ -251,12 +242,12 @@ def unbind_operator(
 
 
 def change_role(
-    session: Session, account: Operator, role: Role, *, audit: AuditContext = IN_PROCESS
+    session: Session, account: Operator, role: roles.Role, *, audit: AuditContext = IN_PROCESS
 ) -> Operator:
     """Change an operator's role and end their sessions, so that they sign in with the new role."""
     update_operator(session, account, role=role.value)
     delete_sessions(session, account)
-    if not role_allows(role, Permission.DEVICES_APPROVE):
+    if not roles.role_allows(role, roles.Permission.DEVICES_APPROVE):
         cancel_unused_approvals(session, account.id)
     reason = f"role changed from {account.role} to {role}"
     record(
@@ -301,7 +292,7 @@ class Administrator:
     tenant_id: bytes
     audit: AuditContext
     scopes: frozenset[Scope] = frozenset()
-    role: Role | None = None
+    role: roles.Role | None = None
     sudo: bool = False
 
     @classmethod
@@ -313,10 +304,10 @@ class Administrator:
     def from_operator(cls, operator: Operator, audit: AuditContext, *, sudo: bool) -> Administrator:
         """Build an administrator from an operator. Raises PermissionDenied for a platform operator."""
         if operator.tenant_id is None:
-            raise PermissionDenied
+            raise roles.PermissionDenied
         return cls(operator.tenant_id, audit, role=operator.role, sudo=sudo)
 
-    def require(self, *permissions: Permission) -> None:
+    def require(self, *permissions: roles.Permission) -> None:
         """Require at least one of the permissions.
 
         Raises:
@@ -326,21 +317,25 @@ class Administrator:
         """
         if self.role is None:
             scopes = [
-                scope for permission in permissions for scope in scopes_for_permission(permission)
+                scope
+                for permission in permissions
+                for scope in roles.scopes_for_permission(permission)
             ]
             if not scopes:
-                description = RULES[permissions[0]].description
+                description = roles.RULES[permissions[0]].description
                 raise NoSingleScope(f"Only an operator can {description}. Use the console.")
             if self.scopes.isdisjoint(scopes):
                 raise InsufficientScope(scopes[0])
             return
         matching = [
-            RULES[permission] for permission in permissions if self.role in RULES[permission].roles
+            roles.RULES[permission]
+            for permission in permissions
+            if self.role in roles.RULES[permission].roles
         ]
         if not matching:
-            raise permission_error(permissions[0])
+            raise roles.permission_error(permissions[0])
         if not self.sudo and all(rule.requires_sudo for rule in matching):
-            raise SudoRequired
+            raise roles.SudoRequired
 
     def require_can_grant(self, scopes: Collection[Scope]) -> None:
         """Require the authority to hand out `scopes`, as grants or through a client's secret.
@@ -350,7 +345,7 @@ class Administrator:
         """
         if not scopes:
             return
-        self.require(Permission.GRANTS_WRITE)
+        self.require(roles.Permission.GRANTS_WRITE)
         if self.role is None:
             tenant = {scope for scope in scopes if isinstance(scope, TenantScope)}
             for missing in sorted(tenant - self.scopes):

@@ -20,16 +20,11 @@ from sqlalchemy import RowMapping, bindparam, insert, select, update
 from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
 from restante.context import context
 from restante.session import Session
+from restante.storage import transaction
 from restante.storage.application import join_transaction
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, is_self_test, new_id
 from restante.storage.tables.audit import audit_chain, audit_entry
-from restante.storage.transaction import (
-    TransactionLocal,
-    after_commit,
-    before_commit_last,
-    retry_on_duplicate,
-)
 
 PLATFORM_CHAIN_ID = bytes(16)
 """The id of the chain for entries that belong to no tenant."""
@@ -37,7 +32,7 @@ PLATFORM_CHAIN_ID = bytes(16)
 GENESIS_HASH = bytes(32)
 """The `previous_hash` of a chain's first entry."""
 
-_PENDING_ENTRIES: TransactionLocal[list[AuditEntry]] = TransactionLocal()
+_PENDING_ENTRIES: transaction.TransactionLocal[list[AuditEntry]] = transaction.TransactionLocal()
 
 
 def record(
@@ -76,7 +71,7 @@ def record_entry(session: Session, entry: AuditEntry) -> None:
     """
     session = join_transaction(session)
     _PENDING_ENTRIES.setdefault(session, []).append(entry)
-    before_commit_last(session, _write_pending)
+    transaction.before_commit_last(session, _write_pending)
 
 
 def lock_platform_chain(session: Session) -> None:
@@ -101,7 +96,7 @@ def _write_pending(session: Session) -> None:
         if written := repeats is None or not repeats.is_repeat(entry):
             entries.append(entry)
         if repeats is not None:
-            after_commit(session, partial(repeats.count, entry, written=written))
+            transaction.after_commit(session, partial(repeats.count, entry, written=written))
     append_entries(session, entries)
 
 
@@ -142,7 +137,7 @@ def _lock_chain(session: Session, chain_id: bytes) -> tuple[int, bytes] | None:
         return row.last_number, row.last_hash
     if _was_deleted(session, chain_id):
         return None
-    with retry_on_duplicate():
+    with transaction.retry_on_duplicate():
         session.execute(
             insert(audit_chain).values(chain_id=chain_id, last_number=0, last_hash=GENESIS_HASH)
         )

@@ -25,34 +25,13 @@ from restante.accounts.approved_logins import DEVICE
 from restante.accounts.projects import load_projects
 from restante.accounts.quotas.limits import Quota, QuotaLimits, decode_limits
 from restante.accounts.quotas.volume import build_claim_error
-from restante.auth.access_tokens import (
-    ISSUED_LATER,
-    Claims,
-    UnknownTokenKey,
-    check_time,
-    read_claims,
-)
+from restante.auth import access_tokens, token_state
 from restante.auth.audiences import Audience
 from restante.auth.server_keys import TokenKeys
+from restante.auth.signatures import verify
 from restante.auth.signatures.errors import SignatureError
 from restante.auth.signatures.jwk import VerifyingKey
 from restante.auth.signatures.signing_keys import SigningKeys, nonces_recorded_since
-from restante.auth.signatures.verify import (
-    SignatureParameters,
-    check_not_before,
-    check_window,
-    unknown_key_error,
-)
-from restante.auth.token_state import (
-    KEY_REMOVED,
-    PRINCIPAL_GONE,
-    TENANT_SUSPENDED,
-    Snapshot,
-    TokenLookup,
-    TokenState,
-    defer_snapshot,
-    load_snapshot,
-)
 from restante.cache import LRUCache
 from restante.errors import QuotaExceeded, TenantSuspended, Unauthenticated
 from restante.permissions.principal import Principal, PrincipalKind, Project
@@ -80,7 +59,7 @@ class CallerChanged(Exception):
 class _Assumption:
     """A valid state of a token, and the principals for unsigned and signed requests in that state."""
 
-    state: TokenState
+    state: token_state.TokenState
     projects_revision: bytes | None
     principal: Principal
     signer: Principal
@@ -90,7 +69,7 @@ class _Assumption:
 class _KnownToken:
     """A verified token. `rejection` is set once the token is known to be invalid for good."""
 
-    lookup: TokenLookup
+    lookup: token_state.TokenLookup
     assumption: _Assumption | None = None
     rejection: Callable[[], Unauthenticated] | None = None
     loaded_at: float = -inf
@@ -112,10 +91,10 @@ class Caller:
     confirmed: bool = False
     signed: bool = False
     signing_key_id: bytes | None = None
-    signature: SignatureParameters | None = None
+    signature: verify.SignatureParameters | None = None
 
     @property
-    def claims(self) -> Claims:
+    def claims(self) -> access_tokens.Claims:
         """The verified claims of the token."""
         return self.token.lookup.claims
 
@@ -155,7 +134,7 @@ class Authenticator:
         self._public_keys: Mapping[str, OKPKey] = {}
         self._public_keys_loaded_at = -inf
         self._public_keys_lock = threading.Lock()
-        self._tokens: LRUCache[bytes | Claims, _KnownToken] = LRUCache(MAX_CACHED)
+        self._tokens: LRUCache[bytes | access_tokens.Claims, _KnownToken] = LRUCache(MAX_CACHED)
         self._verifying_keys: LRUCache[tuple[bytes, bytes], VerifyingKey] = LRUCache(MAX_CACHED)
         self._projects: LRUCache[bytes, tuple[bytes | None, Mapping[str, Project]]] = LRUCache(
             MAX_CACHED
@@ -176,7 +155,7 @@ class Authenticator:
         digest = hash_secret(token)
         known = self._tokens.get(digest)
         if known is None:
-            known = _KnownToken(TokenLookup(self._read_claims(token)))
+            known = _KnownToken(token_state.TokenLookup(self._read_claims(token)))
             self._tokens.put(digest, known)
         # This is checked for each request and never remembered, because all endpoints share the cache.
         claims = known.lookup.claims
@@ -186,15 +165,19 @@ class Authenticator:
             return Caller(known, self._load(known)[0], confirmed=True)
         return Caller(known, known.assumption)
 
-    def load_caller(self, claims: Claims) -> Caller:
+    def load_caller(self, claims: access_tokens.Claims) -> Caller:
         """Return the confirmed caller of a stream ticket or a push token. Raises Unauthenticated."""
-        known = self._tokens.get_or_add(claims, lambda: _KnownToken(TokenLookup(claims)))
+        known = self._tokens.get_or_add(
+            claims, lambda: _KnownToken(token_state.TokenLookup(claims))
+        )
         return Caller(known, self._load(known)[0], confirmed=True)
 
-    def load_principal(self, session: Session, claims: Claims) -> Principal:
+    def load_principal(self, session: Session, claims: access_tokens.Claims) -> Principal:
         """Return a token's principal, read in the given transaction. Raises Unauthenticated."""
-        lookup = TokenLookup(claims)
-        return self._build_assumption(session, lookup, load_snapshot(session, [lookup])).principal
+        lookup = token_state.TokenLookup(claims)
+        return self._build_assumption(
+            session, lookup, token_state.load_snapshot(session, [lookup])
+        ).principal
 
     def confirm(self, session: Session, callers: Sequence[Caller]) -> None:
         """Check that the callers are as assumed, in the round trip of the session's next statement.
@@ -203,7 +186,7 @@ class Authenticator:
         commit) raises `CallerChanged`. A session that cannot defer statements raises it at once.
         """
 
-        def compare(snapshot: Snapshot) -> None:
+        def compare(snapshot: token_state.Snapshot) -> None:
             self._set_clock(snapshot)
             if not all(_is_unchanged(caller, snapshot) for caller in callers):
                 raise CallerChanged
@@ -212,7 +195,7 @@ class Authenticator:
 
         tokens = {caller.token.lookup for caller in callers}
         key_ids = {caller.signing_key_id for caller in callers if caller.signing_key_id}
-        defer_snapshot(session, tokens, key_ids, compare)
+        token_state.defer_snapshot(session, tokens, key_ids, compare)
 
     def reload(self, caller: Caller) -> bool:
         """Read a caller's state in a transaction of its own, and return whether it has changed.
@@ -257,32 +240,32 @@ class Authenticator:
         """Return the database's clock as Unix time, extrapolated from its last reading."""
         return self._monotonic() + self._clock_difference
 
-    def _set_clock(self, snapshot: Snapshot) -> None:
+    def _set_clock(self, snapshot: token_state.Snapshot) -> None:
         if snapshot.now is not None:
             self._clock_difference = snapshot.now - self._monotonic()
 
-    def _read_claims(self, token: str) -> Claims:
+    def _read_claims(self, token: str) -> access_tokens.Claims:
         """Verify a token's signature. An unknown key may be new, so it reloads the keys."""
         issuer = self._token_keys.issuer
         try:
-            return read_claims(token, issuer=issuer, keys=self._public_keys)
-        except UnknownTokenKey:
+            return access_tokens.read_claims(token, issuer=issuer, keys=self._public_keys)
+        except access_tokens.UnknownTokenKey:
             with self._public_keys_lock:
                 if self._monotonic() - self._public_keys_loaded_at >= KEY_RELOAD_SECONDS:
                     self._public_keys = self._database.run(self._token_keys.load_public_keys)
                     self._public_keys_loaded_at = self._monotonic()
-        return read_claims(token, issuer=issuer, keys=self._public_keys)
+        return access_tokens.read_claims(token, issuer=issuer, keys=self._public_keys)
 
     def _load(
         self, token: _KnownToken, key_ids: Collection[bytes] = ()
-    ) -> tuple[_Assumption, Snapshot]:
+    ) -> tuple[_Assumption, token_state.Snapshot]:
         """Read and remember a token's state. Raises Unauthenticated."""
         if token.rejection is not None:
             raise token.rejection()
         token.loaded_at = self._monotonic()
 
-        def load(session: Session) -> tuple[_Assumption, Snapshot]:
-            snapshot = load_snapshot(session, [token.lookup], key_ids)
+        def load(session: Session) -> tuple[_Assumption, token_state.Snapshot]:
+            snapshot = token_state.load_snapshot(session, [token.lookup], key_ids)
             self._set_clock(snapshot)
             try:
                 token.assumption = self._build_assumption(session, token.lookup, snapshot)
@@ -294,28 +277,28 @@ class Authenticator:
         return self._database.run(load)
 
     def _remember_rejection(
-        self, token: _KnownToken, state: TokenState, error: Unauthenticated
+        self, token: _KnownToken, state: token_state.TokenState, error: Unauthenticated
     ) -> None:
         token.assumption = None
         is_disabled = state.account is not None and state.account.status == "disabled"
-        may_pass = error.reason in (ISSUED_LATER, TENANT_SUSPENDED)
-        if not may_pass and not (error.reason == PRINCIPAL_GONE and is_disabled):
+        may_pass = error.reason in (access_tokens.ISSUED_LATER, token_state.TENANT_SUSPENDED)
+        if not may_pass and not (error.reason == token_state.PRINCIPAL_GONE and is_disabled):
             token.rejection = partial(
                 Unauthenticated, error.reason, presented=True, bearer=error.bearer
             )
-        if error.reason == KEY_REMOVED:
+        if error.reason == token_state.KEY_REMOVED:
             # Whoever has stolen the key must not be able to cause a query with each new token.
             removed = token.lookup.claims.kid
             self._public_keys = {k: key for k, key in self._public_keys.items() if k != removed}
 
     def _build_assumption(
-        self, session: Session, lookup: TokenLookup, snapshot: Snapshot
+        self, session: Session, lookup: token_state.TokenLookup, snapshot: token_state.Snapshot
     ) -> _Assumption:
         claims, state = lookup.claims, snapshot.get_state(lookup)
         if snapshot.now is not None:
-            check_time(claims, snapshot.now)
+            access_tokens.check_time(claims, snapshot.now)
         reason = lookup.find_invalid_reason(state)
-        if reason == TENANT_SUSPENDED:
+        if reason == token_state.TENANT_SUSPENDED:
             raise TenantSuspended(claims.public_id)
         if reason is not None:
             raise Unauthenticated(reason, presented=True, bearer=claims.public_id)
@@ -354,12 +337,12 @@ class Authenticator:
         return cached[1]
 
 
-def _is_unchanged(caller: Caller, snapshot: Snapshot) -> bool:
+def _is_unchanged(caller: Caller, snapshot: token_state.Snapshot) -> bool:
     assumed, lookup = caller.assumption, caller.token.lookup
     if snapshot.get_state(lookup) != assumed.state:
         return False
     try:
-        check_time(lookup.claims, not_null(snapshot.now))
+        access_tokens.check_time(lookup.claims, not_null(snapshot.now))
         _check_signature(caller, snapshot)
     except (Unauthenticated, SignatureError):
         return False
@@ -369,16 +352,16 @@ def _is_unchanged(caller: Caller, snapshot: Snapshot) -> bool:
     return caller.confirmed or revision == assumed.projects_revision
 
 
-def _check_signature(caller: Caller, snapshot: Snapshot) -> None:
+def _check_signature(caller: Caller, snapshot: token_state.Snapshot) -> None:
     """Repeat the checks of a signature that relied on a remembered key or the estimated clock."""
     if caller.signing_key_id is None:
         return
     if caller.signing_key_id not in snapshot.signing_keys:
-        raise unknown_key_error()
+        raise verify.unknown_key_error()
     if caller.signature is not None:
-        check_window(caller.signature, not_null(snapshot.now))
+        verify.check_window(caller.signature, not_null(snapshot.now))
         since = nonces_recorded_since(snapshot.signing_keys[caller.signing_key_id])
-        check_not_before(caller.signature, since)
+        verify.check_not_before(caller.signature, since)
 
 
 class ProjectIdRow(NamedTuple):
@@ -390,8 +373,8 @@ class ProjectIdRow(NamedTuple):
 
 
 def reauthorize_streams(
-    session: Session, tokens: Collection[Claims]
-) -> dict[Claims, frozenset[bytes]]:
+    session: Session, tokens: Collection[access_tokens.Claims]
+) -> dict[access_tokens.Claims, frozenset[bytes]]:
     """Return the ids of the projects that each token may currently read.
 
     This takes two statements for any number of tokens. A token's set is empty if its agent or
@@ -399,8 +382,10 @@ def reauthorize_streams(
     """
     if not tokens:
         return {}
-    lookups = [TokenLookup(claims) for claims in tokens if claims.kind is PrincipalKind.AGENT]
-    snapshot = load_snapshot(session, lookups)
+    lookups = [
+        token_state.TokenLookup(claims) for claims in tokens if claims.kind is PrincipalKind.AGENT
+    ]
+    snapshot = token_state.load_snapshot(session, lookups)
     readable = {
         lookup.claims: [
             (not_null(state.account).tenant_id, scope.project)

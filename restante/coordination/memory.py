@@ -18,17 +18,9 @@ from typing import Any, Protocol
 import orjson
 from sqlalchemy import bindparam, insert, literal, select, update
 
+from restante import errors
 from restante.accounts.names import has_no_controls
 from restante.accounts.quotas.volume import Growth
-from restante.errors import (
-    NotFound,
-    PayloadTooLarge,
-    RecipientRefused,
-    RestanteError,
-    TooManyMemoryKeys,
-    ValidationFailed,
-    VersionConflict,
-)
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publication import Publication, hash_key
 from restante.inbox.publishing.publish import publish
@@ -122,7 +114,7 @@ def read_entry(session: Session, agent: Principal, slug: str, key: str) -> Store
         )
     ).first()
     if row is None or row.value is None:
-        raise NotFound(_KEY_NOT_FOUND)
+        raise errors.NotFound(_KEY_NOT_FOUND)
     return StoredEntry(slug, key, row.value, row.revision, row.updated_at)
 
 
@@ -298,7 +290,7 @@ def require_writable_project(writer: Principal, agent_id: bytes | None, slug: st
 
     """
     if writer.has(TenantScope.MEMORY_WRITE) and slug not in writer.projects:
-        raise NotFound
+        raise errors.NotFound
     return writer.require(write_action(writer, agent_id), slug)
 
 
@@ -312,7 +304,7 @@ def write_one(
 ) -> StoredEntry:
     """Write one key and return the new entry. Raise any error that `write_many` reports."""
     (outcome,) = write_many(session, writer, agent_id, [write], notify=notify)
-    if isinstance(outcome, RestanteError):
+    if isinstance(outcome, errors.RestanteError):
         raise outcome
     return outcome
 
@@ -325,7 +317,7 @@ def write_many(
     *,
     notify: bool = False,
     growth: Growth | None = None,
-) -> list[StoredEntry | RestanteError]:
+) -> list[StoredEntry | errors.RestanteError]:
     """Write several distinct keys.
 
     The agent receives an event for each write, unless it is the writer and `notify` is false.
@@ -348,10 +340,10 @@ def write_many(
             check_recipients(
                 session, writer, [_build_notification(agent_id, write) for write in writes]
             )
-        except RecipientRefused:
+        except errors.RecipientRefused:
             if writer.id == agent_id:
                 raise
-            raise NotFound from None  # The agent is named in the URL, so this is a 404.
+            raise errors.NotFound from None  # The agent is named in the URL, so this is a 404.
         lock_inboxes(session, [agent_id])
     revision = lock_memory(session, writer.tenant_id, agent_id)
     rows = lock_entries(
@@ -365,12 +357,12 @@ def write_many(
         write.project.id for write in writes if not _is_live(rows.get(write.entry_id))
     }
     free_space = count_free_keys(session, agent_id, growing_projects)
-    outcomes: list[StoredEntry | RestanteError] = []
+    outcomes: list[StoredEntry | errors.RestanteError] = []
     written: list[tuple[KeyWrite, StoredEntry]] = []
     for write in writes:
         try:
             value = _compute_value(write, rows.get(write.entry_id), free_space)
-        except RestanteError as error:
+        except errors.RestanteError as error:
             outcomes.append(error)
             continue
         revision += 1
@@ -406,16 +398,18 @@ def _compute_value(
     exists = _is_live(row)
     version = row.revision if row is not None and exists else None
     if write.expect is not None and not write.expect.holds(version):
-        raise VersionConflict(write.expect.describe_mismatch(version), current_version=version)
+        raise errors.VersionConflict(
+            write.expect.describe_mismatch(version), current_version=version
+        )
     match write.change:
         case Delete(must_exist):
             if must_exist and not exists:
-                raise NotFound(_KEY_NOT_FOUND)
+                raise errors.NotFound(_KEY_NOT_FOUND)
             return None
         case Put(value):
             pass
         case Merge(patch) if len(patch) > MAX_VALUE_BYTES:
-            raise PayloadTooLarge(
+            raise errors.PayloadTooLarge(
                 f"The merge patch is {len(patch)} bytes, and the limit is {MAX_VALUE_BYTES}. "
                 "Send several smaller patches.",
                 pointer="/merge",
@@ -424,14 +418,14 @@ def _compute_value(
         case Merge(patch):
             value = apply_merge_patch(row.value if row is not None else None, patch)
     if len(value) > MAX_VALUE_BYTES:
-        raise PayloadTooLarge(
+        raise errors.PayloadTooLarge(
             f"The memory value would be {len(value)} bytes, and the limit is {MAX_VALUE_BYTES}. "
             "Split it across several keys.",
             limit_bytes=MAX_VALUE_BYTES,
         )
     if not exists:
         if not free_space[write.project.id]:
-            raise TooManyMemoryKeys
+            raise errors.TooManyMemoryKeys
         free_space[write.project.id] -= 1
     return value
 
@@ -474,11 +468,11 @@ _DOT_SEGMENTS = frozenset({".", ".."})
 def check_key(key: str, pointer: str) -> None:
     """Raise ValidationFailed at `pointer` if the memory key is invalid."""
     if not _KEY.fullmatch(key) or not has_no_controls(key):
-        raise ValidationFailed.at(
+        raise errors.ValidationFailed.at(
             pointer, f"must be 1 to {MAX_KEY_LENGTH} Unicode characters, with no control characters"
         )
     if not _DOT_SEGMENTS.isdisjoint(key.split("/")):
-        raise ValidationFailed.at(
+        raise errors.ValidationFailed.at(
             pointer,
             'must not have "." or ".." as a path segment, because a URL cannot address such a key',
         )

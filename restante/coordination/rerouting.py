@@ -13,6 +13,7 @@ from typing import Any
 import orjson
 from sqlalchemy import select, update
 
+from restante.coordination import routing
 from restante.coordination.assignments import (
     ASSIGNMENTS,
     Assignment,
@@ -20,14 +21,6 @@ from restante.coordination.assignments import (
     build_end_values,
     link_event,
     send_end_report,
-)
-from restante.coordination.routing import (
-    Candidate,
-    choose_candidate,
-    find_candidates,
-    get_sticky_agent,
-    record_decision,
-    set_sticky_agent,
 )
 from restante.inbox import failures, locks, transitions
 from restante.inbox.publishing.append import lock_inboxes
@@ -122,12 +115,12 @@ def _handle_quarantined(session: Session, row: Assignment, failure: failures.Fai
     failed = row.failed + 1
     _update_assignment(session, row, failed=failed)
     if is_loop_rejection(failure.code, failure.message):  # Every other candidate would fail too.
-        record_decision(session, row.assignment_id, (), None, LOOP_REASON)
+        routing.record_decision(session, row.assignment_id, (), None, LOOP_REASON)
         end_assignment(session, row, AssignmentState.UNROUTABLE, reason=LOOP_REASON)
         return
     if failed >= row.max_candidates:
         reason = f"{failed} candidate{'s' if failed != 1 else ''} failed (max_candidates reached)"
-        record_decision(session, row.assignment_id, (), None, reason)
+        routing.record_decision(session, row.assignment_id, (), None, reason)
         end_assignment(session, row, AssignmentState.UNROUTABLE, reason=reason)
         return
     event_id = _reroute(session, row, "quarantined")
@@ -141,7 +134,7 @@ def _reroute(session: Session, row: Assignment, cause: str) -> bytes | None:
         end_assignment(session, row, AssignmentState.EXPIRED, reason=cause)
         return None
     candidates, chosen, reason = choose_next_candidate(session, row)
-    record_decision(session, row.assignment_id, candidates, chosen, f"{cause}: {reason}")
+    routing.record_decision(session, row.assignment_id, candidates, chosen, f"{cause}: {reason}")
     if chosen is None:
         end_assignment(session, row, AssignmentState.UNROUTABLE, reason=f"{cause}: {reason}")
         return None
@@ -150,14 +143,14 @@ def _reroute(session: Session, row: Assignment, cause: str) -> bytes | None:
 
 def choose_next_candidate(
     session: Session, row: Assignment
-) -> tuple[list[Candidate], Candidate | None, str]:
+) -> tuple[list[routing.Candidate], routing.Candidate | None, str]:
     """Choose among the agents not yet tried. Return the candidates, the choice and the reason."""
     tried = session.execute(
         select(assignment_event.c.agent_id).where(
             assignment_event.c.assignment_id == row.assignment_id
         )
     ).scalars()
-    candidates = find_candidates(
+    candidates = routing.find_candidates(
         session,
         row.tenant_id,
         get_project_slug(session, row.project_id),
@@ -167,8 +160,10 @@ def choose_next_candidate(
         tried=set(tried),
     )
     sticky = row.sticky_hash
-    previous_agent = None if sticky is None else get_sticky_agent(session, row.project_id, sticky)
-    chosen, reason = choose_candidate(row.policy, candidates, previous_agent=previous_agent)
+    previous_agent = (
+        None if sticky is None else routing.get_sticky_agent(session, row.project_id, sticky)
+    )
+    chosen, reason = routing.choose_candidate(row.policy, candidates, previous_agent=previous_agent)
     return candidates, chosen, reason
 
 
@@ -182,7 +177,7 @@ def get_project_slug(session: Session, project_id: bytes) -> str:
 def send_to_candidate(
     session: Session,
     row: Assignment,
-    chosen: Candidate,
+    chosen: routing.Candidate,
     *,
     envelope: bytes,
     payload: bytes,
@@ -203,7 +198,7 @@ def send_to_candidate(
     event_id = event.event_id
     link_event(session, row.assignment_id, event_id, chosen.agent_id)
     if row.sticky_hash is not None:
-        set_sticky_agent(session, row.project_id, row.sticky_hash, chosen.agent_id)
+        routing.set_sticky_agent(session, row.project_id, row.sticky_hash, chosen.agent_id)
     unread_at = None if row.unread_ms is None else now + timedelta(milliseconds=row.unread_ms)
     _update_assignment(
         session, row, agent_id=chosen.agent_id, event_id=event_id, due_at=unread_at, **values

@@ -15,26 +15,12 @@ from functools import partial
 from itertools import count
 from typing import TypeVar
 
+from restante import errors as engine_errors
 from restante.accounts.quotas.volume import Growth
 from restante.coordination.memory import KeyWrite, StoredEntry, write_many
-from restante.errors import (
-    InsufficientScope,
-    PayloadTooLarge,
-    RecipientRefused,
-    RestanteError,
-    TurnConflict,
-)
 from restante.inbox.delays import delay_error
+from restante.inbox.leasing import settle
 from restante.inbox.leasing.report_locks import lock_inboxes_first
-from restante.inbox.leasing.settle import (
-    Ack,
-    Reject,
-    Release,
-    Settlement,
-    SettleResult,
-    result_size_error,
-    settle_many,
-)
 from restante.inbox.publishing.growth import measure_growth, sum_dropped_payloads
 from restante.inbox.publishing.publication import Publication, Published, enumerate_publications
 from restante.inbox.publishing.publish import buffer_batch, prepare_batch, write_events
@@ -45,7 +31,7 @@ from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 
 T = TypeVar("T")
-TurnErrors = list[tuple[str, int, RestanteError]]
+TurnErrors = list[tuple[str, int, engine_errors.RestanteError]]
 """The failed items of a turn, as (part name, index in that part, error)."""
 
 
@@ -53,9 +39,9 @@ TurnErrors = list[tuple[str, int, RestanteError]]
 class Turn:
     """The parts of a turn. No event or memory key may appear twice."""
 
-    ack: Sequence[Ack] = ()
-    release: Sequence[Release] = ()
-    reject: Sequence[Reject] = ()
+    ack: Sequence[settle.Ack] = ()
+    release: Sequence[settle.Release] = ()
+    reject: Sequence[settle.Reject] = ()
     memory: Sequence[KeyWrite] = ()
     publish: Sequence[Publication] = ()
 
@@ -64,9 +50,9 @@ class Turn:
 class TurnResult:
     """The results of each part of a turn, in request order."""
 
-    ack: list[SettleResult]
-    release: list[SettleResult]
-    reject: list[SettleResult]
+    ack: list[settle.SettleResult]
+    release: list[settle.SettleResult]
+    reject: list[settle.SettleResult]
     memory: list[StoredEntry]
     publish: list[Published]
 
@@ -87,7 +73,7 @@ def require_scopes(
             f"agent:{slug}:{verb}" for slug in sorted(slugs) if slug not in covered
         )
     if missing:
-        raise InsufficientScope(*missing)
+        raise engine_errors.InsufficientScope(*missing)
 
 
 def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:
@@ -102,7 +88,7 @@ def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:
         RestanteError: A size or delay limit was exceeded, or publishing failed.
     """
     for index, settlement in enumerate(turn.ack):
-        if too_large := result_size_error(session, settlement, f"/ack/{index}/result"):
+        if too_large := settle.result_size_error(session, settlement, f"/ack/{index}/result"):
             raise too_large
     for index, delay in enumerate(item.delay_seconds for item in turn.release):
         if too_long := delay_error(session, delay, f"/release/{index}/delay_seconds"):
@@ -112,10 +98,12 @@ def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:
     if turn.publish and not errors:
         recipient_ids = {r for p in turn.publish for r in p.recipients}
         lock_inboxes_first(session, [agent.id], ack_ids, others=recipient_ids)
-    settlements: list[Settlement] = [*turn.ack, *turn.release, *turn.reject]
+    settlements: list[settle.Settlement] = [*turn.ack, *turn.release, *turn.reject]
     only_settles = not turn.memory and not turn.publish
     outcomes = (
-        settle_many(session, agent, settlements, replay_acks=only_settles) if settlements else []
+        settle.settle_many(session, agent, settlements, replay_acks=only_settles)
+        if settlements
+        else []
     )
     settled = iter(outcomes)
     ack, release, reject = (
@@ -135,23 +123,25 @@ def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:
         write_many(session, agent, agent.id, turn.memory, growth=growth) if turn.memory else []
     )
     for outcome in written:
-        if isinstance(outcome, PayloadTooLarge):
+        if isinstance(outcome, engine_errors.PayloadTooLarge):
             raise outcome
     memory = _collect_results("memory", written, errors)
     if errors:
-        raise TurnConflict(sorted(errors, key=lambda item: (_PARTS.index(item[0]), item[1])))
+        raise engine_errors.TurnConflict(
+            sorted(errors, key=lambda item: (_PARTS.index(item[0]), item[1]))
+        )
     growth.count_freed_bytes = partial(sum_dropped_payloads, agent=agent, acked_ids=ack_ids)
     growth.check_bytes(session)
     return TurnResult(ack=ack, release=release, reject=reject, memory=memory, publish=published)
 
 
 def _collect_results(
-    part: str, outcomes: Sequence[T | RestanteError], errors: TurnErrors
+    part: str, outcomes: Sequence[T | engine_errors.RestanteError], errors: TurnErrors
 ) -> list[T]:
     """Return the successful outcomes, and append the others to `errors`."""
     succeeded: list[T] = []
     for index, outcome in zip(count(), outcomes, strict=False):
-        if isinstance(outcome, RestanteError):
+        if isinstance(outcome, engine_errors.RestanteError):
             errors.append((part, index, outcome))
         else:
             succeeded.append(outcome)
@@ -160,19 +150,19 @@ def _collect_results(
 
 def _recipient_errors(
     session: Session, agent: Principal, publications: Sequence[Publication]
-) -> Iterator[tuple[str, int, RestanteError]]:
+) -> Iterator[tuple[str, int, engine_errors.RestanteError]]:
     if not publications:
         return
     try:
         check_recipients(session, agent, publications)
-    except RecipientRefused as error:
+    except engine_errors.RecipientRefused as error:
         unknown = set(error.members["recipients"])
         for first, publication in enumerate_publications(publications):
             named = {*publication.recipients, publication.reply_to} - {None}
             wrong = unknown & {encode_id(Prefix.AGENT, raw) for raw in named if raw is not None}
             if wrong:
                 for index in range(first, first + 1 + len(publication.extra_payloads)):
-                    yield "publish", index, RecipientRefused(recipients=sorted(wrong))
+                    yield "publish", index, engine_errors.RecipientRefused(recipients=sorted(wrong))
 
 
 _PARTS = ("ack", "release", "reject", "memory", "publish")

@@ -14,16 +14,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from ipaddress import IPv6Network, ip_network
 
-from restante.egress.addresses import (
-    MAPPED,
-    Address,
-    Network,
-    SpecialRange,
-    find_metadata_range,
-    find_special_range,
-    parse_address,
-    unmap_ipv4,
-)
+from restante.egress import addresses as ip_addresses
 from restante.egress.errors import BlockReason, CallFailed, EgressRefused, FailureCause
 from restante.egress.url import (
     Target,
@@ -44,9 +35,9 @@ class Allowlist:
     """The entries of RESTANTE_EGRESS_ALLOW: exact host and port pairs, and CIDR networks."""
 
     hosts: frozenset[tuple[str, int]] = frozenset()
-    networks: tuple[Network, ...] = ()
+    networks: tuple[ip_addresses.Network, ...] = ()
 
-    def find_network(self, address: Address) -> Network | None:
+    def find_network(self, address: ip_addresses.Address) -> ip_addresses.Network | None:
         """Return the allowed network that contains an address, or None."""
         return _find_network(self.networks, address)
 
@@ -62,14 +53,14 @@ class OwnHosts:
 
     origin: tuple[str, int] = ("", 0)
     hosts: frozenset[str] = frozenset()
-    networks: tuple[Network, ...] = ()
+    networks: tuple[ip_addresses.Network, ...] = ()
     loopback_port: int | None = None
 
-    def is_own_loopback_port(self, address: Address, port: int) -> bool:
+    def is_own_loopback_port(self, address: ip_addresses.Address, port: int) -> bool:
         """Return whether an address and port reach this server's public URL on loopback."""
         return is_local_address(address) and port == self.loopback_port
 
-    def contains(self, address: Address) -> bool:
+    def contains(self, address: ip_addresses.Address) -> bool:
         """Return whether an address is in one of this installation's networks."""
         return _find_network(self.networks, address) is not None
 
@@ -77,7 +68,7 @@ class OwnHosts:
 def parse_allowlist(text: str) -> Allowlist:
     """Parse comma-separated `host:port` and CIDR entries."""
     hosts: set[tuple[str, int]] = set()
-    networks: list[Network] = []
+    networks: list[ip_addresses.Network] = []
     for entry in _split_entries(text):
         network = _parse_network(entry)
         if network is not None:
@@ -101,7 +92,7 @@ def parse_own_hosts(public_url: str, others: str) -> OwnHosts:
     target = _parse_public_url(public_url)
     on_loopback = target is not None and target.is_loopback
     hosts: set[str] = set()
-    networks: list[Network] = []
+    networks: list[ip_addresses.Network] = []
     if target is not None and not on_loopback:
         hosts.add(target.host)
         if target.literal is not None:
@@ -167,18 +158,20 @@ def _split_entries(text: str) -> Iterator[str]:
     return filter(None, (part.strip() for part in text.split(",")))
 
 
-def _parse_network(entry: str) -> Network | None:
+def _parse_network(entry: str) -> ip_addresses.Network | None:
     try:
         network = ip_network(entry)
     except ValueError:
         return None
-    if isinstance(network, IPv6Network) and network.subnet_of(MAPPED):
+    if isinstance(network, IPv6Network) and network.subnet_of(ip_addresses.MAPPED):
         raise ValueError(f"has the IPv4-mapped entry {entry!r}. Use the IPv4 network instead")
     return network
 
 
-def _find_network(networks: tuple[Network, ...], address: Address) -> Network | None:
-    inner = unmap_ipv4(address)
+def _find_network(
+    networks: tuple[ip_addresses.Network, ...], address: ip_addresses.Address
+) -> ip_addresses.Network | None:
+    inner = ip_addresses.unmap_ipv4(address)
     return next((network for network in networks if inner in network), None)
 
 
@@ -270,7 +263,7 @@ def check_addresses(
     policy: Policy,
     *,
     purpose: Purpose = Purpose.CALLBACK,
-) -> tuple[Address, ...]:
+) -> tuple[ip_addresses.Address, ...]:
     """Check every address that a host resolved to.
 
     Returns:
@@ -280,24 +273,26 @@ def check_addresses(
         EgressRefused: At least one address is not allowed.
         CallFailed: There are no addresses.
     """
-    addresses: dict[Address, None] = {}
+    addresses: dict[ip_addresses.Address, None] = {}
     for text in resolved:
-        address = parse_address(text)
+        address = ip_addresses.parse_address(text)
         if address is None:
             raise EgressRefused(
                 BlockReason.NOT_PUBLIC,
                 f"the DNS lookup returned {text!r}, which is not a valid IP address",
             )
         check_address(address, target, policy, purpose=purpose)
-        addresses[unmap_ipv4(address)] = None
+        addresses[ip_addresses.unmap_ipv4(address)] = None
     if not addresses:
         raise CallFailed(FailureCause.LOOKUP, f"{target.host} has no IP address")
     return tuple(addresses)
 
 
-def check_address(address: Address, target: Target, policy: Policy, *, purpose: Purpose) -> None:
+def check_address(
+    address: ip_addresses.Address, target: Target, policy: Policy, *, purpose: Purpose
+) -> None:
     """Raise EgressRefused if the policy does not allow this address for this target."""
-    if blocked_range := find_metadata_range(address):
+    if blocked_range := ip_addresses.find_metadata_range(address):
         raise EgressRefused(BlockReason.METADATA, _describe_range(address, blocked_range))
     own = policy.own
     in_own_network = own.contains(address) and not policy.is_issuer(target, purpose)
@@ -308,11 +303,11 @@ def check_address(address: Address, target: Target, policy: Policy, *, purpose: 
         or policy.allowlist.find_network(address) is not None
     ):
         return
-    if blocked_range := find_special_range(address):
+    if blocked_range := ip_addresses.find_special_range(address):
         raise EgressRefused(BlockReason.NOT_PUBLIC, _describe_range(address, blocked_range))
 
 
-def _describe_range(address: Address, blocked_range: SpecialRange) -> str:
+def _describe_range(address: ip_addresses.Address, blocked_range: ip_addresses.SpecialRange) -> str:
     relation = "is" if address in blocked_range.network else "embeds an IPv4 address that is"
     description = f"{blocked_range.purpose} ({blocked_range.source})"
     return f"{address} {relation} in {blocked_range.network}: {description}"

@@ -31,6 +31,7 @@ from restante.quarantine.runner import ScanProgress
 from restante.schedules.template import load_template
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.tables import inbox as inbox_tables
 from restante.storage.tables.a2a import a2a_task
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import device_authorization, refresh_family
@@ -40,15 +41,6 @@ from restante.storage.tables.coordination import (
     memory_entry,
     room,
     room_post,
-)
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    archived_event,
-    idempotency_key,
-    inbox,
-    ordering_key,
-    scheduled_event,
-    supersede_key,
 )
 from restante.storage.tables.quarantine import triage_job
 from restante.storage.tables.schedules import schedule
@@ -89,7 +81,11 @@ def start_agent_erasure(
             session.execute(
                 select(func.count()).where(table.c.recipient_id == agent.id)
             ).scalar_one()
-            for table in (scheduled_event, agent_inbox, archived_event)
+            for table in (
+                inbox_tables.scheduled_event,
+                inbox_tables.agent_inbox,
+                inbox_tables.archived_event,
+            )
         )
         job_id = insert_job(
             session,
@@ -152,10 +148,13 @@ class _Segment(NamedTuple):
 
 # In the order in which an event moves, so that one that moves meanwhile is not missed.
 _SEGMENTS = (
-    _Segment(scheduled_event.c.event_id),
-    _Segment(agent_inbox.c.sequence_number),
-    _Segment(archived_event.c.sequence_number),
-    _Segment(archived_event.c.event_id, (archived_event.c.sequence_number.is_(None),)),
+    _Segment(inbox_tables.scheduled_event.c.event_id),
+    _Segment(inbox_tables.agent_inbox.c.sequence_number),
+    _Segment(inbox_tables.archived_event.c.sequence_number),
+    _Segment(
+        inbox_tables.archived_event.c.event_id,
+        (inbox_tables.archived_event.c.sequence_number.is_(None),),
+    ),
 )
 
 
@@ -194,7 +193,7 @@ def _erase_received_events(batch: _Batch, after: str) -> str | None:
     event_ids = [event_id for _, event_id in events]
     erase(batch.session, batch.tenant_id, batch.actor, event_ids=event_ids)
     for event_id in event_ids:  # A later step deletes all of this inbox's ordering keys.
-        statement = update(agent_inbox).filter_by(event_id=event_id)
+        statement = update(inbox_tables.agent_inbox).filter_by(event_id=event_id)
         batch.session.execute(statement.values(key_hash=None))
     batch.erased = len(events)
     return events[-1][0] if events else None
@@ -204,11 +203,11 @@ def _erase_published_events(batch: _Batch, after: str) -> str | None:
     """Search the other inboxes. The position is an inbox, and a position in it unless it is done."""
     inbox_hex, _, within = after.partition(" ")
     recipient_ids = batch.next_keys(
-        inbox.c.recipient_id,
+        inbox_tables.inbox.c.recipient_id,
         inbox_hex,
-        inbox.c.tenant_id == batch.tenant_id,
-        inbox.c.recipient_id != batch.agent_id,
-        inbox.c.head + inbox.c.scheduled_total > 0,
+        inbox_tables.inbox.c.tenant_id == batch.tenant_id,
+        inbox_tables.inbox.c.recipient_id != batch.agent_id,
+        inbox_tables.inbox.c.head + inbox_tables.inbox.c.scheduled_total > 0,
     )
     for recipient_id in [bytes.fromhex(inbox_hex)] if within else recipient_ids:
         if events := _list_events(batch.session, recipient_id, within, SCAN_SIZE):
@@ -314,11 +313,11 @@ def _delete_memory(batch: _Batch, after: str) -> str | None:
 
 def _erase_saved_responses(batch: _Batch, after: str) -> str | None:
     """Erase the responses that were saved for the agent's retries. They can name memory keys."""
-    is_own = idempotency_key.c.principal_id == batch.agent_id
-    hashes = batch.next_keys(idempotency_key.c.key_hash, after, is_own)
+    is_own = inbox_tables.idempotency_key.c.principal_id == batch.agent_id
+    hashes = batch.next_keys(inbox_tables.idempotency_key.c.key_hash, after, is_own)
     batch.session.execute(
-        update(idempotency_key)
-        .where(is_own, idempotency_key.c.key_hash.in_(hashes))
+        update(inbox_tables.idempotency_key)
+        .where(is_own, inbox_tables.idempotency_key.c.key_hash.in_(hashes))
         .values(result_ids=b"null")
     )
     return _last_key(hashes)
@@ -365,8 +364,8 @@ _STEPS: dict[str, _Step] = {
     "tasks": _erase_tasks,
     "posts": _delete_posts,
     "memory": _delete_memory,
-    "ordering_keys": partial(_delete_rows, ordering_key.c.recipient_id),
-    "supersede_keys": partial(_delete_rows, supersede_key.c.recipient_id),
+    "ordering_keys": partial(_delete_rows, inbox_tables.ordering_key.c.recipient_id),
+    "supersede_keys": partial(_delete_rows, inbox_tables.supersede_key.c.recipient_id),
     "responses": _erase_saved_responses,
     "profile": _erase_profile,
 }

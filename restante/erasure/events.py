@@ -43,17 +43,10 @@ from restante.permissions.roles import Permission
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.tables import inbox as inbox_tables
 from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
 from restante.storage.tables.accounts import form_draft
 from restante.storage.tables.coordination import assignment
-from restante.storage.tables.inbox import (
-    archived_event,
-    event_content,
-    event_correlation,
-    inbox,
-    kept_payload,
-    scheduled_event,
-)
 from restante.storage.tables.quarantine import event_failure, event_history, triage_item, triage_job
 from restante.storage.tables.questions import answer
 from restante.storage.tables.webhooks import callback_response
@@ -127,8 +120,8 @@ def erase(
         _erase_event(session, tenant_id, copies.events[event_id], actor)
     _erase_ordering_keys(session, copies.events.values())
     for recipient_id in {e.recipient_id for e in (copies.events | copies.notices).values()}:
-        statement = update(inbox).filter_by(recipient_id=recipient_id)
-        session.execute(statement.values(erasures=inbox.c.erasures + 1))
+        statement = update(inbox_tables.inbox).filter_by(recipient_id=recipient_id)
+        session.execute(statement.values(erasures=inbox_tables.inbox.c.erasures + 1))
     return erased
 
 
@@ -198,22 +191,22 @@ def _erase_content(session: Session, event: rows.LocatedEvent, *, payload: bytes
     values: dict[str, Any] = {"envelope": _erase_envelope(event.row.envelope), "payload": payload}
     if event.table == "scheduled_event":
         values |= {"payload": b"null", "payload_bytes": 0, "key_hash": None}
-        statement = update(scheduled_event).filter_by(event_id=event_id)
+        statement = update(inbox_tables.scheduled_event).filter_by(event_id=event_id)
     else:
         values |= {"result": None, "progress": None}
         statement = (
-            update(archived_event).filter_by(event_id=event_id)
+            update(inbox_tables.archived_event).filter_by(event_id=event_id)
             if event.table == "archived_event"
-            else update(event_content).filter_by(
+            else update(inbox_tables.event_content).filter_by(
                 recipient_id=event.recipient_id, sequence_number=event.sequence_number
             )
         )
     session.execute(statement.values(values))
     if event.table == "agent_inbox":
         search_index.erase_keys(session, event.recipient_id, event_id)
-    session.execute(delete(kept_payload).filter_by(event_id=event_id))
+    session.execute(delete(inbox_tables.kept_payload).filter_by(event_id=event_id))
     session.execute(delete(callback_response).filter_by(event_id=event_id))
-    session.execute(delete(event_correlation).filter_by(event_id=event_id))
+    session.execute(delete(inbox_tables.event_correlation).filter_by(event_id=event_id))
     session.execute(
         update(event_history)
         .where(

@@ -30,13 +30,7 @@ from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    inbox,
-    lease_entry,
-    queue_entry,
-    scheduled_event,
-)
+from restante.storage.tables import inbox as inbox_tables
 
 
 def cancel(session: Session, actor: Principal, event_id: bytes, reason: str) -> str:
@@ -100,16 +94,16 @@ def select_unsettled(recipient_id: bytes, now: datetime) -> list[Select[Any]]:
     A scheduled event that has expired is left out, because only its timer can end it.
     """
     pending = indexes.select_in_states(*lifecycle.PENDING_STATES).join(
-        agent_inbox, indexes.is_event_of(queue_entry)
+        inbox_tables.agent_inbox, indexes.is_event_of(inbox_tables.queue_entry)
     )
-    event_id, scheduled = agent_inbox.c.event_id, scheduled_event.c
+    event_id, scheduled = inbox_tables.agent_inbox.c.event_id, inbox_tables.scheduled_event.c
     return [
-        indexes.select_events(lease_entry, event_id).where(
-            lease_entry.c.recipient_id == recipient_id
+        indexes.select_events(inbox_tables.lease_entry, event_id).where(
+            inbox_tables.lease_entry.c.recipient_id == recipient_id
         ),
         pending.with_only_columns(event_id)
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-        .where(inbox.c.recipient_id == recipient_id),
+        .where(inbox_tables.inbox.c.recipient_id == recipient_id),
         select(scheduled.event_id).where(
             scheduled.recipient_id == recipient_id,
             scheduled.due_at.is_not(None),
@@ -149,7 +143,9 @@ def check_visible(
     project for which it has one of the given scope actions.
     """
     tenant_id = session.execute(
-        select(inbox.c.tenant_id).where(inbox.c.recipient_id == event.recipient_id)
+        select(inbox_tables.inbox.c.tenant_id).where(
+            inbox_tables.inbox.c.recipient_id == event.recipient_id
+        )
     )
     if tenant_id.scalar() != actor.tenant_id:
         raise NotFound

@@ -15,14 +15,7 @@ from typing import Any, NamedTuple
 from sqlalchemy import bindparam, delete, insert, or_, select, update
 
 from restante.context import context
-from restante.inbox import indexes, locks, ordering, search_index, transitions
-from restante.inbox.page_size import (
-    CONTENT_COLUMNS,
-    fit_page,
-    iter_sizes,
-    stored_size,
-    without_columns,
-)
+from restante.inbox import indexes, locks, ordering, page_size, search_index, transitions
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.read_marks import read_times
 from restante.inbox.rows import StoredEventRow, select_by_pk
@@ -156,7 +149,7 @@ def prune_scheduled(session: Session, *, limit: int = BATCH_SIZE) -> int:
     now = database_now(session)
     cutoff = now - timedelta(seconds=context(session).limits.retention_seconds)
     rows = session.execute(
-        without_columns(select(scheduled_event), CONTENT_COLUMNS)
+        page_size.without_columns(select(scheduled_event), page_size.CONTENT_COLUMNS)
         .where(scheduled_event.c.finished_at < cutoff, not_suspended(scheduled_event))
         .order_by(scheduled_event.c.finished_at)
         .limit(limit)
@@ -221,10 +214,11 @@ def _count_fitting(session: Session, recipient_id: bytes, numbers: Sequence[int]
     """Return how many of these events, from the first, have at most one page of content."""
     content = event_content.c
     sizes = select(
-        content.sequence_number, stored_size(*(content[name] for name in CONTENT_COLUMNS))
+        content.sequence_number,
+        page_size.stored_size(*(content[name] for name in page_size.CONTENT_COLUMNS)),
     ).where(content.recipient_id == recipient_id, content.sequence_number.in_(numbers))
-    rows = iter_sizes(session, sizes, content.sequence_number, len(numbers))
-    return max(1, len(fit_page(rows, lambda row: row.size)))
+    rows = page_size.iter_sizes(session, sizes, content.sequence_number, len(numbers))
+    return max(1, len(page_size.fit_page(rows, lambda row: row.size)))
 
 
 def _keeps_pending_events(session: Session, recipient_id: bytes, resumed_after: datetime) -> bool:

@@ -17,13 +17,7 @@ from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.numbering import load_numbering
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    lease_entry,
-    presence,
-    queue_entry,
-    scheduled_event,
-)
+from restante.storage.tables import inbox as inbox_tables
 from restante.storage.tables.notifications import node, open_stream
 
 _BELOW_MIN_RANK = -1_000
@@ -106,7 +100,7 @@ def load_last_claim(
     Completing an event without a claim counts too. For an event that the agent keeps releasing
     without a delay, only the first claim counts, so that `restante-agent wake` backs off.
     """
-    columns = agent_inbox.c
+    columns = inbox_tables.agent_inbox.c
     completed_at = case((columns.state == State.COMPLETED.value, columns.finished_at))
     keeps_returning = (
         (columns.releases > 1)
@@ -138,9 +132,9 @@ def oldest_pending_at(
     if not lowest:
         return None
     return session.execute(
-        select(func.min(agent_inbox.c.available_at)).where(
-            agent_inbox.c.recipient_id == recipient_id,
-            agent_inbox.c.sequence_number.in_(lowest),
+        select(func.min(inbox_tables.agent_inbox.c.available_at)).where(
+            inbox_tables.agent_inbox.c.recipient_id == recipient_id,
+            inbox_tables.agent_inbox.c.sequence_number.in_(lowest),
         )
     ).scalar()
 
@@ -151,23 +145,25 @@ def _count_by_state(
     parts = []
     for project in projects:
         for state in _COUNTED_STATES:
-            entries = lease_entry if state is State.CLAIMED else queue_entry
+            entries = (
+                inbox_tables.lease_entry if state is State.CLAIMED else inbox_tables.queue_entry
+            )
             query = select(literal(1).label("one")).where(
                 entries.c.recipient_id == recipient_id, entries.c.project_id == project.id
             )
-            if entries is queue_entry:
-                query = query.where(queue_entry.c.state == state.value)
+            if entries is inbox_tables.queue_entry:
+                query = query.where(inbox_tables.queue_entry.c.state == state.value)
             rows = query.limit(COUNT_CAP + 1).subquery()
             parts.append(
                 select(literal(state.value).label("state"), func.count()).select_from(rows)
             )
         scheduled = (
             select(literal(1).label("one"))
-            .with_hint(scheduled_event, SCHEDULED_INDEX_HINT, "mysql")
+            .with_hint(inbox_tables.scheduled_event, SCHEDULED_INDEX_HINT, "mysql")
             .where(
-                scheduled_event.c.recipient_id == recipient_id,
-                scheduled_event.c.project_id == project.id,
-                scheduled_event.c.due_at.is_not(None),
+                inbox_tables.scheduled_event.c.recipient_id == recipient_id,
+                inbox_tables.scheduled_event.c.project_id == project.id,
+                inbox_tables.scheduled_event.c.due_at.is_not(None),
             )
             .limit(COUNT_CAP + 1)
             .subquery()
@@ -193,21 +189,23 @@ def _load_presence(
         .where(open_stream.c.recipient_id == recipient_id, node.c.seen_at > now - STREAM_TIMEOUT)
     ).scalar_one()
     last_seen_at = session.execute(
-        select(presence.c.last_seen_at).where(presence.c.recipient_id == recipient_id)
+        select(inbox_tables.presence.c.last_seen_at).where(
+            inbox_tables.presence.c.recipient_id == recipient_id
+        )
     ).scalar()
     return streams, last_seen_at
 
 
 _NEXT_RANK = CompiledStatement(
-    select(queue_entry.c.rank, queue_entry.c.sequence_number)
-    .with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
+    select(inbox_tables.queue_entry.c.rank, inbox_tables.queue_entry.c.sequence_number)
+    .with_hint(inbox_tables.queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
     .where(
-        queue_entry.c.recipient_id == bindparam("recipient"),
-        queue_entry.c.project_id == bindparam("project"),
-        queue_entry.c.state == bindparam("state_is"),
-        queue_entry.c.rank > bindparam("above"),
+        inbox_tables.queue_entry.c.recipient_id == bindparam("recipient"),
+        inbox_tables.queue_entry.c.project_id == bindparam("project"),
+        inbox_tables.queue_entry.c.state == bindparam("state_is"),
+        inbox_tables.queue_entry.c.rank > bindparam("above"),
     )
-    .order_by(queue_entry.c.rank, queue_entry.c.sequence_number)
+    .order_by(inbox_tables.queue_entry.c.rank, inbox_tables.queue_entry.c.sequence_number)
     .limit(1),
     NextRankRow,
 )

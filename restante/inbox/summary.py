@@ -28,15 +28,8 @@ from restante.storage.clock import clock_offset, utc_now, utc_now_plus
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.numbering import load_numbering
+from restante.storage.tables import inbox as inbox_tables
 from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import (
-    archived_event,
-    inbox,
-    lease_entry,
-    queue_entry,
-    scheduled_event,
-    timer_entry,
-)
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.types import Number
 
@@ -282,10 +275,10 @@ def _count_lost_unsettled(session: Session, recipient_id: bytes, after: int, thr
     unsettled = (
         select(literal(1).label("one"))
         .where(
-            archived_event.c.recipient_id == recipient_id,
-            archived_event.c.sequence_number > after,
-            archived_event.c.sequence_number <= through,
-            archived_event.c.reason == "retention",
+            inbox_tables.archived_event.c.recipient_id == recipient_id,
+            inbox_tables.archived_event.c.sequence_number > after,
+            inbox_tables.archived_event.c.sequence_number <= through,
+            inbox_tables.archived_event.c.reason == "retention",
         )
         .limit(10_000)
         .subquery()
@@ -300,18 +293,20 @@ def _summary_statement(count_columns: int) -> CompiledStatement[tuple[Any, ...]]
         select(func.max(node.c.seen_at))
         .select_from(open_stream)
         .join(node, node.c.node_id == open_stream.c.node_id)
-        .where(open_stream.c.recipient_id == inbox.c.recipient_id)
+        .where(open_stream.c.recipient_id == inbox_tables.inbox.c.recipient_id)
     )
-    leases = select(func.count()).where(lease_entry.c.recipient_id == inbox.c.recipient_id)
-    is_counting = inbox.c.recipient_id.in_(bindparam("counting", expanding=True))
+    leases = select(func.count()).where(
+        inbox_tables.lease_entry.c.recipient_id == inbox_tables.inbox.c.recipient_id
+    )
+    is_counting = inbox_tables.inbox.c.recipient_id.in_(bindparam("counting", expanding=True))
     counts = (
         select(func.count()).select_from(
-            select(queue_entry.c.rank)
-            .with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
+            select(inbox_tables.queue_entry.c.rank)
+            .with_hint(inbox_tables.queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
             .where(
-                queue_entry.c.recipient_id == bindparam(f"recipient_{i}"),
-                queue_entry.c.project_id == bindparam(f"project_{i}"),
-                queue_entry.c.state == State.CLAIMABLE.value,
+                inbox_tables.queue_entry.c.recipient_id == bindparam(f"recipient_{i}"),
+                inbox_tables.queue_entry.c.project_id == bindparam(f"project_{i}"),
+                inbox_tables.queue_entry.c.state == State.CLAIMABLE.value,
             )
             .limit(bindparam(f"cap_{i}"))
             .subquery()
@@ -320,11 +315,11 @@ def _summary_statement(count_columns: int) -> CompiledStatement[tuple[Any, ...]]
     )
     return CompiledStatement(
         select(
-            inbox.c.recipient_id,
-            inbox.c.epoch,
-            inbox.c.head,
-            inbox.c.oldest_cursor,
-            inbox.c.changed_at,
+            inbox_tables.inbox.c.recipient_id,
+            inbox_tables.inbox.c.epoch,
+            inbox_tables.inbox.c.head,
+            inbox_tables.inbox.c.oldest_cursor,
+            inbox_tables.inbox.c.changed_at,
             principal.c.paused,
             principal.c.max_in_flight,
             *THROTTLE_COLUMNS,
@@ -334,9 +329,9 @@ def _summary_statement(count_columns: int) -> CompiledStatement[tuple[Any, ...]]
             _select_due_recipient().label("due_recipient_id"),
             *(count.scalar_subquery().label(f"count_{i}") for i, count in enumerate(counts)),
         )
-        .select_from(inbox)
-        .join(principal, principal.c.principal_id == inbox.c.recipient_id)
-        .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
+        .select_from(inbox_tables.inbox)
+        .join(principal, principal.c.principal_id == inbox_tables.inbox.c.recipient_id)
+        .where(inbox_tables.inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
     )
 
 
@@ -356,9 +351,12 @@ def _select_due_recipient() -> ColumnElement[bytes]:
             .limit(1)
             .scalar_subquery()
             for table, index in (
-                (lease_entry, "PRIMARY"),
-                (timer_entry, "PRIMARY"),
-                (scheduled_event, "ix_restante_scheduled_event_recipient_id_due_at_event_id"),
+                (inbox_tables.lease_entry, "PRIMARY"),
+                (inbox_tables.timer_entry, "PRIMARY"),
+                (
+                    inbox_tables.scheduled_event,
+                    "ix_restante_scheduled_event_recipient_id_due_at_event_id",
+                ),
             )
         )
     )

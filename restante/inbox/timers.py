@@ -20,12 +20,7 @@ from restante.lifecycle import LockedEvent, State, Trigger, has_passed
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.group_commit import RunSeparately
-from restante.storage.tables.inbox import (
-    inbox,
-    lease_entry,
-    scheduled_event,
-    timer_entry,
-)
+from restante.storage.tables.inbox import inbox, lease_entry, scheduled_event, timer_entry
 from restante.storage.transaction import may_wait
 
 BATCH_SIZE = 200

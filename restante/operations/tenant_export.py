@@ -19,15 +19,7 @@ from restante import __version__
 from restante.accounts.suspension import record_tenant_action
 from restante.accounts.tenants import Tenant, find_tenant
 from restante.audit.entries import Action, AuditContext, AuditOutcome
-from restante.operations.export_file import (
-    CHECKPOINT,
-    FOOTER,
-    FORMAT,
-    HEADER,
-    ExportFile,
-    open_export,
-    refuse_file,
-)
+from restante.operations import export_file
 from restante.operations.export_records import (
     CLIENT_COLUMNS,
     format_rows,
@@ -92,13 +84,13 @@ def export_tenant(
         NotFound: The deletion of the tenant began before the export was finished.
     """
     tenant_id = encode_id(Prefix.TENANT, found.id)
-    with open_export(path) as file:
+    with export_file.open_export(path) as file:
         header, marker = file.header, file.marker
         if header is not None and header.get("tenant_id") != tenant_id:
-            raise refuse_file(path, "is an export of another tenant")
-        if header is not None and marker is not None and marker["type"] == FOOTER:
+            raise export_file.refuse_file(path, "is an export of another tenant")
+        if header is not None and marker is not None and marker["type"] == export_file.FOOTER:
             if not database.run(partial(_is_current, tenant_id=found.id, header=header)):
-                raise refuse_file(
+                raise export_file.refuse_file(
                     path,
                     f"holds an export from {marker['data']['finished_at']} that may lack newer data",
                 )
@@ -107,17 +99,17 @@ def export_tenant(
         file.discard_unfinished_part()
         if header is None:
             header = database.run(partial(_begin, found=found, audit=audit))
-            file.write_marker(HEADER, header)
+            file.write_marker(export_file.HEADER, header)
         _write_records(database, found.id, file, progress, report)
         footer = database.run(partial(_finish, header=header, counts=progress.counts))
-        file.write_marker(FOOTER, footer)
+        file.write_marker(export_file.FOOTER, footer)
         return ExportResult(footer, resumed=file.header is not None)
 
 
 def _write_records(
     database: Database,
     tenant_id: bytes,
-    file: ExportFile,
+    file: export_file.ExportFile,
     progress: _Progress,
     report: ProgressReporter,
 ) -> None:
@@ -132,7 +124,9 @@ def _write_records(
             progress.counts[record_type(table)] += len(rows)
             unsaved_bytes += len(lines)
             if unsaved_bytes >= CHECKPOINT_BYTES:
-                file.write_marker(CHECKPOINT, _save(_Progress(number, position, progress.counts)))
+                file.write_marker(
+                    export_file.CHECKPOINT, _save(_Progress(number, position, progress.counts))
+                )
                 unsaved_bytes = 0
             report(table, len(rows))
 
@@ -145,7 +139,7 @@ def _find_services(database: Database, table: Table, rows: Sequence[RowMapping])
 def _begin(session: Session, found: Tenant, audit: AuditContext) -> dict[str, Any]:
     record_tenant_action(session, found.id, Action.TENANT_EXPORT, audit)
     return {
-        "format": FORMAT,
+        "format": export_file.FORMAT,
         "version": FORMAT_VERSION,
         "restante_version": __version__,
         "layout": _hash_layout(),
@@ -213,16 +207,18 @@ def _save(progress: _Progress) -> dict[str, Any]:
     return {"state": base64.b64encode(zlib.compress(state)).decode()}
 
 
-def _load_progress(file: ExportFile) -> _Progress:
+def _load_progress(file: export_file.ExportFile) -> _Progress:
     if file.header is not None and file.header.get("layout") != _hash_layout():
-        raise refuse_file(file.path, "is an unfinished export by another version of Restante")
+        raise export_file.refuse_file(
+            file.path, "is an unfinished export by another version of Restante"
+        )
     if file.marker is None:
         return _Progress()
     try:
         state = zlib.decompress(base64.b64decode(file.marker["data"]["state"]))
         path, position, counts = orjson.loads(state)
     except (KeyError, ValueError, zlib.error):
-        raise refuse_file(file.path, "is a damaged export") from None
+        raise export_file.refuse_file(file.path, "is a damaged export") from None
     cursors = [
         Cursor(list(map(bytes.fromhex, owner_ids)), list(map(_decode_key_value, after)))
         for owner_ids, after in position

@@ -14,15 +14,8 @@ from sqlalchemy import delete, func, insert, literal, select, true, update
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
 from restante.permissions.roles import Permission
+from restante.quarantine import jobs
 from restante.quarantine.amend import CLEARED_PAYLOADS, check_may_write
-from restante.quarantine.jobs import (
-    JOBS,
-    JobState,
-    TriageAction,
-    TriageJob,
-    find_job_row,
-    insert_job,
-)
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -46,10 +39,10 @@ def skip_canary(session: Session, administrator: Administrator, job_id: bytes | 
         NotFound: The tenant has no such job.
     """
     administrator.require(Permission.EVENTS_REDRIVE)
-    job, now = find_job_row(session, administrator.tenant_id, job_id), database_now(session)
+    job, now = jobs.find_job_row(session, administrator.tenant_id, job_id), database_now(session)
     resumed = session.execute(
         update(triage_job)
-        .filter_by(job_id=job.job_id, state=JobState.RUNNING, resumed_at=None)
+        .filter_by(job_id=job.job_id, state=jobs.JobState.RUNNING, resumed_at=None)
         .where(triage_job.c.canary_id.is_not(None))
         .values(resumed_at=now, due_at=now, canary_until=None)
     )
@@ -73,8 +66,8 @@ def continue_job(
         PermissionDenied: The job's patch writes a path that is redacted for the caller.
     """
     administrator.require(Permission.EVENTS_REDRIVE)
-    job = find_job_row(session, administrator.tenant_id, job_id)
-    if job.state != JobState.CANCELLED:
+    job = jobs.find_job_row(session, administrator.tenant_id, job_id)
+    if job.state != jobs.JobState.CANCELLED:
         return None
     if job.merge_patch is not None:
         check_may_write(session, administrator, job.merge_patch)
@@ -88,13 +81,13 @@ def continue_job(
         .with_for_update()
     )
     if first is None:
-        continued_as: bytes | None = find_job_row(session, job.tenant_id, job_id).continued_as
+        continued_as: bytes | None = jobs.find_job_row(session, job.tenant_id, job_id).continued_as
         return continued_as
     total = session.execute(select(func.count()).where(is_remaining)).scalar_one()
-    new_id = insert_job(
+    new_id = jobs.insert_job(
         session,
         administrator,
-        TriageAction(job.action),
+        jobs.TriageAction(job.action),
         job.reason,
         forced=job.forced,
         stagger_ms=job.stagger_ms,
@@ -118,7 +111,7 @@ def dismiss_job(session: Session, administrator: Administrator, job_id: bytes | 
         NotFound: The tenant has no such job.
     """
     administrator.require(Permission.EVENTS_REDRIVE)
-    job = find_job_row(session, administrator.tenant_id, job_id)
+    job = jobs.find_job_row(session, administrator.tenant_id, job_id)
     dismissed = session.execute(
         update(triage_job)
         .filter_by(job_id=job.job_id, needs_attention=True)
@@ -130,11 +123,11 @@ def dismiss_job(session: Session, administrator: Administrator, job_id: bytes | 
 
 def list_stopped_jobs(
     session: Session, administrator: Administrator, *, limit: int
-) -> list[TriageJob]:
+) -> list[jobs.TriageJob]:
     """Return the jobs that their first event stopped and that need a decision, newest first."""
     administrator.require(Permission.QUARANTINE_READ)
-    query = JOBS.select().where(*_needs_attention(administrator.tenant_id))
-    return JOBS.all(session, query.order_by(triage_job.c.job_id.desc()).limit(limit))
+    query = jobs.JOBS.select().where(*_needs_attention(administrator.tenant_id))
+    return jobs.JOBS.all(session, query.order_by(triage_job.c.job_id.desc()).limit(limit))
 
 
 def has_remaining(session: Session, job_id: bytes | None) -> bool:

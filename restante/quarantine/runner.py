@@ -26,14 +26,7 @@ from restante.inbox import cancel, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
 from restante.lifecycle import FINAL_STATES, State
-from restante.quarantine import redrive
-from restante.quarantine.amend import (
-    CLEARED_PAYLOADS,
-    AssignmentNotAmendable,
-    NotPatched,
-    amend,
-    patch_payload,
-)
+from restante.quarantine import amend, redrive
 from restante.quarantine.jobs import JobState, TriageAction, build_end_values
 from restante.quarantine.remaining import close_resolved_jobs
 from restante.session import Session
@@ -107,7 +100,7 @@ def _stop(job: Any, reason: StopReason, now: datetime) -> dict[str, Any]:
         **build_end_values(JobState.CANCELLED, now),
         "stop_reason": reason,
         "needs_attention": has_remaining,
-        **({} if has_remaining else CLEARED_PAYLOADS),
+        **({} if has_remaining else amend.CLEARED_PAYLOADS),
     }
 
 
@@ -125,7 +118,7 @@ SKIPPED_ERRORS = (
     redrive.RecipientGone,
     redrive.LaterSettled,
     redrive.BeyondDedupHorizon,
-    AssignmentNotAmendable,
+    amend.AssignmentNotAmendable,
 )
 
 
@@ -205,7 +198,7 @@ def run_batch(
     ).all()
     if not items:
         ended = build_end_values(JobState.COMPLETED, database_now(session))
-        _update_job(session, job_id, **ended, **CLEARED_PAYLOADS)
+        _update_job(session, job_id, **ended, **amend.CLEARED_PAYLOADS)
         close_resolved_jobs(session, job.tenant_id)
         return 0
     first, last = items[0].ordinal, items[-1].ordinal
@@ -298,7 +291,7 @@ def _apply_to_all(
     for event_id in event_ids:
         try:
             processed.append(_apply_action(session, job, event_id))
-        except NotPatched:
+        except amend.NotPatched:
             unpatched += 1
         except SKIPPED_ERRORS:
             continue
@@ -323,12 +316,12 @@ def _apply_action(session: Session, job: Any, event_id: bytes) -> bytes:
             redrive.discard(session, job.tenant_id, event_id, actor=actor, reason=job.reason)
         case TriageAction.AMEND | TriageAction.PATCH:
             max_bytes = context(session).limits.max_payload_bytes
-            return amend(
+            return amend.amend(
                 session,
                 job.tenant_id,
                 event_id,
                 job.amended_payload
-                or partial(patch_payload, patch=job.merge_patch, max_bytes=max_bytes),
+                or partial(amend.patch_payload, patch=job.merge_patch, max_bytes=max_bytes),
                 by=by,
                 reason=job.reason,
                 force=job.forced,

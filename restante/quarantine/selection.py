@@ -23,12 +23,7 @@ from restante.quarantine.redrive import DEDUP_HORIZON
 from restante.session import Session
 from restante.storage.numbering import Numbering
 from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    event_content,
-    inbox,
-    ordering_key,
-)
+from restante.storage.tables.inbox import agent_inbox, event_content, inbox, ordering_key
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.text import contains_text
 

@@ -13,17 +13,9 @@ from typing import Any
 
 from sqlalchemy import delete, func, insert, select, update
 
+from restante.accounts import operators
 from restante.accounts.agents import change_agent
 from restante.accounts.clients import Client, ClientStatus, lock_live_client
-from restante.accounts.operators import (
-    MAX_EMAIL_LENGTH,
-    OPERATORS,
-    Administrator,
-    Operator,
-    OperatorStatus,
-    lookup_operator,
-    select_operators,
-)
 from restante.accounts.projects import load_projects
 from restante.accounts.throttle import notify_agent
 from restante.audit.entries import MAX_REASON_CHARACTERS, Action
@@ -57,7 +49,7 @@ def is_answerer(session: Session, operator_id: bytes, agent_id: bytes | None) ->
 
 
 def change_agent_and_answerers(
-    session: Session, admin: Administrator, public_id: str, changes: Mapping[str, Any]
+    session: Session, admin: operators.Administrator, public_id: str, changes: Mapping[str, Any]
 ) -> Client:
     """Do the work of `change_agent`, and of `set_answerers` if `changes` has `answered_by`."""
     settings = dict(changes)
@@ -69,7 +61,7 @@ def change_agent_and_answerers(
 
 
 def set_answerers(
-    session: Session, admin: Administrator, public_id: str, emails: Sequence[str]
+    session: Session, admin: operators.Administrator, public_id: str, emails: Sequence[str]
 ) -> Client:
     """Replace the operators who answer an agent's inbox, and return the agent.
 
@@ -123,18 +115,18 @@ def build_consumer(session: Session, tenant_id: bytes, agent: Client) -> Princip
     return Principal(tenant_id, PrincipalKind.AGENT, agent.id, agent.name, scopes, projects)
 
 
-def _load_answerers(session: Session, agent_id: bytes) -> dict[str, Operator]:
+def _load_answerers(session: Session, agent_id: bytes) -> dict[str, operators.Operator]:
     rows = session.execute(
-        select_operators()
+        operators.select_operators()
         .join(answerer, answerer.c.operator_id == operator.c.operator_id)
         .where(answerer.c.agent_id == agent_id)
     )
-    return {row.email: OPERATORS.build(row) for row in rows}
+    return {row.email: operators.OPERATORS.build(row) for row in rows}
 
 
 def check_emails(
     session: Session, tenant_id: bytes, emails: Sequence[str], current: Collection[str] = ()
-) -> dict[str, Operator]:
+) -> dict[str, operators.Operator]:
     """Return the operators with these addresses, by normalised address.
 
     Those in `current` already answer the inbox. Raises ValidationFailed as `set_answerers` does.
@@ -143,13 +135,15 @@ def check_emails(
         raise ValidationFailed.at(
             "/answered_by", f"must have at most {MAX_ANSWERERS} items, but has {len(emails)}"
         )
-    found: dict[str, Operator] = {}
+    found: dict[str, operators.Operator] = {}
     errors = []
     for index, email in enumerate(emails):
         try:
-            member = lookup_operator(session, email, tenant_id)
+            member = operators.lookup_operator(session, email, tenant_id)
         except ValidationFailed:
-            detail: str | None = f"{email[:MAX_EMAIL_LENGTH]!r} is not a valid email address"
+            detail: str | None = (
+                f"{email[: operators.MAX_EMAIL_LENGTH]!r} is not a valid email address"
+            )
         else:
             if member is None:
                 detail = f"{email} is not a member of this tenant. Invite this person first"
@@ -163,9 +157,9 @@ def check_emails(
     return found
 
 
-def _explain_refusal(session: Session, member: Operator) -> str | None:
+def _explain_refusal(session: Session, member: operators.Operator) -> str | None:
     """Return why an operator cannot answer one more inbox, or None."""
-    if member.status is OperatorStatus.DISABLED:
+    if member.status is operators.OperatorStatus.DISABLED:
         return f"{member.email} is disabled. Enable this member first"
     count = session.execute(
         select(func.count())

@@ -30,15 +30,8 @@ from restante.quarantine.causes import FailureCause, list_groups
 from restante.quarantine.jobs import TriageJob
 from restante.quarantine.remaining import list_stopped_jobs
 from restante.quarantine.selection import FailureFilter
+from restante.reporting import inboxes as inbox_reports
 from restante.reporting.escalations import Escalation, list_unread
-from restante.reporting.inboxes import (
-    DEPTH,
-    INBOX_COUNT_CAP,
-    NEARLY_FULL,
-    InboxFilter,
-    InboxOverview,
-    load_inbox_overview,
-)
 from restante.reporting.sources import RefusingSource, list_refusing_sources
 from restante.reporting.stats.depths import Depth
 from restante.reporting.stats.inbox_history import load_fresh_depths
@@ -72,24 +65,27 @@ def list_nearly_full_inboxes(
     """Return up to 20 inboxes that were at least 80% full at the last sample, fullest first."""
     administrator.require(Permission.EVENTS_READ)
     default_limit = context(session).limits.max_pending
-    inboxes = InboxFilter(
+    inboxes = inbox_reports.InboxFilter(
         tenant_id=administrator.tenant_id, now=database_now(session), default_limit=default_limit
     )
     limit = select_inbox_limit(default_limit)
     # Two queries, so that the many inboxes with the default limit are found through an index.
-    with_default_limit = inboxes.select_by_index(DEPTH.unsettled).where(
-        limit == default_limit, DEPTH.unsettled >= NEARLY_FULL * default_limit
+    with_default_limit = inboxes.select_by_index(inbox_reports.DEPTH.unsettled).where(
+        limit == default_limit,
+        inbox_reports.DEPTH.unsettled >= inbox_reports.NEARLY_FULL * default_limit,
     )
     with_custom_limit = inboxes.select_with_custom_limit().where(
-        limit < default_limit, DEPTH.unsettled >= NEARLY_FULL * limit
+        limit < default_limit, inbox_reports.DEPTH.unsettled >= inbox_reports.NEARLY_FULL * limit
     )
     found = []
     for query in (
-        with_default_limit.order_by(DEPTH.unsettled.desc()),
-        with_custom_limit.order_by((DEPTH.unsettled / limit).desc()),
+        with_default_limit.order_by(inbox_reports.DEPTH.unsettled.desc()),
+        with_custom_limit.order_by((inbox_reports.DEPTH.unsettled / limit).desc()),
     ):
         rows = session.execute(
-            query.add_columns(DEPTH.unsettled, limit.label("limit")).limit(MAX_NEARLY_FULL)
+            query.add_columns(inbox_reports.DEPTH.unsettled, limit.label("limit")).limit(
+                MAX_NEARLY_FULL
+            )
         )
         found += [NearlyFullInbox(CLIENTS.build(row), row.unsettled, row.limit) for row in rows]
     found.sort(key=lambda item: (-item.unsettled / item.limit, item.agent.name))
@@ -124,13 +120,13 @@ class FailureTimeRow(NamedTuple):
 class StalledEvents:
     """An inbox's events whose lease expired and that were not claimed again, earliest at `since`."""
 
-    inbox: InboxOverview
+    inbox: inbox_reports.InboxOverview
     count: int
     since: datetime
 
 
 def list_stalled_events(
-    session: Session, administrator: Administrator, overviews: Sequence[InboxOverview]
+    session: Session, administrator: Administrator, overviews: Sequence[inbox_reports.InboxOverview]
 ) -> list[StalledEvents]:
     """Return the given inboxes that have stalled events, longest wait first.
 
@@ -235,12 +231,12 @@ class Alerts:
 
     causes: Sequence[FailureCause]
     minor_causes: Sequence[FailureCause]
-    inboxes: Sequence[InboxOverview]
+    inboxes: Sequence[inbox_reports.InboxOverview]
     covers_all_inboxes: bool
-    away: Sequence[InboxOverview]
+    away: Sequence[inbox_reports.InboxOverview]
     first_expiry_at: datetime | None
-    paused: Sequence[InboxOverview]
-    disabled: Sequence[InboxOverview]
+    paused: Sequence[inbox_reports.InboxOverview]
+    disabled: Sequence[inbox_reports.InboxOverview]
     nearly_full: Sequence[NearlyFullInbox]
     stalled: Sequence[StalledEvents]
     unread: Sequence[Escalation]
@@ -257,8 +253,8 @@ class Alerts:
         """
         counts = [overview.counts[status] for overview in self.inboxes]
         lower_bound, capped = (
-            sum(min(count, INBOX_COUNT_CAP) for count in counts),
-            max(counts, default=0) > INBOX_COUNT_CAP,
+            sum(min(count, inbox_reports.INBOX_COUNT_CAP) for count in counts),
+            max(counts, default=0) > inbox_reports.INBOX_COUNT_CAP,
         )
         if self.covers_all_inboxes:
             return lower_bound, capped
@@ -289,7 +285,7 @@ def load_alerts(session: Session, administrator: Administrator) -> Alerts:
     for recipient_id in ids[:MAX_INBOXES]:
         public_id = encode_id(Prefix.AGENT, recipient_id)
         agent = find_client(session, administrator.tenant_id, PrincipalKind.AGENT, public_id)
-        overview = load_inbox_overview(session, agent, now, sampled)
+        overview = inbox_reports.load_inbox_overview(session, agent, now, sampled)
         if any(overview.counts.values()):
             overviews.append(overview)
     overviews.sort(key=lambda overview: -overview.counts[Status.PENDING])
@@ -357,7 +353,7 @@ def _find_near_expiry(session: Session, recipient_id: bytes, now: datetime) -> d
     return min((at for at in expiries if at is not None and at <= until), default=None)
 
 
-def is_offline(overview: InboxOverview, now: datetime) -> bool:
+def is_offline(overview: inbox_reports.InboxOverview, now: datetime) -> bool:
     """Return whether the agent has no stream, no active webhook and no recent request."""
     is_connected = overview.streams or overview.has_callback or overview.is_polling(now)
     return not (is_connected or overview.agent.answered_by_people)
@@ -370,7 +366,9 @@ MIN_GROWTH = 100
 MIN_GROWTH_RATIO = 0.2
 
 
-def find_growing_inboxes(session: Session, overviews: Sequence[InboxOverview]) -> dict[str, int]:
+def find_growing_inboxes(
+    session: Session, overviews: Sequence[inbox_reports.InboxOverview]
+) -> dict[str, int]:
     """Return the growth in pending events over 15 minutes, by the agent's public id.
 
     An inbox is included if it grew by at least 20% and 100 events. Only inboxes that were among the

@@ -24,13 +24,8 @@ from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.publication import hash_key
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
+from restante.reporting import event_detail
 from restante.reporting.content_access import grant_access, has_access
-from restante.reporting.event_detail import (
-    EventContent,
-    EventSummary,
-    load_content,
-    summarize_event,
-)
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
@@ -53,7 +48,7 @@ class Message:
         content: None unless the reader has access to the contents.
     """
 
-    event: EventSummary
+    event: event_detail.EventSummary
     producer: Mapping[str, Any]
     project: str
     attempts: int
@@ -63,7 +58,7 @@ class Message:
     archived: bool
     error: Mapping[str, Any] | None
     answered_by: AnsweredBy | None
-    content: EventContent | None
+    content: event_detail.EventContent | None
 
     def measure_wait(self, now: datetime) -> timedelta:
         """Return the time from becoming available to the first claim, the end or `now`."""
@@ -170,7 +165,7 @@ MAX_THREAD_DEPTH = 6
 class ThreadEntry:
     """An event in a thread. `depth` is the number of its ancestors in the list."""
 
-    event: EventSummary
+    event: event_detail.EventSummary
     depth: int
 
     @property
@@ -189,10 +184,11 @@ def load_thread(
         database_now(session),
     )
     events = [
-        summarize_event(found, now) for found in _find_events(session, ids[:limit], CONTENT_COLUMNS)
+        event_detail.summarize_event(found, now)
+        for found in _find_events(session, ids[:limit], CONTENT_COLUMNS)
     ]
     listed_ids = {event.event_id for event in events}
-    children: dict[str | None, list[EventSummary]] = {}
+    children: dict[str | None, list[event_detail.EventSummary]] = {}
     for event in events:
         # An event whose cause is itself, or is not in the list, is a root.
         cause = event.causation_id if event.causation_id in listed_ids - {event.event_id} else None
@@ -262,7 +258,7 @@ def _load_messages(
     """Load the events that still exist. Their contents are left out if `rules` is None."""
     messages = []
     for found in _find_events(session, event_ids, CONTENT_COLUMNS if rules is None else ()):
-        row, event = found.row, summarize_event(found, now)
+        row, event = found.row, event_detail.summarize_event(found, now)
         envelope = orjson.loads(row.envelope)
         error = failures.load_last_failure(session, found.event_id).error
         ended_at = row.finished_at
@@ -282,7 +278,7 @@ def _load_messages(
                 archived=found.table == "archived_event",
                 error=error,
                 answered_by=load_answered_by(session, found.event_id) if row.finished_at else None,
-                content=None if rules is None else load_content(session, found, rules),
+                content=None if rules is None else event_detail.load_content(session, found, rules),
             )
         )
     return messages

@@ -33,13 +33,7 @@ from restante.cooperation import cooperative
 from restante.inbox import indexes
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
 from restante.inbox.rows import join_content, select_by_event_id, select_by_pk
-from restante.inbox.search_index import (
-    TermKind,
-    fold_key,
-    hash_term,
-    read_sender,
-    use_index,
-)
+from restante.inbox.search_index import TermKind, fold_key, hash_term, read_sender, use_index
 from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import select_latest_failures

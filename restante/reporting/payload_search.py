@@ -21,15 +21,9 @@ from restante.inbox.page_size import fit_page
 from restante.inbox.rows import join_content, select_by_event_id
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
+from restante.reporting import event_search
 from restante.reporting.event_detail import extend_rules
 from restante.reporting.event_filter import EventFilter, EventKey
-from restante.reporting.event_search import (
-    EventPage,
-    decode_position,
-    encode_position,
-    find_matches,
-    load_events,
-)
 from restante.reporting.payload_query import PayloadQuery
 from restante.session import Session
 from restante.storage.clock import database_now
@@ -55,7 +49,7 @@ class PayloadResults:
         is_redacted: Redaction rules apply to the operator.
     """
 
-    page: EventPage
+    page: event_search.EventPage
     payloads: dict[bytes, bytes]
     searched: int
     without_payload: int
@@ -66,7 +60,7 @@ def read_payloads(
     database: Database,
     administrator: Administrator,
     filters: EventFilter,
-    page: EventPage,
+    page: event_search.EventPage,
     *,
     max_bytes: int,
 ) -> dict[bytes, bytes]:
@@ -100,9 +94,13 @@ def search_payloads(
     Raises:
         PageTokenInvalid: The token does not belong to this filter.
     """
-    after = database.run(lambda session: decode_position(session, administrator, filters, token))
+    after = database.run(
+        lambda session: event_search.decode_position(session, administrator, filters, token)
+    )
     found = database.run(
-        lambda session: find_matches(session, administrator, filters, limit=MAX_EVENTS, after=after)
+        lambda session: event_search.find_matches(
+            session, administrator, filters, limit=MAX_EVENTS, after=after
+        )
     )
     keys: list[EventKey] = []
     payloads: dict[bytes, bytes] = {}
@@ -124,9 +122,9 @@ def search_payloads(
         reason = f"Events searched: {searched:,}. Matches: {len(keys)}."
         administrator.record(session, Action.PAYLOAD_SEARCH, target or None, reason=reason)
         _audit_reads(session, administrator, payloads)
-        page = EventPage(
-            load_events(session, filters, keys),
-            encode_position(session, administrator, filters, resume_after),
+        page = event_search.EventPage(
+            event_search.load_events(session, filters, keys),
+            event_search.encode_position(session, administrator, filters, resume_after),
             None if resume_after is None else resume_after.available_at,
             found.omits_recent,
             found.may_lag,

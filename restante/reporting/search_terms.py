@@ -20,12 +20,7 @@ from restante.reporting.event_filter import EventFilter, EventKey
 from restante.reporting.key_scan import KEY_FIELDS, entry_contains, limit_to_step
 from restante.reporting.unindexed_events import find_unindexed
 from restante.session import Session
-from restante.storage.tables.inbox import (
-    agent_inbox,
-    event_content,
-    event_correlation,
-    scheduled_event,
-)
+from restante.storage.tables import inbox as inbox_tables
 from restante.storage.tables.search import search_entry, search_term
 from restante.storage.text import contains_text
 
@@ -108,7 +103,7 @@ def find_event_values(
         examples = [orjson.loads(row.envelope) for row in iter_envelopes(session, ids)]
         values[field] = [envelope[field] or "" for envelope in (*examples, *envelopes)]
     # This table also has the scheduled and archived events.
-    exact = select(event_correlation.c.event_id).filter_by(
+    exact = select(inbox_tables.event_correlation.c.event_id).filter_by(
         tenant_id=tenant_id, correlation_hash=hash_key(text)
     )
     if session.scalar(exact.limit(1)) is not None:
@@ -118,7 +113,9 @@ def find_event_values(
 
 
 def _load_unindexed(session: Session, tenant_id: bytes) -> set[bytes]:
-    query = join_content(select_by_pk(agent_inbox.c.recipient_id, event_content.c.envelope))
+    query = join_content(
+        select_by_pk(inbox_tables.agent_inbox.c.recipient_id, inbox_tables.event_content.c.envelope)
+    )
     return {
         row.envelope
         for condition in find_unindexed(session, tenant_id).conditions()
@@ -128,12 +125,12 @@ def _load_unindexed(session: Session, tenant_id: bytes) -> set[bytes]:
 
 def _load_scheduled(session: Session, tenant_id: bytes, text: str) -> set[bytes]:
     """Return the envelopes that contain `text`, among those of MAX_SCHEDULED scheduled events."""
-    event = scheduled_event.c
+    event = inbox_tables.scheduled_event.c
     project_ids = [each.id for each in load_projects(session, tenant_id).values()]
     hint = "FORCE INDEX (ix_restante_scheduled_event_project_id_due_at_event_id)"
     soonest = (
         select(cast(event.envelope, String).label("text"))
-        .with_hint(scheduled_event, hint, "mysql")
+        .with_hint(inbox_tables.scheduled_event, hint, "mysql")
         .where(event.project_id.in_(project_ids), event.due_at.is_not(None))
         .order_by(event.project_id, event.due_at)
         .limit(MAX_SCHEDULED)

@@ -20,16 +20,9 @@ from typing import Any, NamedTuple
 
 from sqlalchemy import Row, bindparam, select, update
 
+from restante import errors
 from restante.accounts.offboarding import CREATOR_INACTIVE
 from restante.audit.entries import MAX_REASON_CHARACTERS, SERVER, Action
-from restante.errors import (
-    InboxFull,
-    InsufficientScope,
-    NotFound,
-    QuotaExceeded,
-    RecipientRefused,
-    ValidationFailed,
-)
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.library import producer_of
 from restante.inbox.publishing.publication import Publication
@@ -51,8 +44,13 @@ MAX_BATCH_BYTES = 1024 * 1024
 MIN_RETRY_DELAY = timedelta(seconds=1)
 MAX_RETRY_DELAY = timedelta(seconds=15)
 
-_PAUSING_ERRORS = (NotFound, InsufficientScope, RecipientRefused, ValidationFailed)
-EXPECTED_ERRORS = (InboxFull, QuotaExceeded, *_PAUSING_ERRORS)
+_PAUSING_ERRORS = (
+    errors.NotFound,
+    errors.InsufficientScope,
+    errors.RecipientRefused,
+    errors.ValidationFailed,
+)
+EXPECTED_ERRORS = (errors.InboxFull, errors.QuotaExceeded, *_PAUSING_ERRORS)
 """The errors with which publishing refuses an event. Any other error is a fault of the server."""
 
 _NO_MORE_OCCURRENCES = "The cron expression has no further occurrence. Delete the schedule."
@@ -213,34 +211,34 @@ def _record_pause(session: Session, occurrence: Occurrence, reason: str) -> None
 def _explain(error: Exception) -> str:
     """Return why an occurrence was not published, and what to do about it."""
     match error:
-        case NotFound():
+        case errors.NotFound():
             return CREATOR_INACTIVE
-        case InsufficientScope():
+        case errors.InsufficientScope():
             return (
                 f"The schedule's creator may no longer publish in the project ({error.scopes[0]}). "
                 "Grant the scope again, then resume the schedule."
             )
-        case RecipientRefused():
+        case errors.RecipientRefused():
             return (
                 "A recipient or the reply_to agent is removed or has no access to the project: "
                 f"{_list_agents(error)}. Restore its access and resume the schedule, or delete the "
                 "schedule."
             )
-        case ValidationFailed():
+        case errors.ValidationFailed():
             problem = error.members["errors"][0]
             field = problem["pointer"].removeprefix("/events/0/")
             return f"The event is no longer valid, so create a new schedule. {field} {problem['detail']}"
-        case InboxFull() if error.members["recipients"]:
+        case errors.InboxFull() if error.members["recipients"]:
             return (
                 f"A recipient's inbox is full: {_list_agents(error)}. The occurrence is published "
                 "when the inbox has room."
             )
-        case InboxFull():
+        case errors.InboxFull():
             return (
                 "The tenant's inboxes are full (max_pending). The occurrence is published when "
                 "they have room."
             )
-        case QuotaExceeded():
+        case errors.QuotaExceeded():
             return (
                 f"The tenant has reached its {error.members['quota']} quota. The occurrence is "
                 "published when the tenant has room."
@@ -248,7 +246,7 @@ def _explain(error: Exception) -> str:
     return "A server error prevented publishing. The server has logged it and keeps trying."
 
 
-def _list_agents(error: InboxFull | RecipientRefused) -> str:
+def _list_agents(error: errors.InboxFull | errors.RecipientRefused) -> str:
     agent_ids = error.members["recipients"]
     more = len(agent_ids) - _MAX_LISTED_AGENTS
     return ", ".join(agent_ids[:_MAX_LISTED_AGENTS]) + (f" and {more} more" if more > 0 else "")

@@ -14,33 +14,22 @@ from typing import Any
 import orjson
 from sqlalchemy import ColumnElement, delete, insert, select, update
 
+from restante import errors
 from restante.accounts.names import check_name
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.accounts.quotas.counts import lock_tenant, reserve_object
 from restante.accounts.quotas.limits import Quota
 from restante.audit.entries import Action
-from restante.errors import (
-    InsufficientScope,
-    NotFound,
-    RecipientRefused,
-    TenantSuspended,
-    ValidationFailed,
-)
 from restante.inbox.publishing.recipients import load_recipients
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
 from restante.session import Session
 from restante.sources import counts
+from restante.sources import secrets as source_secrets
 from restante.sources.counts import REFUSALS, Outcome, OutcomeCount
 from restante.sources.ordering_keys import check_pointer
 from restante.sources.schemes import Scheme
-from restante.sources.secrets import (
-    SourceSecrets,
-    check_secret,
-    delete_secrets,
-    load_old_secret_expiries,
-)
 from restante.sources.type_filter import check_patterns
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
@@ -144,7 +133,7 @@ class SourceDetails(Source):
 def create_source(
     session: Session,
     admin: Administrator,
-    secrets: SourceSecrets,
+    secrets: source_secrets.SourceSecrets,
     *,
     name: str,
     project: str,
@@ -165,7 +154,7 @@ def create_source(
     """
     _require_write_and_publish(admin)
     if secret is not None:
-        check_secret(scheme, secret)
+        source_secrets.check_secret(scheme, secret)
     source_id, now = new_id(), database_now(session)
     settings |= {"name": name, "project": project, "recipients": recipients}
     lock_tenant(session, admin.tenant_id)
@@ -186,7 +175,7 @@ def create_source(
 def update_source(
     session: Session,
     admin: Administrator,
-    secrets: SourceSecrets,
+    secrets: source_secrets.SourceSecrets,
     public_id: str,
     *,
     secret: str | None = None,
@@ -218,11 +207,11 @@ def update_source(
         changes.setdefault("recipients", current.recipients)
     values = _build_values(session, admin.tenant_id, current.id, changes)
     if secret is not None:
-        check_secret(current.scheme, secret)
+        source_secrets.check_secret(current.scheme, secret)
         secrets.add(session, current.id, secret, now=now)
         changed.append("secret")
     if revoke_old_secrets:
-        delete_secrets(session, current.id, keep_current=True)
+        source_secrets.delete_secrets(session, current.id, keep_current=True)
         changed.append("old secrets revoked")
     if changed:
         statement = update(source).where(source.c.source_id == current.id)
@@ -237,7 +226,7 @@ def delete_source(session: Session, admin: Administrator, public_id: str) -> Non
     admin.require(Permission.SOURCES_WRITE)
     current = _lock_source(session, admin, public_id)
     session.execute(delete(source).where(source.c.source_id == current.id))
-    delete_secrets(session, current.id)
+    source_secrets.delete_secrets(session, current.id)
     counts.delete_counts(session, current.id)
     admin.record(session, Action.SOURCE_DELETE, current.public_id, reason=current.name)
 
@@ -278,11 +267,11 @@ def load_receiving_source(session: Session, source_id: bytes) -> Source:
     query = _SELECT.add_columns(not_suspended(source).label("may_receive"))
     row = fetch_one(session, query.where(source.c.source_id == source_id))
     if not row.may_receive:
-        raise TenantSuspended
+        raise errors.TenantSuspended
     return _SOURCES.build(row)
 
 
-def describe_refused_recipients(error: RecipientRefused) -> str:
+def describe_refused_recipients(error: errors.RecipientRefused) -> str:
     """Return a field error for an administrator, which names the agents and the remedy."""
     return (
         f"{', '.join(map(repr, error.members['recipients']))} cannot receive events in this "
@@ -294,13 +283,13 @@ def _require_write_and_publish(admin: Administrator) -> None:
     """Require the publish scope too, because a caller that knows a source's secret can publish."""
     admin.require(Permission.SOURCES_WRITE)
     if admin.role is None and TenantScope.EVENTS_PUBLISH not in admin.scopes:
-        raise InsufficientScope(TenantScope.EVENTS_PUBLISH)
+        raise errors.InsufficientScope(TenantScope.EVENTS_PUBLISH)
 
 
 def _identify(admin: Administrator, public_id: str) -> tuple[ColumnElement[bool], ...]:
     source_id = decode_id(Prefix.SOURCE, public_id)
     if source_id is None:
-        raise NotFound
+        raise errors.NotFound
     return source.c.source_id == source_id, source.c.tenant_id == admin.tenant_id
 
 
@@ -327,7 +316,7 @@ def _build_values(
     if "project" in settings:
         slug = settings["project"]
         if (project := load_projects(session, tenant_id).get(slug)) is None:
-            raise ValidationFailed.at(
+            raise errors.ValidationFailed.at(
                 "/project",
                 f"is {slug[:64]!r}, which is not a project in this tenant. Check the slug, or "
                 "create the project",
@@ -342,7 +331,9 @@ def _check_unique_name(session: Session, tenant_id: bytes, source_id: bytes, nam
         source.c.tenant_id == tenant_id, source.c.name == check_name(name)
     )
     if session.scalar(query) not in (None, source_id):
-        raise ValidationFailed.at("/name", f"must be unique, but a source is already named {name}")
+        raise errors.ValidationFailed.at(
+            "/name", f"must be unique, but a source is already named {name}"
+        )
     return name
 
 
@@ -351,18 +342,18 @@ def _resolve_recipients(
 ) -> list[str]:
     """Return the public ids of the agents, each once."""
     if not 1 <= len(addresses) <= MAX_RECIPIENTS or not all(map(str.isprintable, addresses)):
-        raise ValidationFailed.at("/recipients", f"must name 1 to {MAX_RECIPIENTS} agents")
+        raise errors.ValidationFailed.at("/recipients", f"must name 1 to {MAX_RECIPIENTS} agents")
     found = load_recipients(session, tenant_id, addresses, [slug])
     agent_ids = found.resolve(addresses)
     if refused := [text for text, raw in agent_ids.items() if not found.can_receive(raw, slug)]:
-        raise RecipientRefused(recipients=sorted(refused))
+        raise errors.RecipientRefused(recipients=sorted(refused))
     return [encode_id(Prefix.AGENT, raw) for raw in dict.fromkeys(agent_ids.values())]
 
 
 def _load_details(session: Session, sources: Sequence[Source]) -> list[SourceDetails]:
     source_ids = [found.id for found in sources]
     totals = counts.load_counts(session, source_ids)
-    expiries = load_old_secret_expiries(session, source_ids, database_now(session))
+    expiries = source_secrets.load_old_secret_expiries(session, source_ids, database_now(session))
     return [
         SourceDetails(
             **asdict(found),

@@ -35,13 +35,7 @@ from restante.storage.ids import Prefix, new_id
 from restante.storage.loading import RowLoader, as_public_id
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.webhooks import callback, callback_attempt
-from restante.webhooks.callbacks import (
-    Callback,
-    NetworkCause,
-    Status,
-    find_callback,
-    update_callback,
-)
+from restante.webhooks import callbacks
 from restante.webhooks.circuit_breaker import CIRCUIT_TRANSITIONS, Circuit, CircuitEvent
 from restante.webhooks.delivery import (
     MAX_DELIVERY_FAILURES,
@@ -94,7 +88,7 @@ def record_attempt(
     row = session.execute(query.with_for_update()).one()
     now = database_now(session)
     is_lease_current = (
-        row.lease_generation == lease.generation and row.status == Status.ACTIVE.value
+        row.lease_generation == lease.generation and row.status == callbacks.Status.ACTIVE.value
     )
     values = _apply_result_to_callback(session, row, lease, result, now) if is_lease_current else {}
     attempt_id, event_id = new_id(), delivery.event_id
@@ -125,7 +119,7 @@ def record_attempt(
     if continues and final_concurrency is not None:
         continues = False
         values |= {"due_at": now + IDLE_DELAY, "concurrency": final_concurrency}
-    update_callback(session, lease.callback.id, **values)
+    callbacks.update_callback(session, lease.callback.id, **values)
     return continues
 
 
@@ -164,7 +158,7 @@ def end_lease(session: Session, lease: CallbackLease, *, concurrency: int, idle:
         .where(
             callback.c.callback_id == lease.callback.id,
             callback.c.lease_generation == lease.generation,
-            callback.c.status == Status.ACTIVE.value,
+            callback.c.status == callbacks.Status.ACTIVE.value,
         )
         .values(due_at=now + IDLE_DELAY if idle else now, concurrency=concurrency)
     )
@@ -276,7 +270,7 @@ class DeliveryAttempt:
     attempt: int
     next_at: datetime | None
     is_test: bool
-    cause: NetworkCause | None
+    cause: callbacks.NetworkCause | None
 
     @property
     def succeeded(self) -> bool:
@@ -306,7 +300,7 @@ def list_attempts(
     Raises NotFound or PageTokenInvalid.
     """
     admin.require(Permission.CALLBACKS_READ)
-    hook = find_callback(session, admin.tenant_id, public_id)
+    hook = callbacks.find_callback(session, admin.tenant_id, public_id)
     with_cause = may_diagnose(admin, hook)
     return _load_page(
         session, hook, limit=limit, token=token, with_tests=with_tests, with_cause=with_cause
@@ -317,13 +311,13 @@ def list_own_attempts(
     session: Session, agent: Principal, public_id: str, *, limit: int, token: str | None = None
 ) -> Page[DeliveryAttempt]:
     """Return a page like `list_attempts`, for one of the agent's own callbacks."""
-    hook = find_callback(session, agent.tenant_id, public_id, agent_id=agent.id)
+    hook = callbacks.find_callback(session, agent.tenant_id, public_id, agent_id=agent.id)
     return _load_page(session, hook, limit=limit, token=token)
 
 
 def _load_page(
     session: Session,
-    hook: Callback,
+    hook: callbacks.Callback,
     *,
     limit: int,
     token: str | None,
@@ -341,7 +335,7 @@ def _load_page(
     return page.map(partial(disclose_attempt, with_cause=with_cause))
 
 
-def may_diagnose(admin: Administrator, hook: Callback) -> bool:
+def may_diagnose(admin: Administrator, hook: callbacks.Callback) -> bool:
     """Return whether the caller may see a callback's network errors and response excerpts."""
     is_admin = admin.role is not None and role_allows(admin.role, Permission.CALLBACKS_DEBUG)
     return is_admin and hook.is_approved

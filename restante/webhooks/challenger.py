@@ -26,14 +26,7 @@ from restante.permissions.roles import Permission
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
-from restante.webhooks import registration
-from restante.webhooks.approval import (
-    ChallengeResult,
-    apply_decision,
-    check_decision,
-    check_reason,
-    record_challenge,
-)
+from restante.webhooks import approval, registration
 from restante.webhooks.callbacks import (
     AddressClass,
     Callback,
@@ -200,13 +193,13 @@ class Challenger:
         if result.reason is ChallengeFailure.UNREACHABLE:
             self.pad_failure_time(started)
         hook = self._database.run(
-            lambda s: record_challenge(s, tenant_id, challenge, result, audit=audit)
+            lambda s: approval.record_challenge(s, tenant_id, challenge, result, audit=audit)
         )
         if hook.challenge_reason is not None:
             raise _challenge_error(hook)
         return hook
 
-    def post(self, challenge: Challenge) -> ChallengeResult:
+    def post(self, challenge: Challenge) -> approval.ChallengeResult:
         """Send a challenge and check the response."""
         try:
             response = self.egress.send(
@@ -217,7 +210,7 @@ class Challenger:
                 total_seconds=CHALLENGE_TIMEOUT_SECONDS,
             )
         except (EgressRefused, CallFailed) as error:
-            return ChallengeResult(
+            return approval.ChallengeResult(
                 ChallengeFailure.UNREACHABLE,
                 note=describe_egress_error(error),
                 cause=NetworkCause.from_error(error),
@@ -226,20 +219,22 @@ class Challenger:
         endpoint = (
             None if reason is not None else describe_endpoint(self.policy, challenge.url, response)
         )
-        return ChallengeResult(reason, endpoint)
+        return approval.ChallengeResult(reason, endpoint)
 
     def activate(
         self, admin: Administrator, public_id: str, transition: CallbackTransition, *, reason: str
     ) -> Callback:
         """Check a callback's URL again, then approve or resume it. See `check_url` and `apply_decision`."""
-        check_reason(reason)
+        approval.check_reason(reason)
         hook, needs_change = self._database.run(
-            lambda s: check_decision(s, admin, public_id, transition)
+            lambda s: approval.check_decision(s, admin, public_id, transition)
         )
         if needs_change:
             self.check_url(hook.url)
         return self._database.run(
-            lambda s: apply_decision(s, admin, public_id, transition, reason=reason, url=hook.url)
+            lambda s: approval.apply_decision(
+                s, admin, public_id, transition, reason=reason, url=hook.url
+            )
         )
 
     def check_url(self, url: str) -> None:

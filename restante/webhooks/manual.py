@@ -25,15 +25,8 @@ from restante.storage.clock import database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.webhooks import callback
 from restante.storage.transaction import Database
+from restante.webhooks import callbacks
 from restante.webhooks.attempts import insert_attempt
-from restante.webhooks.callbacks import (
-    Callback,
-    Status,
-    decode_callback_id,
-    find_callback,
-    lock_callback,
-    update_callback,
-)
 from restante.webhooks.circuit_breaker import Circuit
 from restante.webhooks.delivery import MAX_DELIVERY_FAILURES
 from restante.webhooks.excerpts import store_excerpt
@@ -51,7 +44,7 @@ REFILL_INTERVAL = timedelta(seconds=30)
 class PreparedTest:
     """A test delivery that has been counted and audited, but not sent."""
 
-    callback: Callback
+    callback: callbacks.Callback
     attempt_id: bytes
     signer: WebhookKeys = field(repr=False)
     now: datetime
@@ -89,7 +82,9 @@ def prepare_test(
         RateLimited: The callback has had too many tests and retries.
     """
     admin.require(Permission.CALLBACKS_DEBUG)
-    hook = lock_callback(session, admin.tenant_id, decode_callback_id(public_id))
+    hook = callbacks.lock_callback(
+        session, admin.tenant_id, callbacks.decode_callback_id(public_id)
+    )
     if not hook.is_approved:
         raise CallbackConflict("Only an approved webhook can receive a test delivery.")
     now = database_now(session)
@@ -112,14 +107,14 @@ def send_test(database: Database, egress: Egress, test: PreparedTest) -> None:
     hook = test.callback
 
     def check_approval(session: Session) -> None:
-        current = find_callback(session, hook.tenant_id, hook.public_id)
+        current = callbacks.find_callback(session, hook.tenant_id, hook.public_id)
         if not current.is_approved or current.url != hook.url:
             raise CallbackConflict("The webhook changed before the test delivery was sent.")
 
     result = send_signed(egress, hook, test, before_send=lambda: database.run(check_approval))
 
     def store(session: Session) -> None:
-        lock_callback(session, hook.tenant_id, hook.id)
+        callbacks.lock_callback(session, hook.tenant_id, hook.id)
         at = database_now(session)
         insert_attempt(session, test.attempt_id, hook.id, result, at=at, attempt=1, is_test=True)
         store_excerpt(session, test.attempt_id, hook.id, result.response_body)
@@ -142,12 +137,12 @@ def retry_now(session: Session, admin: Administrator, public_id: str) -> bool:
         RateLimited: The callback has had too many tests and retries.
     """
     admin.require(Permission.CALLBACKS_DEBUG)
-    hook = find_callback(session, admin.tenant_id, public_id)
+    hook = callbacks.find_callback(session, admin.tenant_id, public_id)
     # Events are locked before the callback.
     failures = latest_failures(load_recent_attempts(session, hook))
     requeued = end_retry_delays(session, event_ids_of(failures))
-    hook, now = lock_callback(session, admin.tenant_id, hook.id), database_now(session)
-    if hook.status is not Status.ACTIVE:
+    hook, now = callbacks.lock_callback(session, admin.tenant_id, hook.id), database_now(session)
+    if hook.status is not callbacks.Status.ACTIVE:
         raise CallbackConflict("Only an active webhook can be retried.")
     # No relay holds a lease while the circuit is open. Otherwise, `due_at` can be a lease's expiry.
     is_waiting = hook.circuit is Circuit.OPEN and (hook.next_try_at or now) > now
@@ -157,12 +152,12 @@ def retry_now(session: Session, admin: Administrator, public_id: str) -> bool:
     if is_waiting:
         # An early retry must not be the last failure, which would cut short the tolerated outage.
         counted = min(hook.failures, MAX_DELIVERY_FAILURES - 2)
-        update_callback(session, hook.id, due_at=now, failures=counted)
+        callbacks.update_callback(session, hook.id, due_at=now, failures=counted)
     admin.record(session, Action.CALLBACK_RETRY, hook.public_id)
     return True
 
 
-def _count_use(session: Session, hook: Callback, now: datetime) -> None:
+def _count_use(session: Session, hook: callbacks.Callback, now: datetime) -> None:
     """Count a test or a retry against a locked callback's rate limit, or raise RateLimited."""
     query = select(callback.c.manual_limit_resets_at).filter_by(callback_id=hook.id)
     resets_at: datetime = max(session.scalar(query) or now, now) + REFILL_INTERVAL
@@ -172,4 +167,4 @@ def _count_use(session: Session, hook: Callback, now: datetime) -> None:
             "This webhook has had too many test deliveries and retries.",
             retry_after_seconds=math.ceil(excess.total_seconds()),
         )
-    update_callback(session, hook.id, manual_limit_resets_at=resets_at)
+    callbacks.update_callback(session, hook.id, manual_limit_resets_at=resets_at)

@@ -33,14 +33,7 @@ from restante.storage.lookups import lock_principal
 from restante.storage.prune import prune_by_id, retention_cutoff
 from restante.storage.tables.webhooks import callback, callback_attempt
 from restante.storage.tenant_status import not_suspended
-from restante.webhooks.callbacks import (
-    Callback,
-    CallbackMode,
-    CallbackTransition,
-    Status,
-    lock_callback,
-    update_callback,
-)
+from restante.webhooks import callbacks
 from restante.webhooks.challenge import Challenge, count_challenge, new_challenge
 from restante.webhooks.circuit_breaker import Circuit
 from restante.webhooks.scheduler import load_delivery_permissions
@@ -67,7 +60,7 @@ class CallbackConfig:
     """A callback's requested configuration. `projects=None` means all with a `callback` grant."""
 
     target: Target
-    mode: CallbackMode
+    mode: callbacks.CallbackMode
     projects: tuple[str, ...] | None
     max_in_flight: int
 
@@ -98,7 +91,10 @@ def register(
     """
     check_secret(secret)
     lock_principal(session, agent.id)
-    not_removed = (callback.c.agent_id == agent.id, callback.c.status != Status.REMOVED.value)
+    not_removed = (
+        callback.c.agent_id == agent.id,
+        callback.c.status != callbacks.Status.REMOVED.value,
+    )
     if count_rows(session, select(callback.c.callback_id).where(*not_removed)) >= MAX_CALLBACKS:
         raise CallbackConflict(
             f"The agent already has the maximum of {MAX_CALLBACKS} webhooks. Delete one first."
@@ -109,7 +105,7 @@ def register(
             callback_id=callback_id,
             tenant_id=agent.tenant_id,
             agent_id=agent.id,
-            status=Status.CHALLENGE_FAILED.value,
+            status=callbacks.Status.CHALLENGE_FAILED.value,
             created_at=now,
             changed_at=now,
             **_config_columns(config),
@@ -130,8 +126,8 @@ def restart_challenge(
     agent_id: bytes | None,
 ) -> Challenge:
     """Start a new challenge for a callback. Raises NotFound, CallbackConflict or RateLimited."""
-    hook = lock_callback(session, tenant_id, callback_id, agent_id=agent_id)
-    hook.status_after(CallbackTransition.CHALLENGE_PASSED)
+    hook = callbacks.lock_callback(session, tenant_id, callback_id, agent_id=agent_id)
+    hook.status_after(callbacks.CallbackTransition.CHALLENGE_PASSED)
     newest = secrets.load_live(session, callback_id, database_now(session))[0]
     return _start_challenge(session, callback_id, hook.url, parse_url(hook.url).host, newest)
 
@@ -150,7 +146,7 @@ def change(
     That is the case if its URL, mode or projects change. Raises NotFound, CallbackConflict or
     RateLimited.
     """
-    hook = lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
+    hook = callbacks.lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
     row, requested = _config_columns(config), (config.target.url, config.mode, config.projects)
     needs_challenge = (hook.url, hook.mode, hook.projects) != requested
     if not needs_challenge and hook.max_in_flight == config.max_in_flight:
@@ -158,13 +154,13 @@ def change(
     now = database_now(session)
     if needs_challenge:
         row |= {
-            "status": hook.status_after(CallbackTransition.CHANGE).value,
+            "status": hook.status_after(callbacks.CallbackTransition.CHANGE).value,
             "status_reason": None,
             **UNSCHEDULED_COLUMNS,
         }
         row |= {"approved_at": None, "challenged_at": None, "challenge_address_class": None}
         row |= {**RESET_COLUMNS, "notified_cursor": None, "challenge_cause": None}
-    update_callback(session, callback_id, changed_at=now, **row)
+    callbacks.update_callback(session, callback_id, changed_at=now, **row)
     reason = _describe_config(config)
     _record_audit(session, agent, Action.CALLBACK_UPDATE, callback_id, audit=audit, reason=reason)
     if not needs_challenge:
@@ -184,7 +180,7 @@ def change_secret(
 ) -> datetime:
     """Add a secret and return the time. The previous one signs for another day. Raises NotFound."""
     check_secret(secret)
-    lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
+    callbacks.lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
     now = database_now(session)
     secrets.add(session, callback_id, secret, now=now)
     _record_audit(session, agent, Action.CALLBACK_SECRET, callback_id, audit=audit)
@@ -193,12 +189,12 @@ def change_secret(
 
 def remove(session: Session, agent: Principal, callback_id: bytes, *, audit: AuditContext) -> None:
     """Remove a callback permanently, or raise NotFound. No delivery starts after the commit."""
-    hook = lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
+    hook = callbacks.lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
     now = database_now(session)
-    update_callback(
+    callbacks.update_callback(
         session,
         callback_id,
-        status=hook.status_after(CallbackTransition.REMOVE).value,
+        status=hook.status_after(callbacks.CallbackTransition.REMOVE).value,
         changed_at=now,
         removed_at=now,
         challenge_id=None,
@@ -226,7 +222,7 @@ def _start_challenge(
     now = database_now(session)
     challenge = new_challenge(callback_id, url=url, secret=secret, now=now)
     count_challenge(session, host, callback_id=callback_id, challenge_id=challenge.id)
-    update_callback(
+    callbacks.update_callback(
         session, callback_id, challenge_id=challenge.id, challenge_ends_at=challenge.ends_at
     )
     return challenge
@@ -276,7 +272,7 @@ SUSPENDED_EVENT_TYPE = "callback_suspended"
 
 
 def prepare_suspension(
-    session: Session, hook: Callback, reason: str, now: datetime
+    session: Session, hook: callbacks.Callback, reason: str, now: datetime
 ) -> dict[str, Any]:
     """Notify the agent of a suspension, and return the column values that suspend the callback.
 
@@ -287,7 +283,7 @@ def prepare_suspension(
     if project is not None:
         _append_suspension_event(session, hook, project, reason, now)
     return {
-        "status": Status.SUSPENDED.value,
+        "status": callbacks.Status.SUSPENDED.value,
         "status_reason": reason,
         "suspended_at": now,
         "changed_at": now,
@@ -295,7 +291,7 @@ def prepare_suspension(
     }
 
 
-def _choose_notice_project(session: Session, hook: Callback) -> Project | None:
+def _choose_notice_project(session: Session, hook: callbacks.Callback) -> Project | None:
     """Choose a project that the agent can read, preferring the callback's own projects."""
     permissions = load_delivery_permissions(session, [hook.agent_id]).get(hook.agent_id)
     if permissions is None:
@@ -307,7 +303,7 @@ def _choose_notice_project(session: Session, hook: Callback) -> Project | None:
 
 
 def _append_suspension_event(
-    session: Session, hook: Callback, project: Project, reason: str, now: datetime
+    session: Session, hook: callbacks.Callback, project: Project, reason: str, now: datetime
 ) -> None:
     envelope = {
         "project": project.slug,

@@ -27,6 +27,7 @@ from restante.storage.clock import database_now
 from restante.storage.tables.webhooks import callback
 from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import Database
+from restante.webhooks import scheduler
 from restante.webhooks.approval import CHALLENGE_RETRY_DELAY, record_challenge
 from restante.webhooks.attempts import end_lease, record_attempt, release_unsent
 from restante.webhooks.challenger import Challenger
@@ -39,13 +40,6 @@ from restante.webhooks.delivery import (
     prepare_batch,
 )
 from restante.webhooks.registration import restart_challenge
-from restante.webhooks.scheduler import (
-    AcquiredLeases,
-    CallbackLease,
-    Capacity,
-    is_current,
-    lease_callbacks,
-)
 from restante.webhooks.secrets import CallbackSecrets
 from restante.webhooks.sending import send_signed
 
@@ -59,7 +53,7 @@ class DeliverySpan(Protocol):
         """Record the result. This is not called if the request was not sent."""
 
 
-Tracing = Callable[[CallbackLease, Delivery], AbstractContextManager[DeliverySpan]]
+Tracing = Callable[[scheduler.CallbackLease, Delivery], AbstractContextManager[DeliverySpan]]
 
 
 class NullSpan:
@@ -73,7 +67,7 @@ class NullSpan:
 
 
 @contextmanager
-def untraced(lease: CallbackLease, delivery: Delivery) -> Iterator[DeliverySpan]:
+def untraced(lease: scheduler.CallbackLease, delivery: Delivery) -> Iterator[DeliverySpan]:
     """Yield a span that records nothing. This is the default tracing hook."""
     yield NullSpan(delivery.traceparent)
 
@@ -130,11 +124,11 @@ class Relay:
         self._sleep = sleep
         self._challenger = Challenger(database, egress, secrets)
 
-    def acquire_leases(self, capacity: Capacity) -> AcquiredLeases:
+    def acquire_leases(self, capacity: scheduler.Capacity) -> scheduler.AcquiredLeases:
         """Lease as many due callbacks as `capacity` allows."""
-        return self._run(lambda s: lease_callbacks(s, capacity))
+        return self._run(lambda s: scheduler.lease_callbacks(s, capacity))
 
-    def run_lease(self, lease: CallbackLease) -> int:
+    def run_lease(self, lease: scheduler.CallbackLease) -> int:
         """Send a leased callback's deliveries, and return how many were sent.
 
         Stops when nothing is left, a delivery fails, or the lease reaches its limit of time or
@@ -173,11 +167,11 @@ class Relay:
         self._end_lease(lease, concurrency, idle=True)
         return sent
 
-    def abandon_lease(self, lease: CallbackLease) -> None:
+    def abandon_lease(self, lease: scheduler.CallbackLease) -> None:
         """End a lease after an error, so that the callback is due in one second and not at its expiry."""
         self._end_lease(lease, 1, idle=True)
 
-    def post(self, lease: CallbackLease, delivery: Delivery) -> DeliveryResult:
+    def post(self, lease: scheduler.CallbackLease, delivery: Delivery) -> DeliveryResult:
         """Send one delivery. The egress policy checks the URL every time. Raises LeaseEnded."""
         with self._tracing(lease, delivery) as span:
             result = send_signed(
@@ -224,18 +218,18 @@ class Relay:
             )
         return True
 
-    def _prepare(self, lease: CallbackLease, limit: int) -> DeliveryBatch:
+    def _prepare(self, lease: scheduler.CallbackLease, limit: int) -> DeliveryBatch:
         return self._run_with_retry(
             lambda s: prepare_batch(s, lease, self._keys, self._secrets, limit=limit)
         )
 
-    def _check_lease(self, lease: CallbackLease) -> None:
+    def _check_lease(self, lease: scheduler.CallbackLease) -> None:
         """Raise LeaseEnded if the lease has ended. Runs after connecting, before any byte is sent."""
-        if not self._run_with_retry(lambda s: is_current(s, lease)):
+        if not self._run_with_retry(lambda s: scheduler.is_current(s, lease)):
             raise LeaseEnded
 
     def _deliver(
-        self, lease: CallbackLease, delivery: Delivery, *, final_concurrency: int | None
+        self, lease: scheduler.CallbackLease, delivery: Delivery, *, final_concurrency: int | None
     ) -> LeaseProgress:
         try:
             result = self.post(lease, delivery)
@@ -251,7 +245,7 @@ class Relay:
         )
         return LeaseProgress(continues=continues, seconds=result.seconds)
 
-    def _end_lease(self, lease: CallbackLease, concurrency: int, *, idle: bool) -> None:
+    def _end_lease(self, lease: scheduler.CallbackLease, concurrency: int, *, idle: bool) -> None:
         self._run_with_retry(lambda s: end_lease(s, lease, concurrency=concurrency, idle=idle))
 
     def _run_with_retry(self, work: Callable[[Session], T]) -> T:

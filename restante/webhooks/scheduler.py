@@ -27,13 +27,8 @@ from restante.storage.clock import database_now
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.webhooks import callback
 from restante.storage.tenant_status import not_suspended
+from restante.webhooks import circuit_breaker
 from restante.webhooks.callbacks import CALLBACKS, Callback, CallbackMode, Status, select_callbacks
-from restante.webhooks.circuit_breaker import (
-    CIRCUIT_TRANSITIONS,
-    Circuit,
-    CircuitEvent,
-    is_degraded,
-)
 
 MAX_LEASES = 64
 MAX_DEGRADED_LEASES = 16
@@ -203,7 +198,7 @@ class CallbackLease:
     generation: int
     head: int
     concurrency: int
-    circuit: Circuit
+    circuit: circuit_breaker.Circuit
     degraded: bool
 
     @property
@@ -258,7 +253,7 @@ def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
     # Postpone callbacks that are over their quota, so that they do not block the queue.
     _set_due(session, idle + [lease.callback.id for lease in over_quota], now + IDLE_DELAY)
     _set_due(session, unauthorized, now + UNAUTHORIZED_DELAY)
-    for circuit in Circuit:
+    for circuit in circuit_breaker.Circuit:
         in_state = [lease.callback.id for lease in chosen if lease.circuit is circuit]
         values = {"lease_generation": callback.c.lease_generation + 1, "circuit": circuit.value}
         _set_due(session, in_state, now + LEASE_DURATION, **values)
@@ -278,13 +273,13 @@ def is_current(session: Session, lease: CallbackLease, *, locked: bool = False) 
 
 def _build_lease(hook: Callback, head: int) -> CallbackLease:
     last_seconds = None if hook.last_duration_ms is None else hook.last_duration_ms / 1000
-    degraded = is_degraded(hook.circuit, last_seconds)
+    degraded = circuit_breaker.is_degraded(hook.circuit, last_seconds)
     return CallbackLease(
         hook,
         hook.lease_generation + 1,
         head,
         hook.concurrency,
-        CIRCUIT_TRANSITIONS[hook.circuit, CircuitEvent.LEASED],
+        circuit_breaker.CIRCUIT_TRANSITIONS[hook.circuit, circuit_breaker.CircuitEvent.LEASED],
         degraded,
     )
 

@@ -11,14 +11,9 @@ from typing import Protocol
 from restante.egress.client import Egress
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.url import parse_url
+from restante.webhooks import delivery
 from restante.webhooks.callbacks import Callback, NetworkCause
 from restante.webhooks.challenger import describe_egress_error
-from restante.webhooks.delivery import (
-    DeliveryOutcome,
-    DeliveryResult,
-    classify_status,
-    parse_retry_after,
-)
 from restante.webhooks.signing import WebhookKeys, build_signed_headers
 
 log = logging.getLogger("restante.webhooks")
@@ -48,7 +43,7 @@ def send_signed(
     carries_event: bool = False,
     traceparent: str | None = None,
     clock: Callable[[], float] = time.monotonic,
-) -> DeliveryResult:
+) -> delivery.DeliveryResult:
     """Post a message and return the result, also of a network failure. No transaction may be open.
 
     Args:
@@ -85,16 +80,18 @@ def send_signed(
         )
         cause = NetworkCause.from_error(error)
         outcome = (
-            DeliveryOutcome.BLOCKED if cause is NetworkCause.BLOCKED else DeliveryOutcome.FAILED
+            delivery.DeliveryOutcome.BLOCKED
+            if cause is NetworkCause.BLOCKED
+            else delivery.DeliveryOutcome.FAILED
         )
-        return DeliveryResult(
+        return delivery.DeliveryResult(
             outcome, None, clock() - started, cause=cause, request_headers=headers
         )
-    return DeliveryResult(
-        classify_status(response.status, carried_event=carries_event),
+    return delivery.DeliveryResult(
+        delivery.classify_status(response.status, carried_event=carries_event),
         response.status,
         response.seconds,
-        parse_retry_after(response, message.now),
+        delivery.parse_retry_after(response, message.now),
         request_headers=headers,
         response_body=response.body,
     )

@@ -16,17 +16,7 @@ from restante.errors import NotFound, TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope, covers
 from restante.session import Session
-from restante_server.cli.base import (
-    Callback,
-    Command,
-    combine_options,
-    command,
-    confirm_in_terminal,
-    json_option,
-    reason_option,
-    tenant_option,
-    yes_option,
-)
+from restante_server.cli import base
 from restante_server.cli.create import format_credentials
 from restante_server.cli.output import print_result
 from restante_server.cli.transactions import run_as_admin
@@ -37,11 +27,13 @@ T = TypeVar("T")
 scopes_argument = click.argument("scopes", metavar="SCOPE...", nargs=-1, required=True)
 
 
-@command(examples=["restante agent grant --tenant acme packer\nagent:shop:read agent:shop:claim"])
-@tenant_option
+@base.command(
+    examples=["restante agent grant --tenant acme packer\nagent:shop:read agent:shop:claim"]
+)
+@base.tenant_option
 @click.argument("agent")
 @scopes_argument
-@reason_option()
+@base.reason_option()
 def grant(tenant: str, agent: str, scopes: tuple[str, ...], *, reason: str | None) -> None:
     """Add scopes to an agent.
 
@@ -51,11 +43,11 @@ def grant(tenant: str, agent: str, scopes: tuple[str, ...], *, reason: str | Non
     _change_grants(tenant, agent, scopes, set.union, reason=reason)
 
 
-@command(examples=["restante agent revoke --tenant acme packer agent:shop:claim"])
-@tenant_option
+@base.command(examples=["restante agent revoke --tenant acme packer agent:shop:claim"])
+@base.tenant_option
 @click.argument("agent")
 @scopes_argument
-@reason_option()
+@base.reason_option()
 def revoke(tenant: str, agent: str, scopes: tuple[str, ...], *, reason: str | None) -> None:
     """Take scopes away from an agent.
 
@@ -121,11 +113,15 @@ def build_access_commands(kind: PrincipalKind) -> list[click.Command]:
     noun = "an agent" if kind is PrincipalKind.AGENT else "a service"
     name = "packer" if kind is PrincipalKind.AGENT else "checkout"
     argument = click.argument("reference", metavar=kind.upper())
-    shared_options = combine_options(tenant_option, argument, json_option)
+    shared_options = base.combine_options(base.tenant_option, argument, base.json_option)
 
-    def client_command(verb: str, summary: str, details: str) -> Callable[[Callback], Command]:
+    def client_command(
+        verb: str, summary: str, details: str
+    ) -> Callable[[base.Callback], base.Command]:
         text = f"{summary}\n\n{kind.upper()} is a name or an ID. {details}"
-        create = command(verb, help=text, examples=[f"restante {kind} {verb} --tenant acme {name}"])
+        create = base.command(
+            verb, help=text, examples=[f"restante {kind} {verb} --tenant acme {name}"]
+        )
         return lambda callback: create(shared_options(callback))
 
     @client_command(
@@ -133,14 +129,14 @@ def build_access_commands(kind: PrincipalKind) -> list[click.Command]:
         f"Block {noun} until it is enabled again.",
         "Its tokens stop working, and it cannot get new ones. It keeps its secrets and scopes.",
     )
-    @reason_option()
+    @base.reason_option()
     def disable(tenant: str, reference: str, *, reason: str | None) -> None:
         _set_status(tenant, kind, reference, ClientStatus.DISABLED, reason)
 
     @client_command(
         "enable", f"Restore the access of a disabled {kind}.", "Its secrets and scopes work again."
     )
-    @reason_option()
+    @base.reason_option()
     def enable(tenant: str, reference: str, *, reason: str | None) -> None:
         _set_status(tenant, kind, reference, ClientStatus.ACTIVE, reason)
 
@@ -150,10 +146,10 @@ def build_access_commands(kind: PrincipalKind) -> list[click.Command]:
         "Its credentials and scopes are revoked, and its name cannot be reused. The server cancels "
         "an agent's scheduled, pending and claimed events.",
     )
-    @reason_option()
-    @yes_option
+    @base.reason_option()
+    @base.yes_option
     def remove(tenant: str, reference: str, *, reason: str | None, yes: bool) -> None:
-        confirm_in_terminal(f"Permanently remove the {kind} {reference!r}?", yes=yes)
+        base.confirm_in_terminal(f"Permanently remove the {kind} {reference!r}?", yes=yes)
         _set_status(tenant, kind, reference, ClientStatus.REMOVED, reason)
 
     @client_command(

@@ -7,13 +7,7 @@ from typing import Any
 import click
 
 from restante.audit.chain import lock_platform_chain
-from restante.auth.oauth.public_clients import (
-    PublicClient,
-    delete_registered_client,
-    find_registered_client_by_name,
-    list_registered_clients,
-    register_client,
-)
+from restante.auth.oauth import public_clients
 from restante.session import Session
 from restante_server.cli.base import Group, pagination_options
 from restante_server.cli.if_missing import (
@@ -55,13 +49,15 @@ def create(name: str, redirect_uris: tuple[str, ...], *, if_missing: bool) -> No
     approves a login.
     """
 
-    def find(session: Session) -> PublicClient | None:
+    def find(session: Session) -> public_clients.PublicClient | None:
         lock_platform_chain(session)  # The names of these clients have no unique index.
-        return find_registered_client_by_name(session, name)
+        return public_clients.find_registered_client_by_name(session, name)
 
     found, is_new = find_or_create(
         find,
-        lambda s: register_client(s, name, redirect_uris, audit=command_audit_context()),
+        lambda s: public_clients.register_client(
+            s, name, redirect_uris, audit=command_audit_context()
+        ),
         if_missing=if_missing,
     )
     text = describe_creation("client", name, found.client_id, is_new=is_new)
@@ -72,7 +68,7 @@ def create(name: str, redirect_uris: tuple[str, ...], *, if_missing: bool) -> No
 @pagination_options
 def list_clients(**paging: Any) -> None:
     """List the registered clients, oldest first."""
-    page = run(list_registered_clients, **paging)
+    page = run(public_clients.list_registered_clients, **paging)
     print_page("clients", page.map(_serialize), ("client_id", "name", "redirect_uris"))
 
 
@@ -80,10 +76,10 @@ def list_clients(**paging: Any) -> None:
 @click.argument("client_id")
 def delete(client_id: str) -> None:
     """Delete the client CLIENT_ID and revoke its logins in all tenants."""
-    revoked = run(delete_registered_client, client_id, audit=command_audit_context())
+    revoked = run(public_clients.delete_registered_client, client_id, audit=command_audit_context())
     text = f"Deleted client {client_id}. Logins revoked: {revoked}."
     print_result({"client_id": client_id, "revoked_logins": revoked}, text)
 
 
-def _serialize(registered: PublicClient) -> dict[str, Any]:
+def _serialize(registered: public_clients.PublicClient) -> dict[str, Any]:
     return serialize_fields(registered, "client_id", "name", "redirect_uris")

@@ -15,24 +15,10 @@ from restante.audit.chain import record
 from restante.audit.entries import Action
 from restante.audit.verify import VerificationProgress
 from restante.notifications.registry import count_live_nodes
-from restante.operations import copy, incarnation, sqlite_files
+from restante.operations import copy, incarnation, instance_dir, restore, sqlite_files
 from restante.operations.copy import CopyError
 from restante.operations.incarnation import RestoreLog
-from restante.operations.instance_dir import (
-    SECRET_FILE,
-    lock_for_serving,
-    make_database_file,
-    make_folder,
-    require_writable,
-)
 from restante.operations.reencrypt import check_secret_keys
-from restante.operations.restore import (
-    delete_stream_records,
-    end_logins,
-    restore_inboxes,
-    restore_memory,
-    restore_rooms,
-)
 from restante.session import Session
 from restante.storage import migrate as schema
 from restante.storage.engine import make_engine
@@ -95,7 +81,7 @@ def db_backup(file: Path) -> None:
         {"database": str(database_file), "backup": str(file.resolve()), "tenants": tenants},
         f"Backed up {database_file} to {file}.\nTenants: {_format_names(tenants)}.\nA restore also "
         "needs the secret key. Keep a copy of RESTANTE_SECRET_KEY, or if that is not set, of "
-        f"{settings.instance / SECRET_FILE}.",
+        f"{settings.instance / instance_dir.SECRET_FILE}.",
     )
 
 
@@ -115,8 +101,8 @@ def db_restore(file: Path, *, yes: bool) -> None:
         _upgrade_schema(copy_settings)
         _check_secret_key(copy_settings)
         tenants = sqlite_files.list_tenants(restored)
-        make_folder(database_file.parent)
-        with os.fdopen(lock_for_serving(settings.database_file)):
+        instance_dir.make_folder(database_file.parent)
+        with os.fdopen(instance_dir.lock_for_serving(settings.database_file)):
             if database_file.exists() and not yes:
                 _confirm_replacement(database_file, tenants)
             result, effects = _recover(copy_settings)
@@ -142,7 +128,7 @@ def db_restored() -> None:
     warn_if_default_database(settings)
     _check_secret_key(settings)
     if settings.embedded:
-        lock_for_serving(settings.database_file)  # Held until the command exits.
+        instance_dir.lock_for_serving(settings.database_file)  # Held until the command exits.
     result, effects = _recover(settings)
     url = settings.redacted_database_url
     print_result(result | {"database": url}, f"Recovered {url}.\n{effects}")
@@ -228,7 +214,7 @@ def open_idle_database(settings: Settings, label: str) -> Iterator[Database]:
                 "database."
             )
         if settings.embedded:
-            lock_for_serving(settings.database_file)  # Held until the command exits.
+            instance_dir.lock_for_serving(settings.database_file)  # Held until the command exits.
             database = Database(engine)
         else:
             # Read all tables from one snapshot, however long the copy takes.
@@ -239,7 +225,7 @@ def open_idle_database(settings: Settings, label: str) -> Iterator[Database]:
 
 def _upgrade_schema(settings: Settings) -> str | None:
     if settings.embedded:
-        make_database_file(settings.database_file)
+        instance_dir.make_database_file(settings.database_file)
     # Not open_engine(), whose check would time out behind another upgrade on SQLite. The upgrade
     # checks the server itself once it has the lock.
     engine = make_engine(
@@ -272,7 +258,11 @@ def _require_database(settings: Settings) -> None:
 
 def _check_secret_key(settings: Settings) -> None:
     if not settings.secret_key.get_secret_value():
-        in_file = f", or copy it to {settings.instance / SECRET_FILE}" if settings.embedded else ""
+        in_file = (
+            f", or copy it to {settings.instance / instance_dir.SECRET_FILE}"
+            if settings.embedded
+            else ""
+        )
         raise click.ClickException(
             f"The secret key is missing. Set RESTANTE_SECRET_KEY to the saved key{in_file}."
         )
@@ -303,7 +293,7 @@ def _format_names(names: list[str]) -> str:
 
 def _recover(settings: Settings) -> tuple[dict[str, Any], str]:
     """Make a restored database safe to serve, and return the effects as data and as text."""
-    require_writable(settings.instance)
+    instance_dir.require_writable(settings.instance)
     with open_database(settings) as database, Progress("Recovering", unit="inboxes") as progress:
         restore_log = RestoreLog(settings.instance, database.run(incarnation.current).id)
         database.run(incarnation.mark_rewound)
@@ -311,17 +301,19 @@ def _recover(settings: Settings) -> tuple[dict[str, Any], str]:
         inboxes = 0
         while last is not None:
             last, count = database.run(
-                functools.partial(restore_inboxes, after=last, skip_count=restore_log.skip_count)
+                functools.partial(
+                    restore.restore_inboxes, after=last, skip_count=restore_log.skip_count
+                )
             )
             inboxes += count
             progress.advance(count)
         progress.start_step("Recovering memory, rooms and logins")
         last = b""
         while last is not None:
-            last = database.run(functools.partial(restore_memory, after=last))
-        database.run(restore_rooms)
-        ended = database.run(end_logins)
-        database.run(delete_stream_records)
+            last = database.run(functools.partial(restore.restore_memory, after=last))
+        database.run(restore.restore_rooms)
+        ended = database.run(restore.end_logins)
+        database.run(restore.delete_stream_records)
         new_incarnation = database.run(incarnation.begin)
         restore_log.record(new_incarnation.id)
         database.run(lambda s: record(s, None, command_audit_context(), Action.DATABASE_RESTORED))

@@ -40,12 +40,7 @@ from restante.storage.mysql.rewind import REWOUND_ADVICE
 from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import Database
 from restante.storage.url import parse_database_url
-from restante_server.cli.connection_check import (
-    ConnectionReport,
-    check_session,
-    check_transport,
-    describe_connection,
-)
+from restante_server.cli import connection_check
 from restante_server.cli.proxy_check import check_proxy
 from restante_server.cli.self_test import RoundTrip, explain_error, refusal_remedy
 from restante_server.config import Settings, SettingsError, is_loopback, load_settings
@@ -203,7 +198,7 @@ class Doctor:
         self.patient = patient
         self.self_test: Literal["passed", "failed", "skipped"] = "skipped"
         self.server = self.database = "none"
-        self.connection: ConnectionReport | None = None
+        self.connection: connection_check.ConnectionReport | None = None
         self.findings: list[Finding] = []
 
     @property
@@ -263,9 +258,12 @@ class Doctor:
         findings = list(server.findings)
         if not settings.embedded:
             with engine.connect() as connection:
-                self.connection = describe_connection(connection)
+                self.connection = connection_check.describe_connection(connection)
                 address = parse_database_url(settings.database_url)
-                findings += [*check_transport(address, self.connection), *check_session(connection)]
+                findings += [
+                    *connection_check.check_transport(address, self.connection),
+                    *connection_check.check_session(connection),
+                ]
         self.findings += findings
         if any(finding.level is Severity.FATAL for finding in findings):
             return

@@ -17,27 +17,20 @@ from restante.quarantine.jobs import JobState, TriageAction, TriageJob, TriageRe
 from restante.quarantine.waiting_events import WaitingFilter, check_names
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
+from restante_server.cli import base
 from restante_server.cli.accounts import find_agent
-from restante_server.cli.base import (
-    Group,
-    command,
-    confirm_in_terminal,
-    reason_option,
-    tenant_option,
-    yes_option,
-)
 from restante_server.cli.jobs import finish_job
 from restante_server.cli.output import print_result, serialize_fields
 from restante_server.cli.progress import Progress
 from restante_server.cli.transactions import get_administrator, open_database, run_as_admin
 
-erasure_reason_option = reason_option(
+erasure_reason_option = base.reason_option(
     "An explanation for the audit log, which is never erased.",
     default="Requested on the command line.",
 )
 
 
-@click.group(cls=Group)
+@click.group(cls=base.Group)
 def event() -> None:
     """Cancel events in bulk, or erase an event."""
 
@@ -45,16 +38,16 @@ def event() -> None:
 @event.command(
     "erase", examples=['restante event erase --tenant acme evt_… --reason "Request 4711"']
 )
-@tenant_option
+@base.tenant_option
 @click.argument("event_id")
 @erasure_reason_option
-@yes_option
+@base.yes_option
 def erase_event(tenant: str, event_id: str, *, reason: str, yes: bool) -> None:
     """Permanently erase an event's content and its copies.
 
     An event that is not final is cancelled, even if it is claimed. IDs, names and audit entries stay.
     """
-    confirm_in_terminal(f"Permanently erase the event {event_id!r}?", yes=yes)
+    base.confirm_in_terminal(f"Permanently erase the event {event_id!r}?", yes=yes)
 
     def work(session: Session, admin: Administrator) -> events.ErasedEvent:
         try:
@@ -68,18 +61,20 @@ def erase_event(tenant: str, event_id: str, *, reason: str, yes: bool) -> None:
     print_result(asdict(erased), *lines)
 
 
-@command("erase", examples=['restante agent erase --tenant acme packer --reason "Request 4711"'])
-@tenant_option
+@base.command(
+    "erase", examples=['restante agent erase --tenant acme packer --reason "Request 4711"']
+)
+@base.tenant_option
 @click.argument("agent")
 @erasure_reason_option
-@yes_option
+@base.yes_option
 def erase_agent(tenant: str, agent: str, *, reason: str, yes: bool) -> None:
     """Permanently erase the data of a removed agent.
 
     AGENT is the agent's name or ID. This erases every event that the agent received or published,
     and deletes its memory, room posts and schedules. If the command is interrupted, run it again.
     """
-    confirm_in_terminal(f"Permanently erase the data of the agent {agent!r}?", yes=yes)
+    base.confirm_in_terminal(f"Permanently erase the data of the agent {agent!r}?", yes=yes)
     with open_database() as database, Progress("Erasing", unit="events") as progress:
         admin = database.run(lambda session: get_administrator(session, tenant))
 
@@ -103,7 +98,7 @@ def erase_agent(tenant: str, agent: str, *, reason: str, yes: bool) -> None:
         'restante event cancel --tenant acme --producer ci\n--reason "A faulty release"',
     ],
 )
-@tenant_option
+@base.tenant_option
 @click.option("--recipient", metavar="AGENT", help="Only events for this agent (name or ID).")
 @click.option(
     "--producer",

@@ -8,20 +8,7 @@ from typing import TypeVar
 
 import click
 
-from restante.accounts.approved_logins import (
-    ApprovedLogin,
-    list_approved_logins,
-    revoke_approved_logins,
-)
-from restante.accounts.operators import (
-    Operator,
-    disable_operator,
-    enable_operator,
-    find_operator,
-    invite_operator,
-    lookup_operator,
-    unbind_operator,
-)
+from restante.accounts import approved_logins, operators
 from restante.accounts.tenants import find_tenant
 from restante.audit.chain import lock_platform_chain
 from restante.audit.entries import AuditContext
@@ -94,23 +81,23 @@ def operator_invite(tenant: str | None, email: str, role: str, *, if_missing: bo
         tenant_id = _find_tenant_id(session, tenant)
         return None if role == Role.PLATFORM_ADMIN else tenant_id
 
-    def find(session: Session) -> Operator | None:
+    def find(session: Session) -> operators.Operator | None:
         tenant_id = find_owner(session)
         if role == Role.PLATFORM_ADMIN:
             lock_platform_chain(session)  # The unique index ignores rows without a tenant.
         elif tenant_id is None:
             return None  # `invite_operator` reports the missing tenant.
-        return lookup_operator(session, email, tenant_id)
+        return operators.lookup_operator(session, email, tenant_id)
 
-    def invite(session: Session) -> tuple[Operator, str]:
+    def invite(session: Session) -> tuple[operators.Operator, str]:
         audit = command_audit_context()
-        account = invite_operator(
+        account = operators.invite_operator(
             session, find_owner(session), email=email, role=Role(role), audit=audit
         )
         return account, create_link(session, account, LinkPurpose.INVITE, audit=audit)
 
     found, _ = find_or_create(find, invite, if_missing=if_missing)
-    if isinstance(found, Operator):
+    if isinstance(found, operators.Operator):
         text = describe_creation("operator", found.email, found.public_id, is_new=False)
         print_creation({"operator_id": found.public_id, "role": found.role}, text, is_new=False)
     else:
@@ -140,7 +127,7 @@ def operator_unbind(tenant: str | None, email: str) -> None:
     The operator is signed out. The next person who signs in through the provider with this verified
     email address gets the operator's account.
     """
-    account, _ = _run_on_operator(tenant, email, unbind_operator)
+    account, _ = _run_on_operator(tenant, email, operators.unbind_operator)
     _print_operator(account, "The operator is signed out and unlinked from the identity provider.")
 
 
@@ -160,11 +147,13 @@ def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool) -> 
     again.
     """
 
-    def disable(session: Session, account: Operator, audit: AuditContext) -> list[ApprovedLogin]:
-        disable_operator(session, account.tenant_id, account.id, audit=audit)
+    def disable(
+        session: Session, account: operators.Operator, audit: AuditContext
+    ) -> list[approved_logins.ApprovedLogin]:
+        operators.disable_operator(session, account.tenant_id, account.id, audit=audit)
         if revoke_logins:
-            return revoke_approved_logins(session, account.id, audit=audit)
-        return list_approved_logins(session, account.id)
+            return approved_logins.revoke_approved_logins(session, account.id, audit=audit)
+        return approved_logins.list_approved_logins(session, account.id)
 
     account, logins = _run_on_operator(tenant, email, disable)
     lines = ["The operator is disabled and signed out."]
@@ -197,7 +186,7 @@ def operator_enable(tenant: str | None, email: str) -> None:
 
     Run `restante operator link` afterwards if they need a sign-in link.
     """
-    account, _ = _run_on_operator(tenant, email, enable_operator)
+    account, _ = _run_on_operator(tenant, email, operators.enable_operator)
     _print_operator(account, "The operator can sign in again.")
 
 
@@ -205,22 +194,24 @@ def _find_tenant_id(session: Session, tenant: str | None) -> bytes | None:
     return None if tenant is None else find_tenant(session, tenant).id
 
 
-def _run_on_operator(tenant: str | None, email: str, act: Callable[..., T]) -> tuple[Operator, T]:
+def _run_on_operator(
+    tenant: str | None, email: str, act: Callable[..., T]
+) -> tuple[operators.Operator, T]:
     """Find an operator and call `act(session, operator, audit=...)`. Return both results."""
 
-    def work(session: Session) -> tuple[Operator, T]:
-        account = find_operator(session, email, _find_tenant_id(session, tenant))
+    def work(session: Session) -> tuple[operators.Operator, T]:
+        account = operators.find_operator(session, email, _find_tenant_id(session, tenant))
         return account, act(session, account, audit=command_audit_context())
 
     return run(work)
 
 
-def _print_operator(account: Operator, *lines: str, **fields: object) -> None:
+def _print_operator(account: operators.Operator, *lines: str, **fields: object) -> None:
     data = {"operator_id": account.public_id, **fields}
     print_result(data, f"operator_id: {account.public_id}", *lines)
 
 
-def _print_link(account: Operator, secret: str) -> None:
+def _print_link(account: operators.Operator, secret: str) -> None:
     public_url = find_public_url()
     url = f"{public_url or DEFAULT_PUBLIC_URL}/sign-in/{secret}"
     if public_url is None:

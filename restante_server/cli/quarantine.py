@@ -31,22 +31,9 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.pagination import Page
 from restante.storage.transaction import Database
+from restante_server.cli import base, output
 from restante_server.cli.accounts import find_agent
-from restante_server.cli.base import (
-    Group,
-    combine_options,
-    pagination_options,
-    reason_option,
-    tenant_option,
-)
 from restante_server.cli.jobs import finish_job
-from restante_server.cli.output import (
-    print_notice,
-    print_page,
-    print_result,
-    serialize_fields,
-    wants_json,
-)
 from restante_server.cli.progress import Progress
 from restante_server.cli.transactions import get_administrator, open_database, run_as_admin
 from restante_server.logs import escape_unprintable
@@ -90,7 +77,7 @@ def _check_stagger(_: click.Context, __: click.Parameter, seconds: float) -> flo
     return seconds
 
 
-filter_options = combine_options(
+filter_options = base.combine_options(
     click.option("--agent", metavar="AGENT", help="Only events of this agent, by name or ID."),
     click.option("--project", metavar="SLUG", help="Only events in this project."),
     click.option("--code", metavar="CODE", help="Only events whose last error has this code."),
@@ -121,26 +108,26 @@ filter_options = combine_options(
 """The options that select events. An event must match all that are given."""
 
 
-triage_options = combine_options(
-    tenant_option,
+triage_options = base.combine_options(
+    base.tenant_option,
     click.argument("event_ids", metavar="[EVENT_ID]...", nargs=-1),
     filter_options,
     click.option("--all", "select_all", is_flag=True, help="Select every quarantined event."),
-    reason_option("An explanation for the audit log and for the timeline of each event."),
+    base.reason_option("An explanation for the audit log and for the timeline of each event."),
     click.option("--dry-run", is_flag=True, help="Count the events, but change nothing."),
 )
 """The arguments and options that `redrive` and `discard` share."""
 
 
-@click.group(cls=Group)
+@click.group(cls=base.Group)
 def quarantine() -> None:
     """Triage failed events (the dead-letter queue)."""
 
 
 @quarantine.command("list", examples=["restante quarantine list --tenant acme --agent packer"])
-@tenant_option
+@base.tenant_option
 @filter_options
-@pagination_options
+@base.pagination_options
 def list_events(tenant: str, *, limit: int, token: str | None, **filters: Any) -> None:
     """List quarantined events, latest first.
 
@@ -161,7 +148,7 @@ def list_events(tenant: str, *, limit: int, token: str | None, **filters: Any) -
         return Page(rows, page.next_token)
 
     columns = ("event_id", "agent", "project", "type", "quarantined_at", "code", "message")
-    print_page("events", run_as_admin(tenant, work), columns)
+    output.print_page("events", run_as_admin(tenant, work), columns)
 
 
 def _shorten(message: str | None) -> str | None:
@@ -176,7 +163,7 @@ def _shorten(message: str | None) -> str | None:
 @quarantine.command(
     examples=["restante quarantine show --tenant acme\nevt_0198c5a1f3da7b28a0b2c4d6e8f01234"]
 )
-@tenant_option
+@base.tenant_option
 @click.argument("event_id")
 @click.option(
     "--unredacted", is_flag=True, help="Also show the payload fields that the tenant redacts."
@@ -197,11 +184,11 @@ def show(tenant: str, event_id: str, *, unredacted: bool) -> None:
             raise NotFound(f"The event {event_id} is {event.status}, so it is not in quarantine.")
         names = display_names(session, admin.tenant_id, [event.recipient_id])
         facts = {
-            **serialize_fields(event, "event_id", "status", "type"),
+            **output.serialize_fields(event, "event_id", "status", "type"),
             "project": event.envelope["project"],
             "agent": names.get(event.recipient_id),
-            **serialize_fields(event, "recipient_id", "created_at", "attempts"),
-            **serialize_fields(event, "failure_signature", "superseded_by", "last_error"),
+            **output.serialize_fields(event, "recipient_id", "created_at", "attempts"),
+            **output.serialize_fields(event, "failure_signature", "superseded_by", "last_error"),
             "timeline": event.timeline,
         }
         reader = admin if unredacted else replace(admin, role=Role.OPERATOR)
@@ -212,7 +199,7 @@ def show(tenant: str, event_id: str, *, unredacted: bool) -> None:
     # The payload is spliced in as text, because parsing it would round its numbers.
     click.echo(
         f'{json.dumps(facts)[:-1]}, "payload": {payload}}}'
-        if wants_json()
+        if output.wants_json()
         else _describe_event(facts, payload)
     )
 
@@ -419,9 +406,9 @@ def _print_outcome(
         )
         if count
     ]
-    print_result(data, headline)
+    output.print_result(data, headline)
     for problem in problems:
-        print_notice(problem)
+        output.print_notice(problem)
     if problems and not dry_run:
         sys.exit(1)
 

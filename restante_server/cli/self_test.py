@@ -21,13 +21,7 @@ from sqlalchemy.exc import DBAPIError
 
 from restante.accounts.enrollment import EnrolledClient
 from restante.errors import Overloaded
-from restante.operations.self_test import (
-    PROJECT,
-    SCOPES,
-    create_self_test,
-    delete_self_test,
-    prune_self_tests,
-)
+from restante.operations import self_test
 from restante.storage.diagnostics import Finding
 from restante.storage.failures import Refusal, classify
 from restante.storage.transaction import Database
@@ -94,8 +88,8 @@ class RoundTrip:
         findings = []
         agent = None
         try:
-            self.database.run(prune_self_tests)
-            agent = self.database.run(create_self_test)
+            self.database.run(self_test.prune_self_tests)
+            agent = self.database.run(self_test.create_self_test)
             self.step = "start"
             with self._connect() as post:
                 self._exercise(post, agent)
@@ -108,7 +102,7 @@ class RoundTrip:
 
     def _clean_up(self, agent: EnrolledClient) -> list[Finding]:
         try:
-            self.database.run(partial(delete_self_test, test_id=agent.id))
+            self.database.run(partial(self_test.delete_self_test, test_id=agent.id))
         except (DBAPIError, Overloaded) as error:
             self.step = "cleanup"
             return [self._finding(error)]
@@ -122,7 +116,7 @@ class RoundTrip:
     def _exercise(self, post: Post, agent: EnrolledClient) -> None:
         self.step = "token"
         basic = base64.b64encode(f"{agent.public_id}:{agent.client_secret}".encode()).decode()
-        form = {"grant_type": "client_credentials", "scope": " ".join(map(str, SCOPES))}
+        form = {"grant_type": "client_credentials", "scope": " ".join(map(str, self_test.SCOPES))}
         headers = {
             "Authorization": f"Basic {basic}",
             "Content-Type": "application/x-www-form-urlencoded",
@@ -136,7 +130,7 @@ class RoundTrip:
 
         self.step = "publish"
         payload = {"type": "self_test", "text": "Grüße \N{INBOX TRAY}"}
-        call("events", {"project": PROJECT, "payload": payload}, "events")
+        call("events", {"project": self_test.PROJECT, "payload": payload}, "events")
         self.step = "claim"
         events = call("inbox/claim", {"limit": 1}, "events")
         if [event["payload"] for event in events] != [payload]:

@@ -19,34 +19,12 @@ from restante.accounts.names import check_name, display_names
 from restante.accounts.operators import Administrator
 from restante.errors import NotFound, RecipientRefused, ValidationFailed
 from restante.session import Session
+from restante.sources import manage
+from restante.sources import secrets as source_secrets
 from restante.sources.counts import Outcome
-from restante.sources.manage import (
-    Source,
-    SourceDetails,
-    create_source,
-    delete_source,
-    describe_refused_recipients,
-    find_source_by_name,
-    get_source,
-    list_sources,
-    update_source,
-)
 from restante.sources.schemes import Scheme
-from restante.sources.secrets import (
-    CHOSEN_SECRET_SCHEMES,
-    MAX_SECRET_LENGTH,
-    SourceSecrets,
-    generate_secret,
-)
 from restante.storage.clock import format_timestamp
-from restante_server.cli.base import (
-    Group,
-    combine_options,
-    format_examples,
-    pagination_options,
-    select_given,
-    tenant_option,
-)
+from restante_server.cli import base
 from restante_server.cli.if_missing import describe_creation, find_or_create, if_missing_option
 from restante_server.cli.output import print_notice, print_page, print_result, serialize_fields
 from restante_server.cli.public_url import load_public_url
@@ -61,10 +39,10 @@ TYPE_HELP = (
 )
 
 _RECORD_FIELDS = ("id", "tenant_id", "created_at", "updated_at")
-_SETTINGS = [field.name for field in fields(Source) if field.name not in _RECORD_FIELDS]
+_SETTINGS = [field.name for field in fields(manage.Source) if field.name not in _RECORD_FIELDS]
 
 source_argument = click.argument("reference", metavar="SOURCE")
-setting_options = combine_options(
+setting_options = base.combine_options(
     click.option(
         "--ordering-key-pointer",
         metavar="POINTER",
@@ -82,7 +60,7 @@ secret_option = click.option(
 )
 
 
-@click.group(cls=Group)
+@click.group(cls=base.Group)
 def source() -> None:
     """Manage sources, which turn inbound webhooks into events."""
 
@@ -100,7 +78,7 @@ def source() -> None:
         ),
     ],
 )
-@tenant_option
+@base.tenant_option
 @click.option("--name", required=True, help="The name that events show as their producer.")
 @click.option(
     "--scheme",
@@ -138,15 +116,17 @@ def create(
     set-secret`, and the source refuses every delivery until then.
     """
     provider, secret, generated = Scheme(scheme), _read_secret(secret_file), None
-    if secret is None and provider in CHOSEN_SECRET_SCHEMES:
-        secret = generated = generate_secret(provider)
+    if secret is None and provider in source_secrets.CHOSEN_SECRET_SCHEMES:
+        secret = generated = source_secrets.generate_secret(provider)
 
-    def find(session: Session) -> SourceDetails | None:
-        return find_source_by_name(session, get_administrator(session, tenant), check_name(name))
+    def find(session: Session) -> manage.SourceDetails | None:
+        return manage.find_source_by_name(
+            session, get_administrator(session, tenant), check_name(name)
+        )
 
-    def add(session: Session) -> SourceDetails:
-        admin, settings = get_administrator(session, tenant), select_given(options)
-        return create_source(
+    def add(session: Session) -> manage.SourceDetails:
+        admin, settings = get_administrator(session, tenant), base.select_given(options)
+        return manage.create_source(
             session, admin, _open_secrets(), name=name, scheme=provider, secret=secret, **settings
         )
 
@@ -159,17 +139,17 @@ def create(
 
 
 @source.command("list")
-@tenant_option
-@pagination_options
+@base.tenant_option
+@base.pagination_options
 def list_tenant_sources(tenant: str, **paging: Any) -> None:
     """List a tenant's sources, sorted by name. Secrets are never shown."""
-    page = run_as_admin(tenant, list_sources, **paging)
+    page = run_as_admin(tenant, manage.list_sources, **paging)
     columns = ("source_id", "name", "scheme", "project", "last_delivery_at", "refused")
     print_page("sources", page.map(_serialize), columns)
 
 
 @source.command("show", examples=["restante source show --tenant acme github"])
-@tenant_option
+@base.tenant_option
 @source_argument
 def show(tenant: str, reference: str) -> None:
     """Show a source's URL, settings and delivery counts.
@@ -177,7 +157,7 @@ def show(tenant: str, reference: str) -> None:
     SOURCE is the source's name or ID.
     """
 
-    def work(session: Session, admin: Administrator) -> tuple[SourceDetails, dict[str, str]]:
+    def work(session: Session, admin: Administrator) -> tuple[manage.SourceDetails, dict[str, str]]:
         found = _find_source(session, admin, reference)
         return found, display_names(session, admin.tenant_id, found.recipients)
 
@@ -191,7 +171,7 @@ def show(tenant: str, reference: str) -> None:
         "restante source update --tenant acme github\n--type github.push --type github.issues"
     ],
 )
-@tenant_option
+@base.tenant_option
 @source_argument
 @click.option("--name", help="The new name.")
 @click.option("--project", metavar="SLUG", help="The new project.")
@@ -210,7 +190,7 @@ def update(tenant: str, reference: str, *, revoke_old_secrets: bool, **options: 
 
     SOURCE is the source's name or ID. --recipient and --type replace the whole list.
     """
-    changes = select_given(options)
+    changes = base.select_given(options)
     for flag, field, both in (
         ("all_types", "types", "--type or --all-types"),
         ("no_ordering_key", "ordering_key_pointer", "--ordering-key-pointer or --no-ordering-key"),
@@ -228,7 +208,7 @@ def update(tenant: str, reference: str, *, revoke_old_secrets: bool, **options: 
 
 
 @source.command("rotate-secret", examples=["restante source rotate-secret --tenant acme stripe"])
-@tenant_option
+@base.tenant_option
 @source_argument
 @secret_option
 @click.option(
@@ -249,8 +229,8 @@ def rotate_secret(
     """
     current = run_as_admin(tenant, _find_source, reference)
     secret, generated = _read_secret(secret_file), None
-    if secret is None and current.scheme in CHOSEN_SECRET_SCHEMES:
-        secret = generated = generate_secret(current.scheme)
+    if secret is None and current.scheme in source_secrets.CHOSEN_SECRET_SCHEMES:
+        secret = generated = source_secrets.generate_secret(current.scheme)
     elif secret is None:
         secret = _read_secret(sys.stdin.buffer)
     found = _update(tenant, current.public_id, secret=secret, revoke_old_secrets=revoke_old_secrets)
@@ -265,12 +245,12 @@ set_secret.name = "set-secret"
 set_secret.help = (
     "Set a source's first signing secret.\n\nThis is another name for `rotate-secret`."
 )
-set_secret.epilog = format_examples("restante source set-secret --tenant acme stripe")
+set_secret.epilog = base.format_examples("restante source set-secret --tenant acme stripe")
 source.add_command(set_secret)
 
 
 @source.command("delete", examples=["restante source delete --tenant acme github"])
-@tenant_option
+@base.tenant_option
 @source_argument
 def delete(tenant: str, reference: str) -> None:
     """Delete a source. Its URL stops working, and its events are kept.
@@ -278,9 +258,9 @@ def delete(tenant: str, reference: str) -> None:
     SOURCE is the source's name or ID.
     """
 
-    def work(session: Session, admin: Administrator) -> SourceDetails:
+    def work(session: Session, admin: Administrator) -> manage.SourceDetails:
         found = _find_source(session, admin, reference)
-        delete_source(session, admin, found.public_id)
+        manage.delete_source(session, admin, found.public_id)
         return found
 
     found = run_as_admin(tenant, work)
@@ -288,10 +268,10 @@ def delete(tenant: str, reference: str) -> None:
     print_result({"source_id": found.public_id}, text)
 
 
-def _update(tenant: str, reference: str, **changes: Any) -> SourceDetails:
-    def work(session: Session, admin: Administrator) -> SourceDetails:
+def _update(tenant: str, reference: str, **changes: Any) -> manage.SourceDetails:
+    def work(session: Session, admin: Administrator) -> manage.SourceDetails:
         source_id = _find_source(session, admin, reference).public_id
-        return update_source(session, admin, _open_secrets(), source_id, **changes)
+        return manage.update_source(session, admin, _open_secrets(), source_id, **changes)
 
     with _explain_refused_recipients():
         return run_as_admin(tenant, work)
@@ -302,18 +282,20 @@ def _explain_refused_recipients() -> Iterator[None]:
     try:
         yield
     except RecipientRefused as error:
-        raise ValidationFailed.at("/recipients", describe_refused_recipients(error)) from None
+        raise ValidationFailed.at(
+            "/recipients", manage.describe_refused_recipients(error)
+        ) from None
 
 
-def _open_secrets() -> SourceSecrets:
-    return SourceSecrets(load_settings().secret_keys)
+def _open_secrets() -> source_secrets.SourceSecrets:
+    return source_secrets.SourceSecrets(load_settings().secret_keys)
 
 
-def _find_source(session: Session, admin: Administrator, reference: str) -> SourceDetails:
+def _find_source(session: Session, admin: Administrator, reference: str) -> manage.SourceDetails:
     """Return the source with this name or id, or raise NotFound."""
     with suppress(NotFound):
-        return get_source(session, admin, reference)
-    if reference.isprintable() and (found := find_source_by_name(session, admin, reference)):
+        return manage.get_source(session, admin, reference)
+    if reference.isprintable() and (found := manage.find_source_by_name(session, admin, reference)):
         return found
     raise NotFound(
         f"No source in this tenant has the ID or name {reference!r}. To see the sources, run "
@@ -328,10 +310,12 @@ def _read_secret(file: BinaryIO | None) -> str | None:
     if file.isatty():
         return str(click.prompt("Signing secret", hide_input=True, err=True)).strip()
     # Undecodable bytes become characters that the validation rejects.
-    return file.read(8 * MAX_SECRET_LENGTH).decode(errors="surrogateescape").strip()
+    return file.read(8 * source_secrets.MAX_SECRET_LENGTH).decode(errors="surrogateescape").strip()
 
 
-def _print_change(found: SourceDetails, headline: str, generated: str | None, **extra: Any) -> None:
+def _print_change(
+    found: manage.SourceDetails, headline: str, generated: str | None, **extra: Any
+) -> None:
     """Print a source after a change, with the secret only if this command generated it."""
     data = _serialize(found) | extra
     lines = [headline, f"URL: {data['url']}"]
@@ -346,7 +330,7 @@ def _print_change(found: SourceDetails, headline: str, generated: str | None, **
         )
 
 
-def _warn_about_filter(found: SourceDetails) -> None:
+def _warn_about_filter(found: manage.SourceDetails) -> None:
     print_notice(
         f"The source publishes only these types: {', '.join(found.types or ())}. Check their "
         "spelling. A delivery of any other type is dropped for good, and redelivering it after you "
@@ -354,7 +338,7 @@ def _warn_about_filter(found: SourceDetails) -> None:
     )
 
 
-def _describe(found: SourceDetails, names: dict[str, str]) -> str:
+def _describe(found: manage.SourceDetails, names: dict[str, str]) -> str:
     secret = "set" if found.has_secret else "not set, so every delivery is refused"
     if found.old_secret_expires_at is not None:
         secret += f", old one valid until {format_timestamp(found.old_secret_expires_at)}"
@@ -385,7 +369,7 @@ def _describe(found: SourceDetails, names: dict[str, str]) -> str:
     return "\n".join(lines)
 
 
-def _serialize(found: SourceDetails) -> dict[str, Any]:
+def _serialize(found: manage.SourceDetails) -> dict[str, Any]:
     return {
         "source_id": found.public_id,
         "name": found.name,

@@ -18,94 +18,67 @@ from restante.quarantine import remaining
 from restante.storage.due import DueQuery
 from restante.storage.mysql.commit_marks import MARK_RETENTION
 from restante.storage.prune import BATCH_SIZE, prune
-from restante.storage.tables.accounts import (
-    credential,
-    failed_attempt,
-    form_draft,
-    oidc_transaction,
-    operator_session,
-    server_key,
-    sign_in_link,
-    used_challenge,
-)
-from restante.storage.tables.auth import (
-    authorization_code,
-    device_authorization,
-    refresh_token,
-    revoked_token,
-    signature_nonce,
-    signing_key,
-    used_assertion,
-)
+from restante.storage.tables import accounts as accounts_tables
+from restante.storage.tables import auth as auth_tables
+from restante.storage.tables import inbox as inbox_tables
+from restante.storage.tables import webhooks as webhooks_tables
 from restante.storage.tables.coordination import assignment_sticky, room, room_post
-from restante.storage.tables.inbox import (
-    claim_record,
-    idempotency_key,
-    kept_payload,
-    publication_key,
-    unread_escalation,
-)
 from restante.storage.tables.notifications import subscribe_ticket
 from restante.storage.tables.quarantine import triage_job
 from restante.storage.tables.sources import source_secret
 from restante.storage.tables.stats import commit_mark, inbox_history, sample, tenant_history
-from restante.storage.tables.webhooks import (
-    callback,
-    callback_attempt,
-    callback_challenge,
-    callback_host,
-    callback_response,
-    callback_secret,
-)
 from restante.storage.types import TABLE_PREFIX
 from restante.webhooks.registration import prune_callbacks
 from restante_server.jobs.base import Job, JobResult
 
 EXPIRY_COLUMNS = (
-    (idempotency_key.c.expires_at, timedelta(0)),
-    (publication_key.c.expires_at, timedelta(0)),
-    (kept_payload.c.expires_at, timedelta(0)),
+    (inbox_tables.idempotency_key.c.expires_at, timedelta(0)),
+    (inbox_tables.publication_key.c.expires_at, timedelta(0)),
+    (inbox_tables.kept_payload.c.expires_at, timedelta(0)),
     # A claim lasts at most one day. For another day, a retry learns that the claim has ended.
-    (claim_record.c.created_at, timedelta(days=2)),
-    (signature_nonce.c.expires_at, timedelta(0)),
+    (inbox_tables.claim_record.c.created_at, timedelta(days=2)),
+    (auth_tables.signature_nonce.c.expires_at, timedelta(0)),
     # Expired and revoked keys and credentials can no longer be used.
-    (signing_key.c.expires_at, timedelta(days=1)),
-    (signing_key.c.revoked_at, timedelta(days=1)),
-    (credential.c.expires_at, timedelta(days=1)),
-    (used_assertion.c.expires_at, timedelta(0)),
-    (revoked_token.c.expires_at, timedelta(0)),
-    (server_key.c.verifies_until, timedelta(0)),
+    (auth_tables.signing_key.c.expires_at, timedelta(days=1)),
+    (auth_tables.signing_key.c.revoked_at, timedelta(days=1)),
+    (accounts_tables.credential.c.expires_at, timedelta(days=1)),
+    (auth_tables.used_assertion.c.expires_at, timedelta(0)),
+    (auth_tables.revoked_token.c.expires_at, timedelta(0)),
+    (accounts_tables.server_key.c.verifies_until, timedelta(0)),
     (subscribe_ticket.c.expires_at, timedelta(0)),
-    (oidc_transaction.c.expires_at, timedelta(0)),
-    (used_challenge.c.expires_at, timedelta(0)),
+    (accounts_tables.oidc_transaction.c.expires_at, timedelta(0)),
+    (accounts_tables.used_challenge.c.expires_at, timedelta(0)),
     # For one day, a form from an expired session is saved for the operator's next sign-in.
-    (operator_session.c.expires_at, timedelta(days=1)),
-    (form_draft.c.expires_at, timedelta(0)),
+    (accounts_tables.operator_session.c.expires_at, timedelta(days=1)),
+    (accounts_tables.form_draft.c.expires_at, timedelta(0)),
     # For one day, a late request learns that the code or link has expired or was already used.
-    (device_authorization.c.expires_at, timedelta(days=1)),
-    (authorization_code.c.expires_at, timedelta(days=1)),
-    (sign_in_link.c.expires_at, timedelta(days=1)),
-    (refresh_token.c.expires_at, timedelta(days=1)),
-    (failed_attempt.c.window_started_at, timedelta(days=1)),
+    (auth_tables.device_authorization.c.expires_at, timedelta(days=1)),
+    (auth_tables.authorization_code.c.expires_at, timedelta(days=1)),
+    (accounts_tables.sign_in_link.c.expires_at, timedelta(days=1)),
+    (auth_tables.refresh_token.c.expires_at, timedelta(days=1)),
+    (accounts_tables.failed_attempt.c.window_started_at, timedelta(days=1)),
     (sample.c.sampled_at, timedelta(days=3)),
     (commit_mark.c.marked_at, MARK_RETENTION),
     (tenant_history.c.expires_at, timedelta(0)),
     (inbox_history.c.expires_at, timedelta(0)),
-    (callback_secret.c.signs_until, timedelta(0)),
-    (callback_challenge.c.sent_at, timedelta(days=1)),
-    (callback_host.c.challenged_at, timedelta(days=1)),
-    (callback_response.c.expires_at, timedelta(0)),
+    (webhooks_tables.callback_secret.c.signs_until, timedelta(0)),
+    (webhooks_tables.callback_challenge.c.sent_at, timedelta(days=1)),
+    (webhooks_tables.callback_host.c.challenged_at, timedelta(days=1)),
+    (webhooks_tables.callback_response.c.expires_at, timedelta(0)),
     (source_secret.c.expires_at, timedelta(0)),
-    (unread_escalation.c.created_at, timedelta(days=30)),
+    (inbox_tables.unread_escalation.c.created_at, timedelta(days=30)),
     # After this, the next assignment with the same key is routed from scratch.
     (assignment_sticky.c.last_used_at, timedelta(days=90)),
 )
 """Timestamp columns, each with how long after that time its row is deleted."""
 
-EVENT_RETENTION_COLUMNS = (callback_attempt.c.at, room_post.c.created_at)
+EVENT_RETENTION_COLUMNS = (webhooks_tables.callback_attempt.c.at, room_post.c.created_at)
 """Timestamp columns whose rows are kept for as long as events are."""
 
-_WITH_DEPENDENT_ROWS = {room.c.empty_since: prune_rooms, callback.c.removed_at: prune_callbacks}
+_WITH_DEPENDENT_ROWS = {
+    room.c.empty_since: prune_rooms,
+    webhooks_tables.callback.c.removed_at: prune_callbacks,
+}
 """Further such columns, each with a function that also takes care of the rows in other tables."""
 
 _DUE = DueQuery(

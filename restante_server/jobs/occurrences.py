@@ -8,14 +8,7 @@ from collections.abc import Sequence
 from functools import partial
 from itertools import chain
 
-from restante.schedules.occurrences import (
-    EXPECTED_ERRORS,
-    Occurrence,
-    list_delayed,
-    list_due,
-    publish_occurrences,
-    record_failure,
-)
+from restante.schedules import occurrences
 from restante.storage.ids import Prefix, encode_id
 from restante_server.jobs.base import Job, JobResult, log_failure
 from restante_server.jobs.turns import Turns
@@ -29,7 +22,7 @@ def publish_due_occurrences(job: Job) -> JobResult:
     """Publish due occurrences in batches, and keep one failure from blocking the others."""
     list_batches = partial(_list_batches, job)
     turns = Turns(list_batches, MAX_OCCURRENCES_PER_PASS, timed=job.is_looping, size=len)
-    delayed = job.database.run(partial(list_delayed, limit=MAX_RETRIES_PER_PASS))
+    delayed = job.database.run(partial(occurrences.list_delayed, limit=MAX_RETRIES_PER_PASS))
     batches = chain(turns, ((occurrence,) for occurrence in delayed))
     counts = Counter(published=0, failed=0)
     skipped = [left for batch in batches if (left := _publish(job, batch, counts, wait=False))]
@@ -40,23 +33,27 @@ def publish_due_occurrences(job: Job) -> JobResult:
     return {**counts, "more": int(counts["published"] > 0)}
 
 
-def _list_batches(job: Job, skipped: Sequence[bytes]) -> dict[tuple[Occurrence, ...], bytes]:
+def _list_batches(
+    job: Job, skipped: Sequence[bytes]
+) -> dict[tuple[occurrences.Occurrence, ...], bytes]:
     """Return the due batches, each with the tenant whose turn it uses."""
     batches = job.database.run(
-        partial(list_due, limit=MAX_OCCURRENCES_PER_PASS, skip_tenants=skipped)
+        partial(occurrences.list_due, limit=MAX_OCCURRENCES_PER_PASS, skip_tenants=skipped)
     )
     random.shuffle(batches)  # Several processes then work on different batches.
     return {tuple(batch): batch[0].tenant_id for batch in batches}
 
 
 def _publish(
-    job: Job, batch: Sequence[Occurrence], counts: Counter[str], *, wait: bool
-) -> Sequence[Occurrence]:
+    job: Job, batch: Sequence[occurrences.Occurrence], counts: Counter[str], *, wait: bool
+) -> Sequence[occurrences.Occurrence]:
     """Publish a batch, or else each of its occurrences alone. Return those that were skipped."""
     if job.is_stopping:
         return ()
     try:
-        result = job.database.run(partial(publish_occurrences, occurrences=batch, wait=wait))
+        result = job.database.run(
+            partial(occurrences.publish_occurrences, occurrences=batch, wait=wait)
+        )
     except Exception as error:  # noqa: BLE001 - Even a bug must not stop the other schedules.
         if len(batch) > 1:
             return [left for one in batch for left in _publish(job, [one], counts, wait=False)]
@@ -67,10 +64,10 @@ def _publish(
     return result.skipped
 
 
-def _record_failure(job: Job, occurrence: Occurrence, error: Exception) -> None:
+def _record_failure(job: Job, occurrence: occurrences.Occurrence, error: Exception) -> None:
     """Pause or delay the schedule. If the database is unavailable, this ends the pass."""
-    if not isinstance(error, EXPECTED_ERRORS):
+    if not isinstance(error, occurrences.EXPECTED_ERRORS):
         message = "Could not publish the occurrence of a schedule."
         schedule_id = encode_id(Prefix.SCHEDULE, occurrence.schedule_id)
         log_failure(message, "occurrence_failed", error, id=schedule_id)
-    job.database.run(partial(record_failure, occurrence=occurrence, error=error))
+    job.database.run(partial(occurrences.record_failure, occurrence=occurrence, error=error))

@@ -25,14 +25,7 @@ from restante.notifications.presence import PresenceBuffer, write_presence
 from restante.notifications.streams import OpenStreams
 from restante.notifications.tailer import sweep_inboxes
 from restante.operations import incarnation
-from restante.quarantine.runner import (
-    JOB_BATCH_SIZE,
-    BatchConflict,
-    lease_job,
-    release_job,
-    run_batch,
-    tenants_with_due_jobs,
-)
+from restante.quarantine import runner
 from restante.session import Session
 from restante.sources.refusals import RefusalCounter
 from restante.storage.lookups import find_tenant_ids
@@ -138,8 +131,10 @@ def advance_triage_job(job: Job) -> JobResult:
 
     def lease_next(session: Session) -> bytes | None:
         last = job.cursors.get(b"", b"")
-        for tenant_id in sorted(tenants_with_due_jobs(session), key=lambda t: (t <= last, t)):
-            if (leased := lease_job(session, tenant_id)) is not None:
+        for tenant_id in sorted(
+            runner.tenants_with_due_jobs(session), key=lambda t: (t <= last, t)
+        ):
+            if (leased := runner.lease_job(session, tenant_id)) is not None:
                 job.cursors[b""] = tenant_id
                 return leased
         return None
@@ -150,18 +145,18 @@ def advance_triage_job(job: Job) -> JobResult:
     total, processed = 0, 1
     turn_ends_at = time.monotonic() + TURN_SECONDS
     while processed and total < BATCH_SIZE and not job.is_stopping:
-        size = min(JOB_BATCH_SIZE, BATCH_SIZE - total)
+        size = min(runner.JOB_BATCH_SIZE, BATCH_SIZE - total)
         try:
             processed = job.database.run(
-                partial(run_batch, job_id=job_id, limit=size, erase=erase_agent_batch)
+                partial(runner.run_batch, job_id=job_id, limit=size, erase=erase_agent_batch)
             )
-        except BatchConflict:
+        except runner.BatchConflict:
             continue
         total += processed
         if job.is_looping and time.monotonic() >= turn_ends_at:
             break
     if processed:
-        job.database.run(partial(release_job, job_id=job_id))
+        job.database.run(partial(runner.release_job, job_id=job_id))
     return {"events": total, "more": 1}
 
 

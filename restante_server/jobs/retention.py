@@ -13,14 +13,8 @@ from restante.coordination.memory_changes import (
     delete_tombstones,
 )
 from restante.errors import RestanteError
+from restante.inbox import retention
 from restante.inbox.archive import BATCH_SIZE, find_idle_keys, prune_archive, prune_keys
-from restante.inbox.retention import (
-    advance_oldest_cursor,
-    archive,
-    inboxes_due_for_retention,
-    list_used_inboxes,
-    prune_scheduled,
-)
 from restante_server.jobs.base import Job, JobResult, log_failure
 
 INBOXES_PER_PASS = 50
@@ -37,10 +31,12 @@ def apply_retention(job: Job) -> JobResult:
     gets an error instead of silently missing events.
     """
     after = job.cursors.get(b"", b"")
-    recipients = job.database.run(partial(list_used_inboxes, after=after, limit=INBOXES_PER_PASS))
+    recipients = job.database.run(
+        partial(retention.list_used_inboxes, after=after, limit=INBOXES_PER_PASS)
+    )
     archived = failed = 0
     # Archiving takes two transactions per inbox, so skip inboxes with nothing to archive.
-    due = job.database.run(lambda session: inboxes_due_for_retention(session, recipients))
+    due = job.database.run(lambda session: retention.inboxes_due_for_retention(session, recipients))
     for recipient_id in due:
         try:
             archived += _archive_inbox(job, recipient_id)
@@ -51,7 +47,7 @@ def apply_retention(job: Job) -> JobResult:
     pruned_keys = _prune_keys(job, recipients)
     is_last_page = len(recipients) < INBOXES_PER_PASS
     job.cursors[b""] = b"" if is_last_page else recipients[-1]
-    scheduled = job.database.run(prune_scheduled) if is_last_page else 0
+    scheduled = job.database.run(retention.prune_scheduled) if is_last_page else 0
     deleted_tombstones = _delete_tombstones(job) if is_last_page else 0
     return {
         "inboxes": len(recipients),
@@ -106,9 +102,9 @@ def _archive_inbox(job: Job, recipient_id: bytes) -> int:
     archived = 0
     for _ in range(MAX_BATCHES_PER_INBOX):
         oldest_cursor = job.database.run(
-            lambda session: advance_oldest_cursor(session, recipient_id)
+            lambda session: retention.advance_oldest_cursor(session, recipient_id)
         )
-        moved = job.database.run(lambda session: archive(session, recipient_id))
+        moved = job.database.run(lambda session: retention.archive(session, recipient_id))
         archived += moved
         if oldest_cursor is None and not moved:
             break

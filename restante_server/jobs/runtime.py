@@ -41,7 +41,7 @@ from restante.webhooks.relay import Relay
 from restante_server.config import Settings
 from restante_server.engine_context import build_engine_context
 from restante_server.extensions import AppState, make_egress
-from restante_server.jobs import passes, stats
+from restante_server.jobs import passes, stats, streams
 from restante_server.jobs.base import Job, JobGroup, JobResult, log
 from restante_server.jobs.cleanup import delete_expired_rows
 from restante_server.jobs.due_work import DueWorkPoller
@@ -49,12 +49,6 @@ from restante_server.jobs.notifications import HostPolling, NotificationPollJob
 from restante_server.jobs.occurrences import publish_due_occurrences
 from restante_server.jobs.retention import apply_retention
 from restante_server.jobs.search_index import INDEX_SECONDS, SearchIndexer
-from restante_server.jobs.streams import (
-    AgentHeartbeatJob,
-    ConsoleFeedJob,
-    ConsoleHeartbeatJob,
-    StreamRegistryJob,
-)
 from restante_server.jobs.webhooks import WebhookJob, make_relay
 from restante_server.metrics import Metrics
 from restante_server.run_dir import HostLock
@@ -204,11 +198,11 @@ class Runtime:
         self.jobs = JobGroup(
             [
                 *_detect_rewinds(RewindDetector(mark), self.database, state.database),
-                StreamRegistryJob(self.database, self.streams),
-                AgentHeartbeatJob(self.database, self.streams, state.presence),
+                streams.StreamRegistryJob(self.database, self.streams),
+                streams.AgentHeartbeatJob(self.database, self.streams, state.presence),
                 NotificationPollJob(self.database, self.hub, self.deduplicator, polling),
-                ConsoleHeartbeatJob(self.database, state.console_streams),
-                ConsoleFeedJob(self.database, state.console_changes, state.console_streams),
+                streams.ConsoleHeartbeatJob(self.database, state.console_streams),
+                streams.ConsoleFeedJob(self.database, state.console_changes, state.console_streams),
                 *make_process_jobs(self.database, state),
             ]
         )

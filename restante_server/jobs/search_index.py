@@ -6,13 +6,7 @@ import time
 from collections import deque
 from functools import partial
 
-from restante.inbox.search_index import (
-    RefreshCursor,
-    UnindexedRange,
-    index_events,
-    list_unindexed,
-    refresh_states,
-)
+from restante.inbox import search_index
 from restante.storage.transaction import Database
 from restante_server.jobs.base import Job, JobResult
 
@@ -37,8 +31,8 @@ class SearchIndexer:
     """
 
     def __init__(self) -> None:
-        self._queue: deque[UnindexedRange] = deque()
-        self._cursor: RefreshCursor | None = None
+        self._queue: deque[search_index.UnindexedRange] = deque()
+        self._cursor: search_index.RefreshCursor | None = None
         self._listed_at = 0.0
         self._has_more = False
         self._pause_started: tuple[float, float] | None = None
@@ -66,17 +60,19 @@ class SearchIndexer:
         run = database.run
         is_overdue = time.monotonic() - self._listed_at > INDEX_SECONDS
         if not self._queue and (self._cursor is None or is_overdue):
-            self._queue.extend(run(partial(list_unindexed, limit=MAX_INBOXES)))
+            self._queue.extend(run(partial(search_index.list_unindexed, limit=MAX_INBOXES)))
             self._listed_at = time.monotonic()
         if self._queue:
             unindexed = self._queue.popleft()  # After an error, the next round lists it again.
-            indexed, is_complete = run(partial(index_events, unindexed=unindexed, limit=BATCH_SIZE))
+            indexed, is_complete = run(
+                partial(search_index.index_events, unindexed=unindexed, limit=BATCH_SIZE)
+            )
             counts["indexed"] += indexed
             if not is_complete:
                 self._queue.appendleft(unindexed)
         if not self._queue:
             updated, self._cursor = run(
-                partial(refresh_states, after=self._cursor, limit=2 * BATCH_SIZE)
+                partial(search_index.refresh_states, after=self._cursor, limit=2 * BATCH_SIZE)
             )
             counts["updated"] += updated
         self._has_more = bool(self._queue) or self._cursor is not None

@@ -20,18 +20,11 @@ from restante.auth.access_tokens import Claims
 from restante.auth.tenant_limiter import TenantLimiter
 from restante.inbox.timers import oldest_due
 from restante.notifications.streams import OpenStreams
+from restante.reporting.stats import samples
 from restante.reporting.stats.arrivals import count_arrivals, save_arrivals
 from restante.reporting.stats.counters import CounterBuffer, add_counts
 from restante.reporting.stats.depths import INBOXES_PER_BATCH, InboxDepth, measure_depths
 from restante.reporting.stats.inbox_history import write_depth_history, write_latest_depths
-from restante.reporting.stats.samples import (
-    GLOBAL_SCOPE,
-    Measure,
-    SampleValues,
-    latest_samples,
-    reserve_slot,
-    write_samples,
-)
 from restante.reporting.stats.tenant_history import write_tenant_depths
 from restante.reporting.stats.usage import QuotaUse, UsageMeter, list_measured_usage
 from restante.session import Session
@@ -58,7 +51,7 @@ PASSES_PER_SAMPLE = 3
 
 def write_sample(job: Job) -> JobResult:
     """Write a sample every 15 seconds. The first process to take a time slot writes it."""
-    slot = job.database.run(reserve_slot)
+    slot = job.database.run(samples.reserve_slot)
     if slot is None:
         return {"samples": 0}
     inboxes = _load_depths(job)
@@ -69,7 +62,7 @@ def write_sample(job: Job) -> JobResult:
         batch = inboxes[start : start + INBOXES_PER_BATCH]
         written += job.database.run(partial(_write_batch, at=now, batch=batch))
     values = _compute_sample(written, now, oldest_timer)
-    job.database.run(lambda session: write_samples(session, slot, values))
+    job.database.run(lambda session: samples.write_samples(session, slot, values))
     # Write the tenant totals last, because they mark the slot's inbox depths as complete.
     tenants = job.database.run(lambda session: write_tenant_depths(session, now, written))
     return {"samples": len(values), "tenants": tenants}
@@ -105,7 +98,7 @@ def _write_batch(session: Session, at: datetime, batch: list[InboxDepth]) -> lis
 
 def _compute_sample(
     inboxes: Iterable[InboxDepth], now: datetime, oldest_timer: datetime | None
-) -> SampleValues:
+) -> samples.SampleValues:
     pending = 0
     oldest = None
     deepest: list[tuple[int, bytes]] = []
@@ -118,14 +111,16 @@ def _compute_sample(
         heapq.heappush(deepest, (depth.pending, inbox.recipient_id))
         if len(deepest) > TOP_INBOXES:
             heapq.heappop(deepest)
-    values: SampleValues = {
-        (encode_id(Prefix.AGENT, recipient_id), Measure.PENDING): count
+    values: samples.SampleValues = {
+        (encode_id(Prefix.AGENT, recipient_id), samples.Measure.PENDING): count
         for count, recipient_id in deepest
     }
-    values[GLOBAL_SCOPE, Measure.PENDING] = pending
-    values[GLOBAL_SCOPE, Measure.DEPTH_OF_THE_REST] = pending - sum(count for count, _ in deepest)
-    values[GLOBAL_SCOPE, Measure.OLDEST_PENDING_AGE] = _age_seconds(oldest, now)
-    values[GLOBAL_SCOPE, Measure.OLDEST_TIMER_AGE] = _age_seconds(oldest_timer, now)
+    values[samples.GLOBAL_SCOPE, samples.Measure.PENDING] = pending
+    values[samples.GLOBAL_SCOPE, samples.Measure.DEPTH_OF_THE_REST] = pending - sum(
+        count for count, _ in deepest
+    )
+    values[samples.GLOBAL_SCOPE, samples.Measure.OLDEST_PENDING_AGE] = _age_seconds(oldest, now)
+    values[samples.GLOBAL_SCOPE, samples.Measure.OLDEST_TIMER_AGE] = _age_seconds(oldest_timer, now)
     return values
 
 
@@ -202,7 +197,7 @@ class MetricsUpdater:
         if self.limiter is not None:
             self.process_metrics.set_process_usage(_list_process_usage(self.limiter))
         if self._pass_number % PASSES_PER_SAMPLE == 0:
-            self.process_metrics.sample = job.database.run(latest_samples)
+            self.process_metrics.sample = job.database.run(samples.latest_samples)
             self.process_metrics.set_measured_usage(job.database.run(list_measured_usage))
         self._pass_number += 1
         return {"streams": len(self.streams or ())}

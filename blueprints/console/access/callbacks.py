@@ -11,37 +11,17 @@ from datetime import timedelta
 from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.access.callback_status import (
-    CHALLENGE_FAILURES,
-    build_lifecycle,
-    iter_challenge_checks,
-)
+from blueprints.console import forms
+from blueprints.console.access import callback_status
 from blueprints.console.filters import duration
-from blueprints.console.forms import (
-    FormError,
-    check_reason,
-    field_errors,
-    previous_result,
-    read_reason,
-    read_state_filter,
-    save_result,
-)
 from blueprints.console.guard import is_background_request, permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
 from blueprints.console.new_secrets import create_secret_once, take_secret
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
+from restante import errors
 from restante.audit.listing import list_entries
-from restante.errors import (
-    CallbackConflict,
-    CallbackRefused,
-    ChallengeFailed,
-    NotFound,
-    RateLimited,
-    RestanteError,
-    ValidationFailed,
-)
 from restante.lifecycle import Status as EventStatus
 from restante.permissions.roles import Permission
 from restante.reporting.inboxes import INBOX_COUNT_CAP, read_inbox
@@ -87,7 +67,7 @@ _MAX_ECHOED_LENGTH = 2_000
 def index(session: Session) -> Response:
     """List the callbacks that await approval and then the others, or only those in one state."""
     admin, args = current_user.admin, request.args
-    selected = read_state_filter(FILTERS)
+    selected = forms.read_state_filter(FILTERS)
     pending = None
     if selected is None and "page" not in args:
         pending = list_for_review(session, admin, limit=CALLBACKS_PER_PAGE, status=PENDING)
@@ -120,7 +100,11 @@ def show(session: Session, callback_id: str) -> Response:
 
 
 def _render_callback(
-    session: Session, callback_id: str, error: FormError | None = None, *, secret: str | None = None
+    session: Session,
+    callback_id: str,
+    error: forms.FormError | None = None,
+    *,
+    secret: str | None = None,
 ) -> Response:
     """Render a callback's page, with an error or a newly created secret if given."""
     admin, now = current_user.admin, database_now(session)
@@ -148,8 +132,8 @@ def _render_callback(
         inbox=inbox,
         pending=inbox.counts[EventStatus.PENDING],
         count_cap=INBOX_COUNT_CAP,
-        lifecycle=build_lifecycle(health, now),
-        checks=list(iter_challenge_checks(health, now)),
+        lifecycle=callback_status.build_lifecycle(health, now),
+        checks=list(callback_status.iter_challenge_checks(health, now)),
         delivers_events=callback.mode is CallbackMode.DELIVER,
         projects=health.projects,
         attempts=attempts,
@@ -161,7 +145,7 @@ def _render_callback(
         next_pending_id=_next_pending_id(session, callback),
         max_reason_length=MAX_REASON_LENGTH,
         secret=secret,
-        reason=read_reason()[:_MAX_ECHOED_LENGTH],
+        reason=forms.read_reason()[:_MAX_ECHOED_LENGTH],
     )
 
 
@@ -224,12 +208,12 @@ def send_test_delivery(callback_id: str) -> Response:
     admin, state = current_user.admin, app_state()
 
     def prepare(session: Session) -> PreparedTest | Response:
-        if (sent_id := previous_result(session)) is not None:
+        if (sent_id := forms.previous_result(session)) is not None:
             return _redirect_to_earlier_test(session, callback_id, sent_id)
         test = prepare_test(
             session, admin, callback_id, state.webhook_keys, state.challenger.secrets
         )
-        save_result(session, test.attempt_id)
+        forms.save_result(session, test.attempt_id)
         return test
 
     try:
@@ -238,7 +222,7 @@ def send_test_delivery(callback_id: str) -> Response:
             if not isinstance(test, PreparedTest):
                 return test
             send_test(state.database, state.challenger.egress, test)
-    except (CallbackConflict, RateLimited) as error:
+    except (errors.CallbackConflict, errors.RateLimited) as error:
         return _report_failure(callback_id, error)
     return redirect(url_for("console.callback_attempts.show", attempt_id=test.message_id))
 
@@ -248,7 +232,7 @@ def _redirect_to_earlier_test(session: Session, callback_id: str, sent_id: bytes
     attempt_id = encode_id(Prefix.ATTEMPT, sent_id)
     try:
         read_attempt(session, current_user.admin, attempt_id)
-    except NotFound:
+    except errors.NotFound:
         return redirect(url_for(".show", callback_id=callback_id, notice="testing"))
     return redirect(url_for("console.callback_attempts.show", attempt_id=attempt_id))
 
@@ -259,7 +243,7 @@ def retry(callback_id: str) -> Response:
     """End the callback's backoff. The view has its own transaction, so that an error undoes it."""
     try:
         was_waiting = run_in_db_session(lambda s: retry_now(s, current_user.admin, callback_id))
-    except (CallbackConflict, RateLimited) as error:
+    except (errors.CallbackConflict, errors.RateLimited) as error:
         return _report_failure(callback_id, error)
     notice = "retrying" if was_waiting else "not-waiting"
     return redirect(url_for(".show", callback_id=callback_id, notice=notice))
@@ -299,16 +283,16 @@ def create_secret(session: Session, callback_id: str) -> Response:
 
 
 def _decide(session: Session, callback_id: str, step: CallbackTransition) -> Response:
-    admin, reason = current_user.admin, read_reason()
+    admin, reason = current_user.admin, forms.read_reason()
     try:
         apply_decision(session, admin, callback_id, step, reason=reason)
-    except (ValidationFailed, CallbackConflict) as error:
+    except (errors.ValidationFailed, errors.CallbackConflict) as error:
         return _render_failure(session, callback_id, error)
     return redirect(url_for(".show", callback_id=callback_id))
 
 
 def _activate(callback_id: str, step: CallbackTransition) -> Response:
-    admin, reason = current_user.admin, read_reason()
+    admin, reason = current_user.admin, forms.read_reason()
     return _run_outbound(
         callback_id,
         lambda: app_state().challenger.activate(admin, callback_id, step, reason=reason),
@@ -319,41 +303,43 @@ def _run_outbound(callback_id: str, operation: Callable[[], Callback]) -> Respon
     try:
         operation()
     except (
-        ValidationFailed,
-        CallbackConflict,
-        CallbackRefused,
-        ChallengeFailed,
-        RateLimited,
+        errors.ValidationFailed,
+        errors.CallbackConflict,
+        errors.CallbackRefused,
+        errors.ChallengeFailed,
+        errors.RateLimited,
     ) as error:
         return _report_failure(callback_id, error)
     return redirect(url_for(".show", callback_id=callback_id))
 
 
-def _report_failure(callback_id: str, error: RestanteError) -> Response:
+def _report_failure(callback_id: str, error: errors.RestanteError) -> Response:
     return run_in_db_session(lambda s: _render_failure(s, callback_id, error))
 
 
-def _render_failure(session: Session, callback_id: str, error: RestanteError) -> Response:
-    status = 422 if isinstance(error, ValidationFailed) else 409
+def _render_failure(session: Session, callback_id: str, error: errors.RestanteError) -> Response:
+    status = 422 if isinstance(error, errors.ValidationFailed) else 409
     return _render_callback(
-        session, callback_id, FormError(_describe_failure(error), status=status)
+        session, callback_id, forms.FormError(_describe_failure(error), status=status)
     )
 
 
-def _describe_failure(error: RestanteError) -> str:
+def _describe_failure(error: errors.RestanteError) -> str:
     match error:
-        case ValidationFailed():
-            if message := check_reason(MAX_REASON_LENGTH):
+        case errors.ValidationFailed():
+            if message := forms.check_reason(MAX_REASON_LENGTH):
                 return f"{message} Nothing was changed."
-            return f"Reason: {field_errors(error)['reason'].rstrip('.')}. Nothing was changed."
-        case ChallengeFailed():
+            return (
+                f"Reason: {forms.field_errors(error)['reason'].rstrip('.')}. Nothing was changed."
+            )
+        case errors.ChallengeFailed():
             reason = str(error.members.get("reason", ""))
-            return f"The challenge failed. {CHALLENGE_FAILURES.get(reason, reason)}"
-        case CallbackRefused():
+            return f"The challenge failed. {callback_status.CHALLENGE_FAILURES.get(reason, reason)}"
+        case errors.CallbackRefused():
             return (
                 "This server no longer allows requests to the webhook's URL. Nothing was changed."
             )
-        case RateLimited():
+        case errors.RateLimited():
             wait = duration(timedelta(seconds=error.retry_after_seconds))
             return f"{error.detail.removesuffix(' Retry later.')} Nothing was sent. Try again in {wait}."
     return f"{error.detail} Nothing was changed."

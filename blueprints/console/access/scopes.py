@@ -10,30 +10,15 @@ from typing import Any
 from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.access.scope_labels import (
-    BADGE_LABELS,
-    BUILTIN_TEMPLATES,
-    BUILTIN_TEMPLATES_BY_NAME,
-    SHORTCUT_KEYS,
-    build_cell,
-)
+from blueprints.console.access import scope_labels
 from blueprints.console.forms import FormError, check_reason, parse_count, read_reason
 from blueprints.console.guard import permission_required, require_sudo
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_grants, load_live_agent, load_names, load_slugs
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
+from restante.accounts import grants
 from restante.accounts.clients import find_client
-from restante.accounts.grants import (
-    ALL_PROJECTS,
-    MAX_CHANGES,
-    MAX_REASON_LENGTH,
-    ScopeChange,
-    change_grants,
-    get_grants,
-    list_agent_grants,
-    parse_grant_change,
-)
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
 from restante.audit.listing import StoredEntry, list_entries
@@ -55,7 +40,7 @@ ENTRIES_PER_PAGE = 50
 MAX_FORM_BYTES = 64 * 1024
 MAX_ECHOED_LENGTH = 2_000
 TOO_MANY_CHANGES = (
-    f"You can apply up to {MAX_CHANGES} changes at a time, so only the first {MAX_CHANGES} "
+    f"You can apply up to {grants.MAX_CHANGES} changes at a time, so only the first {grants.MAX_CHANGES} "
     "are shown. Nothing was changed."
 )
 GRANTS_CHANGED = (
@@ -74,7 +59,7 @@ def index(session: Session) -> Response:
     name_part = args.get("name", "").strip()[:190]
     project = args["project"] if args.get("project") in slugs else None
     verb = args.get("verb", type=ScopeAction)
-    agents, token = list_agent_grants(
+    agents, token = grants.list_agent_grants(
         session,
         admin,
         limit=AGENTS_PER_PAGE,
@@ -85,11 +70,13 @@ def index(session: Session) -> Response:
     )
     start_slug = args.get("from", "")
     remaining = [project] if project else [slug for slug in slugs if slug >= start_slug]
-    columns = [ALL_PROJECTS, *remaining[:MAX_PROJECT_COLUMNS]]
+    columns = [grants.ALL_PROJECTS, *remaining[:MAX_PROJECT_COLUMNS]]
     return render_page(
         "access/scopes.html",
         session,
-        agents=[(agent, [build_cell(agent, slug) for slug in columns]) for agent in agents],
+        agents=[
+            (agent, [scope_labels.build_cell(agent, slug) for slug in columns]) for agent in agents
+        ],
         columns=columns,
         next_column=remaining[MAX_PROJECT_COLUMNS] if remaining[MAX_PROJECT_COLUMNS:] else None,
         first_column=not start_slug or project is not None,
@@ -138,9 +125,12 @@ def show(session: Session, agent_id: str) -> Response:
     slugs = load_slugs(session)
     start_slug = args.get("from", "")
     remaining = [slug for slug in slugs if slug >= start_slug]
-    template = BUILTIN_TEMPLATES_BY_NAME.get(args.get("template", ""))
+    template = scope_labels.BUILTIN_TEMPLATES_BY_NAME.get(args.get("template", ""))
     project = args.get("project", "")
-    cells = [build_cell(agent, slug) for slug in [ALL_PROJECTS, *remaining[:MAX_PROJECT_ROWS]]]
+    cells = [
+        scope_labels.build_cell(agent, slug)
+        for slug in [grants.ALL_PROJECTS, *remaining[:MAX_PROJECT_ROWS]]
+    ]
     return render_page(
         "access/agent_scopes.html",
         session,
@@ -152,7 +142,7 @@ def show(session: Session, agent_id: str) -> Response:
             else cell.granted
             for cell in cells
         },
-        template_options=[(option.name, option.title) for option in BUILTIN_TEMPLATES],
+        template_options=[(option.name, option.title) for option in scope_labels.BUILTIN_TEMPLATES],
         project=project,
         slugs=slugs,
         next_row=remaining[MAX_PROJECT_ROWS] if remaining[MAX_PROJECT_ROWS:] else None,
@@ -163,10 +153,10 @@ def show(session: Session, agent_id: str) -> Response:
 
 def _common_context() -> dict[str, Any]:
     return {
-        "templates": BUILTIN_TEMPLATES,
+        "templates": scope_labels.BUILTIN_TEMPLATES,
         "verbs": list(ScopeAction),
-        "badge_labels": BADGE_LABELS,
-        "shortcut_keys": SHORTCUT_KEYS,
+        "badge_labels": scope_labels.BADGE_LABELS,
+        "shortcut_keys": scope_labels.SHORTCUT_KEYS,
     }
 
 
@@ -197,14 +187,14 @@ def apply(session: Session) -> Response | SudoRequired:
     changes = _parse_changes(session)
     if not changes:
         return render_preview(session, changes, FormError())
-    if len(changes) > MAX_CHANGES:
+    if len(changes) > grants.MAX_CHANGES:
         return render_preview(session, changes)
-    if message := check_reason(MAX_REASON_LENGTH):
+    if message := check_reason(grants.MAX_REASON_LENGTH):
         return render_preview(session, changes, FormError(f"{message} Nothing was changed."))
     if not current_user.in_sudo_mode and any(change.given for change in changes):
         return require_sudo(session)
     try:
-        stale = change_grants(session, admin, changes, reason=reason)
+        stale = grants.change_grants(session, admin, changes, reason=reason)
     except ValidationFailed as exc:
         errors = exc.members.get("errors") or [{}]
         detail = str(errors[0].get("detail", exc.detail)).rstrip(".")
@@ -218,14 +208,14 @@ def apply(session: Session) -> Response | SudoRequired:
 
 def render_preview(
     session: Session,
-    changes: Sequence[ScopeChange],
+    changes: Sequence[grants.ScopeChange],
     error: FormError | None = None,
     *,
     default_reason: str = "",
 ) -> Response:
     """Render the effects of the changes. `default_reason` fills the reason field at first."""
-    if len(changes) > MAX_CHANGES:
-        changes, error = changes[:MAX_CHANGES], FormError(TOO_MANY_CHANGES)
+    if len(changes) > grants.MAX_CHANGES:
+        changes, error = changes[: grants.MAX_CHANGES], FormError(TOO_MANY_CHANGES)
     is_fragment = bool(htmx)
     return render_page(
         "access/_scope_effects.html" if is_fragment else "access/scope_preview.html",
@@ -237,25 +227,27 @@ def render_preview(
         reason=request.form.get("why", default_reason)[:MAX_ECHOED_LENGTH],
         count_cap=COUNT_CAP,
         max_agents=AGENT_COUNT_CAP,
-        max_reason_length=MAX_REASON_LENGTH,
+        max_reason_length=grants.MAX_REASON_LENGTH,
     )
 
 
-def _parse_changes(session: Session) -> list[ScopeChange]:
+def _parse_changes(session: Session) -> list[grants.ScopeChange]:
     """Return the changes that the matrix lists, or that were made in one agent's form."""
     form = request.form
-    listed = [change for text in form.getlist("change") if (change := parse_grant_change(text))]
+    listed = [
+        change for text in form.getlist("change") if (change := grants.parse_grant_change(text))
+    ]
     agent = form.get("agent", "")
     if agent:
         listed += _parse_agent_form(session, agent)
     changes = sorted(set(listed))
-    known = {ALL_PROJECTS, *load_projects(session, current_user.admin.tenant_id)}
+    known = {grants.ALL_PROJECTS, *load_projects(session, current_user.admin.tenant_id)}
     return [change for change in changes if change.project in known]
 
 
-def _parse_agent_form(session: Session, agent: str) -> list[ScopeChange]:
+def _parse_agent_form(session: Session, agent: str) -> list[grants.ScopeChange]:
     client = find_client(session, current_user.admin.tenant_id, PrincipalKind.AGENT, agent)
-    current = get_grants(session, client.id)
+    current = grants.get_grants(session, client.id)
     selected = {parse_scope(text) for text in request.form.getlist("grant")}
     displayed = {parse_scope(text) for text in request.form.getlist("had")}
     changes = []
@@ -264,7 +256,7 @@ def _parse_agent_form(session: Session, agent: str) -> list[ScopeChange]:
             scope = ProjectScope(project, verb)
             wanted = scope in selected
             if wanted is not (scope in current) and wanted is not (scope in displayed):
-                changes.append(ScopeChange(agent, project, verb.value, scope in selected))
+                changes.append(grants.ScopeChange(agent, project, verb.value, scope in selected))
     return changes
 
 

@@ -20,13 +20,7 @@ from restante.a2a.push_credentials import MAX_LIVE
 from restante.accounts.clients import ClientStatus, list_clients, read_client, set_status
 from restante.accounts.grants import get_grants
 from restante.accounts.services import add_service
-from restante.auth.credentials import (
-    MAX_PUBLIC_KEYS,
-    MAX_SECRETS,
-    add_secret,
-    list_credentials,
-    revoke_credential,
-)
+from restante.auth import credentials
 from restante.errors import TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
@@ -37,7 +31,9 @@ from restante_server.extensions import app_state
 blueprint = SectionBlueprint("services", __name__, section="services")
 
 PAGE_SIZE = 50
-MAX_CREDENTIALS = MAX_SECRETS + MAX_PUBLIC_KEYS + MAX_LIVE  # All that a service can have.
+MAX_CREDENTIALS = (
+    credentials.MAX_SECRETS + credentials.MAX_PUBLIC_KEYS + MAX_LIVE
+)  # All that a service can have.
 SERVICE = PrincipalKind.SERVICE
 SCOPE_DESCRIPTIONS: Mapping[str, str] = {
     TenantScope.EVENTS_PUBLISH: "Publish events to any agent in any project",
@@ -132,7 +128,7 @@ def show(session: Session, service_id: str) -> Response:
 def create_secret(session: Session, service_id: str) -> Response:
     """Create another secret and show it once. Earlier secrets stay valid until they are revoked."""
     url = url_for(".show", service_id=service_id, new="secret")
-    add = partial(add_secret, session, current_user.admin, SERVICE, service_id)
+    add = partial(credentials.add_secret, session, current_user.admin, SERVICE, service_id)
     try:
         return create_secret_once(session, url, lambda: add().secret)
     except TooManyKeys as error:
@@ -143,7 +139,7 @@ def create_secret(session: Session, service_id: str) -> Response:
 @permission_required(Permission.CREDENTIALS_REVOKE, changes=Affects.AGENTS)
 def revoke(session: Session, service_id: str, credential_id: str) -> Response:
     """Revoke a credential."""
-    revoke_credential(session, current_user.admin, SERVICE, service_id, credential_id)
+    credentials.revoke_credential(session, current_user.admin, SERVICE, service_id, credential_id)
     return redirect(url_for(".show", service_id=service_id, _anchor="credentials"))
 
 
@@ -190,7 +186,7 @@ def _render_form(session: Session, error: FormError | None = None) -> Response:
 def _render_service(session: Session, service_id: str, error: FormError | None = None) -> Response:
     admin = current_user.admin
     service = read_client(session, admin, SERVICE, service_id)
-    page = list_credentials(session, admin, SERVICE, service_id, limit=MAX_CREDENTIALS)
+    page = credentials.list_credentials(session, admin, SERVICE, service_id, limit=MAX_CREDENTIALS)
     secrets = [credential for credential in page.items if credential.kind == "client_secret"]
     return render_page(
         "access/service.html",
@@ -202,7 +198,7 @@ def _render_service(session: Session, service_id: str, error: FormError | None =
             for text in sorted(map(str, get_grants(session, service.id)))
         ],
         credentials=page.items,
-        can_add_secret=len(secrets) < MAX_SECRETS,
+        can_add_secret=len(secrets) < credentials.MAX_SECRETS,
     )
 
 

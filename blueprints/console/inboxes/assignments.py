@@ -7,16 +7,7 @@ from dataclasses import replace
 from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import (
-    MAX_REASON_LENGTH,
-    FormError,
-    check_reason,
-    field_errors,
-    previous_result,
-    read_reason,
-    read_state_filter,
-    save_result,
-)
+from blueprints.console import forms
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
@@ -31,11 +22,7 @@ from restante.errors import EventFinal, ValidationFailed
 from restante.inbox.publishing.reachability import get_reachability
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
-from restante.reporting.assignments import (
-    STATE_ORDER,
-    list_assignments,
-    read_assignment,
-)
+from restante.reporting.assignments import STATE_ORDER, list_assignments, read_assignment
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
 
@@ -58,7 +45,7 @@ POLICY_CHOICE_CHANGED = (
 def index(session: Session) -> Response:
     """List assignments, the unroutable ones first."""
     admin, args = current_user.admin, request.args
-    state = read_state_filter(AssignmentState)
+    state = forms.read_state_filter(AssignmentState)
     agent = args.get("agent", "").strip()[:190]
     agent_id = (
         (find_agent_id_by_name(session, admin.tenant_id, agent) or UNKNOWN_ID) if agent else None
@@ -95,18 +82,20 @@ def show(session: Session, assignment_id: str) -> Response:
 @permission_required(Permission.EVENTS_CANCEL, changes=Affects.ASSIGNMENTS)
 def cancel(session: Session, assignment_id: str) -> Response:
     """Cancel an assignment. An agent that has claimed its event is asked to stop."""
-    if message := check_reason():
-        return _render_assignment(session, assignment_id, FormError(message))
+    if message := forms.check_reason():
+        return _render_assignment(session, assignment_id, forms.FormError(message))
     raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
     try:
-        cancel_assignment(session, current_user.admin, raw_id, read_reason())
+        cancel_assignment(session, current_user.admin, raw_id, forms.read_reason())
     except EventFinal:
-        return _render_assignment(session, assignment_id, FormError(ALREADY_ENDED, status=409))
+        return _render_assignment(
+            session, assignment_id, forms.FormError(ALREADY_ENDED, status=409)
+        )
     return redirect(url_for(".show", assignment_id=assignment_id))
 
 
 def _render_assignment(
-    session: Session, assignment_id: str, error: FormError | None = None
+    session: Session, assignment_id: str, error: forms.FormError | None = None
 ) -> Response:
     admin = current_user.admin
     details = read_assignment(session, admin, decode_id(Prefix.ASSIGNMENT, assignment_id))
@@ -152,40 +141,40 @@ def reassign(session: Session, assignment_id: str) -> Response:
     """Reassign the assignment, or show the form again with another candidate."""
     if "consider" in request.form:
         return _render_reassign_form(session, assignment_id)
-    if previous_result(session) is None and (error := _try_reassign(session, assignment_id)):
+    if forms.previous_result(session) is None and (error := _try_reassign(session, assignment_id)):
         return _render_reassign_form(session, assignment_id, error)
     return redirect(url_for(".show", assignment_id=assignment_id))
 
 
-def _try_reassign(session: Session, assignment_id: str) -> FormError | None:
+def _try_reassign(session: Session, assignment_id: str) -> forms.FormError | None:
     """Reassign the assignment as the form asks, or return why that is not possible."""
     form, admin = request.form, current_user.admin
     raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
-    if message := check_reason():
-        return FormError(message, field="why")
+    if message := forms.check_reason():
+        return forms.FormError(message, field="why")
     agent_id = decode_id(Prefix.AGENT, form.get("to", ""))
     if agent_id is None and form.get("to") != BY_POLICY:
-        return FormError("Select the agent that should receive this assignment.", field="to")
+        return forms.FormError("Select the agent that should receive this assignment.", field="to")
     force = form.get("force") == "yes"
     try:
         if agent_id is None:
             choice = preview_reassignment(session, admin, raw_id).to
             if choice and encode_id(Prefix.AGENT, choice.agent_id) != form.get("policy"):
-                return FormError(POLICY_CHOICE_CHANGED, status=409)
+                return forms.FormError(POLICY_CHOICE_CHANGED, status=409)
         result = reassign_assignment(
-            session, admin, raw_id, reason=read_reason(), agent_id=agent_id, force=force
+            session, admin, raw_id, reason=forms.read_reason(), agent_id=agent_id, force=force
         )
     except EventFinal:
-        return FormError(ALREADY_ENDED, status=409)
+        return forms.FormError(ALREADY_ENDED, status=409)
     except ValidationFailed as error:
-        field, message = field_errors(error).popitem()
-        return FormError(FORCE_REQUIRED if field == "force" else message, field)
-    save_result(session, result)
+        field, message = forms.field_errors(error).popitem()
+        return forms.FormError(FORCE_REQUIRED if field == "force" else message, field)
+    forms.save_result(session, result)
     return None
 
 
 def _render_reassign_form(
-    session: Session, assignment_id: str, error: FormError | None = None
+    session: Session, assignment_id: str, error: forms.FormError | None = None
 ) -> Response:
     admin, args = current_user.admin, request.values
     raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
@@ -204,9 +193,9 @@ def _render_reassign_form(
             )
             others = [c for c in extra_move.candidates if c not in move.candidates]
     except EventFinal:
-        error = replace(error or FormError(ALREADY_ENDED), status=409)
+        error = replace(error or forms.FormError(ALREADY_ENDED), status=409)
     except ValidationFailed as exc:
-        error = FormError(exc.members["errors"][0]["detail"], status=409)
+        error = forms.FormError(exc.members["errors"][0]["detail"], status=409)
     candidates = [*move.candidates, *others] if move else []
     holder_id = move.loser if move and move.loses else None
     ids = {c.agent_id: encode_id(Prefix.AGENT, c.agent_id) for c in candidates}
@@ -227,7 +216,7 @@ def _render_reassign_form(
         also=also,
         unknown=unknown,
         to=to or (BY_POLICY if move and move.to else ids.get(extra_id or b"", "")),
-        reason=request.form.get("why", "")[:MAX_REASON_LENGTH],
+        reason=request.form.get("why", "")[: forms.MAX_REASON_LENGTH],
         force="force" in request.form,
         names=load_names(session, [assignment.agent_id, *ids.values()]),
     )

@@ -12,19 +12,7 @@ from flask import Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import (
-    FORM_KEY_FIELD,
-    INVALID_CHOICE,
-    INVALID_DATETIME,
-    MAX_REASON_LENGTH,
-    FormError,
-    InvalidInput,
-    check_reason,
-    field_errors,
-    join_errors,
-    parse_times,
-    read_reason,
-)
+from blueprints.console import forms
 from blueprints.console.guard import CSRF_FIELD, permission_required
 from blueprints.console.inboxes.event_filter import MAX_VALUE_LENGTH, VERBATIM_FIELDS
 from blueprints.console.layout import SectionBlueprint, render_page
@@ -57,7 +45,7 @@ TIME_FILTERS = {"since": "From (UTC)", "until": "Until (UTC)"}
 STATES = (Status.PENDING, Status.SCHEDULED)
 MAX_LISTED_INBOXES = 10
 _FILTERS = (*TEXT_FILTERS, *TIME_FILTERS, "state", "hours")
-_OTHER_FIELDS = ("event", "selected", "why", COUNTED_AT_FIELD, CSRF_FIELD, FORM_KEY_FIELD)
+_OTHER_FIELDS = ("event", "selected", "why", COUNTED_AT_FIELD, CSRF_FIELD, forms.FORM_KEY_FIELD)
 
 
 @blueprint.get("/events/cancel")
@@ -72,12 +60,12 @@ def confirm(session: Session) -> Response:
 def start(session: Session) -> Response:
     """Start the job. Events that were published after the dry run are not cancelled."""
     form = request.form
-    if message := check_reason():
-        return _render_form(session, form, FormError(errors={"why": message}))
+    if message := forms.check_reason():
+        return _render_form(session, form, forms.FormError(errors={"why": message}))
     try:
-        return start_job_once(session, _build_request(session, form, read_reason()))
+        return start_job_once(session, _build_request(session, form, forms.read_reason()))
     except (NotFound, ValidationFailed) as error:
-        return _render_form(session, form, FormError(errors=_describe(error)))
+        return _render_form(session, form, forms.FormError(errors=_describe(error)))
 
 
 def _read_filters(fields: MultiDict[str, str]) -> dict[str, str]:
@@ -107,9 +95,9 @@ def _read_event_ids(fields: MultiDict[str, str]) -> tuple[bytes, ...]:
     return tuple(filter(None, ids))
 
 
-def _invalid(name: str, message: str) -> InvalidInput:
-    detail = f"{join_errors({name: message})} Nothing was changed."
-    return InvalidInput(detail, back_url=url_for("console.events.index"))
+def _invalid(name: str, message: str) -> forms.InvalidInput:
+    detail = f"{forms.join_errors({name: message})} Nothing was changed."
+    return forms.InvalidInput(detail, back_url=url_for("console.events.index"))
 
 
 def _build_request(session: Session, fields: MultiDict[str, str], reason: str) -> TriageRequest:
@@ -121,12 +109,12 @@ def _build_request(session: Session, fields: MultiDict[str, str], reason: str) -
             "/state", "Only pending and scheduled events can be cancelled in bulk"
         )
     given = {**filters, COUNTED_AT_FIELD: fields.get(COUNTED_AT_FIELD, "")}
-    times, invalid = parse_times(given, COUNTED_AT_FIELD, *TIME_FILTERS)
+    times, invalid = forms.parse_times(given, COUNTED_AT_FIELD, *TIME_FILTERS)
     if invalid:
-        raise ValidationFailed.at(f"/{min(invalid)}", INVALID_DATETIME)
+        raise ValidationFailed.at(f"/{min(invalid)}", forms.INVALID_DATETIME)
     counted_at, since = times.get(COUNTED_AT_FIELD, now), times.get("since")
     if "hours" in filters and filters["hours"] not in TIME_RANGES:
-        raise ValidationFailed.at("/hours", INVALID_CHOICE)
+        raise ValidationFailed.at("/hours", forms.INVALID_CHOICE)
     if "hours" in filters and not filters.keys() & TIME_FILTERS.keys():
         since = counted_at - timedelta(hours=int(filters["hours"]))
     if sender := filters.get("sender"):
@@ -148,9 +136,9 @@ def _build_request(session: Session, fields: MultiDict[str, str], reason: str) -
 def _describe(error: NotFound | ValidationFailed) -> dict[str, str]:
     if isinstance(error, NotFound):
         return {"filter": error.detail}
-    errors = field_errors(error)
+    errors = forms.field_errors(error)
     if "filter" not in errors:
-        return {"filter": join_errors(errors)}
+        return {"filter": forms.join_errors(errors)}
     is_producer = error.members["errors"][0]["pointer"].endswith("producer")
     return {
         "filter": f"The sender {errors['filter']}" if is_producer else "Enter at least one filter"
@@ -158,7 +146,7 @@ def _describe(error: NotFound | ValidationFailed) -> dict[str, str]:
 
 
 def _render_form(
-    session: Session, fields: MultiDict[str, str], error: FormError | None = None
+    session: Session, fields: MultiDict[str, str], error: forms.FormError | None = None
 ) -> Response:
     admin, preview, chosen = current_user.admin, None, None
     filters, event_ids = _read_filters(fields), _read_event_ids(fields)
@@ -167,7 +155,7 @@ def _render_form(
             job_request = _build_request(session, fields, "")
             preview, chosen = jobs.preview_job(session, admin, job_request), job_request.chosen
     except (NotFound, ValidationFailed) as exc:
-        error = FormError(errors=_describe(exc), status=422 if error else 200)
+        error = forms.FormError(errors=_describe(exc), status=422 if error else 200)
     inboxes = preview.inboxes[:MAX_LISTED_INBOXES] if preview else ()
     return render_page(
         "inboxes/bulk_cancel.html",
@@ -181,7 +169,7 @@ def _render_form(
         preview=preview,
         inboxes=inboxes,
         names=load_names(session, [agent_id for agent_id, _ in inboxes]),
-        reason=request.form.get("why", "")[:MAX_REASON_LENGTH],
-        max_reason_length=MAX_REASON_LENGTH,
+        reason=request.form.get("why", "")[: forms.MAX_REASON_LENGTH],
+        max_reason_length=forms.MAX_REASON_LENGTH,
         max_filter_length=MAX_VALUE_LENGTH,
     )

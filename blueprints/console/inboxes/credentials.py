@@ -15,13 +15,7 @@ from blueprints.console.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.onboarding.snippets import format_environment
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.auth.credentials import (
-    MAX_SECRETS,
-    add_key,
-    add_secret,
-    list_credentials,
-    revoke_credential,
-)
+from restante.auth import credentials
 from restante.errors import TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
@@ -55,7 +49,7 @@ def create_secret(session: Session, agent_id: str) -> Response:
     if (created_id := previous_result(session)) is not None:
         return _redirect_to_secret(session, agent_id, created_id.decode(), None)
     try:
-        credential = add_secret(session, current_user.admin, AGENT, agent_id)
+        credential = credentials.add_secret(session, current_user.admin, AGENT, agent_id)
     except TooManyKeys as exc:
         return _render_list(session, agent_id, FormError(exc.detail, status=409))
     save_result(session, credential.public_id.encode())
@@ -73,7 +67,9 @@ def create_key(session: Session, agent_id: str) -> Response:
     if jwk is None:
         return _render_list(session, agent_id, FormError(INVALID_JWK))
     try:
-        credential = add_key(session, current_user.admin, AGENT, agent_id, public_jwk=jwk)
+        credential = credentials.add_key(
+            session, current_user.admin, AGENT, agent_id, public_jwk=jwk
+        )
     except ValidationFailed as exc:
         first = (exc.members.get("errors") or [{}])[0]
         error = f"The key {first.get('detail', 'cannot be used').removesuffix('.')}."
@@ -87,7 +83,7 @@ def create_key(session: Session, agent_id: str) -> Response:
 @permission_required(Permission.CREDENTIALS_REVOKE, changes=Affects.AGENTS)
 def revoke(session: Session, agent_id: str, credential_id: str) -> Response:
     """Revoke a credential with its tokens, signing keys and login, at once on all nodes."""
-    revoke_credential(session, current_user.admin, AGENT, agent_id, credential_id)
+    credentials.revoke_credential(session, current_user.admin, AGENT, agent_id, credential_id)
     return redirect(url_for(".index", agent_id=agent_id))
 
 
@@ -111,7 +107,7 @@ def _render_list(
     session: Session, agent_id: str, error: FormError | None = None, *, secret: str | None = None
 ) -> Response:
     inbox = load_inbox(session, agent_id)
-    page = list_credentials(
+    page = credentials.list_credentials(
         session,
         current_user.admin,
         AGENT,
@@ -127,7 +123,7 @@ def _render_list(
         error=error,
         credentials=page.items,
         page_token=page.next_token,
-        max_secrets=MAX_SECRETS,
+        max_secrets=credentials.MAX_SECRETS,
         secret=secret,
         environment=format_environment(app_state().settings.public_url, agent_id, secret),
         created_id=request.args.get("created"),

@@ -11,11 +11,7 @@ from flask import Response, request, url_for
 from blueprints.console.filter_bar import MAX_SUGGESTIONS, with_query
 from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
-from blueprints.console.inboxes.event_filter import (
-    FILTER_FIELDS,
-    ParsedFilter,
-    parse_event_filter,
-)
+from blueprints.console.inboxes.event_filter import FILTER_FIELDS, ParsedFilter, parse_event_filter
 from blueprints.console.json_format import with_redaction_labels
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names, load_slugs

@@ -9,15 +9,7 @@ from werkzeug.datastructures import MultiDict
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
-from blueprints.console.forms import (
-    MAX_REASON_LENGTH,
-    FormError,
-    InvalidInput,
-    parse_count,
-    previous_result,
-    read_reason,
-    save_result,
-)
+from blueprints.console import forms
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox
 from blueprints.console.layout import SectionBlueprint, render_page
@@ -50,21 +42,21 @@ def confirm(session: Session, agent_id: str) -> Response:
 )
 def release(session: Session, agent_id: str) -> Response:
     """Release the leases in the form. A claim that was made since then is never released."""
-    agent, reason = load_inbox(session, agent_id).agent, read_reason()
+    agent, reason = load_inbox(session, agent_id).agent, forms.read_reason()
     generations = _parse_leases(agent, request.form)
     if not generations:
         raise _invalid(agent, "Select at least one lease.")
-    if len(reason) > MAX_REASON_LENGTH:
-        error = f"Enter a reason of up to {MAX_REASON_LENGTH:,} characters."
-        return _render_form(session, agent, request.form, FormError(errors={"why": error}))
-    if (stored := previous_result(session)) is not None:
+    if len(reason) > forms.MAX_REASON_LENGTH:
+        error = f"Enter a reason of up to {forms.MAX_REASON_LENGTH:,} characters."
+        return _render_form(session, agent, request.form, forms.FormError(errors={"why": error}))
+    if (stored := forms.previous_result(session)) is not None:
         count = int.from_bytes(stored)
     else:
         admin = current_user.admin
         count = len(release_leases(session, admin, agent, generations, reason=reason or None))
         if not count:
-            return _render_form(session, agent, request.form, FormError(status=409))
-        save_result(session, count.to_bytes(2))
+            return _render_form(session, agent, request.form, forms.FormError(status=409))
+        forms.save_result(session, count.to_bytes(2))
     if len(generations) == 1:
         (event_id,) = generations
         return redirect(url_for("console.events.show", event_id=encode_id(Prefix.EVENT, event_id)))
@@ -78,7 +70,7 @@ def release(session: Session, agent_id: str) -> Response:
 @permission_required(Permission.EVENTS_REDRIVE, changes=Affects.EVENTS)
 def deliver(session: Session, event_id: str) -> Response:
     """Make a waiting event available. The event's page shows the outcome, also of a repeat."""
-    generation = parse_count(request.form.get("generation", "")) or 0
+    generation = forms.parse_count(request.form.get("generation", "")) or 0
     deliver_now(session, current_user.admin, decode_id(Prefix.EVENT, event_id), generation)
     return redirect(url_for("console.events.show", event_id=event_id))
 
@@ -91,13 +83,16 @@ def _parse_leases(agent: Client, fields: MultiDict[str, str]) -> dict[bytes, int
     return {bytes.fromhex(match[1]): int(match[2]) for match in matches if match}
 
 
-def _invalid(agent: Client, remedy: str) -> InvalidInput:
+def _invalid(agent: Client, remedy: str) -> forms.InvalidInput:
     back_url = url_for("console.agent.in_flight", agent_id=agent.public_id)
-    return InvalidInput(f"Lease: {remedy} Nothing was changed.", back_url=back_url)
+    return forms.InvalidInput(f"Lease: {remedy} Nothing was changed.", back_url=back_url)
 
 
 def _render_form(
-    session: Session, agent: Client, fields: MultiDict[str, str], error: FormError | None = None
+    session: Session,
+    agent: Client,
+    fields: MultiDict[str, str],
+    error: forms.FormError | None = None,
 ) -> Response:
     generations = _parse_leases(agent, fields)
     if "selected" in fields and not generations:
@@ -118,6 +113,6 @@ def _render_form(
         leases=leases[:MAX_LEASES],
         has_more=len(leases) > MAX_LEASES,
         ended=len(generations) - len(leases) if generations else 0,
-        reason=fields.get("why", "")[:MAX_REASON_LENGTH],
-        max_reason_length=MAX_REASON_LENGTH,
+        reason=fields.get("why", "")[: forms.MAX_REASON_LENGTH],
+        max_reason_length=forms.MAX_REASON_LENGTH,
     )

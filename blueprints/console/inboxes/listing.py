@@ -25,23 +25,7 @@ from restante.accounts.clients import ClientStatus, set_status
 from restante.lifecycle import Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
-from restante.reporting.inbox_events import (
-    EventCount,
-    count_finished,
-    list_events,
-    load_cursor_positions,
-)
-from restante.reporting.inboxes import (
-    INBOX_COUNT_CAP,
-    LIVE_COUNT_CAP,
-    NEARLY_FULL,
-    InboxCategory,
-    InboxOverviewPage,
-    InboxSort,
-    list_inboxes,
-    load_granted_projects,
-    read_inbox,
-)
+from restante.reporting import inbox_events, inboxes
 from restante.reporting.stats.inbox_history import SLOT, SLOTS, load_pending_history
 from restante.session import Session
 
@@ -55,15 +39,15 @@ MAX_GRANTS_SHOWN = 12
 AGENT = PrincipalKind.AGENT
 ORDERS = ("newest", "oldest")
 STATE_LABELS = {
-    InboxCategory.ACTIVE: "Active",
-    InboxCategory.AWAY: "Offline",
-    InboxCategory.AWAY_WITH_MAIL: "Offline with pending events",
-    InboxCategory.PAUSED: "Paused",
-    InboxCategory.FULL: f"At least {NEARLY_FULL:.0%} full",
-    InboxCategory.DISABLED: "Disabled",
-    InboxCategory.REMOVED: "Removed",
+    inboxes.InboxCategory.ACTIVE: "Active",
+    inboxes.InboxCategory.AWAY: "Offline",
+    inboxes.InboxCategory.AWAY_WITH_MAIL: "Offline with pending events",
+    inboxes.InboxCategory.PAUSED: "Paused",
+    inboxes.InboxCategory.FULL: f"At least {inboxes.NEARLY_FULL:.0%} full",
+    inboxes.InboxCategory.DISABLED: "Disabled",
+    inboxes.InboxCategory.REMOVED: "Removed",
 }
-DEFAULT_SORT = InboxSort.PENDING
+DEFAULT_SORT = inboxes.InboxSort.PENDING
 """The fullest inboxes come first by default."""
 
 
@@ -72,7 +56,7 @@ DEFAULT_SORT = InboxSort.PENDING
 def index(session: Session) -> Response:
     """List one page of inboxes, filtered and sorted by the query string."""
     admin, query = current_user.admin, parse_inbox_query(request.args)
-    page = InboxOverviewPage([], None, None)
+    page = inboxes.InboxOverviewPage([], None, None)
     if not query.errors:
         page = query.load_page(session, limit=INBOXES_PER_PAGE, token=request.args.get("page"))
     ids = [inbox.agent.id for inbox in page.lines]
@@ -87,13 +71,13 @@ def index(session: Session) -> Response:
         page=request.args.get("page"),
         state_labels=STATE_LABELS,
         slugs=load_slugs(session),
-        projects=load_granted_projects(session, page.lines),
+        projects=inboxes.load_granted_projects(session, page.lines),
         changed={name: parse_count(request.args.get(name, "")) for name in ("paused", "resumed")},
         sparklines={
             agent_id: pending_sparkline(counts)
             for agent_id, counts in load_pending_history(session, admin.tenant_id, ids).items()
         },
-        count_cap=INBOX_COUNT_CAP,
+        count_cap=inboxes.INBOX_COUNT_CAP,
     )
 
 
@@ -102,11 +86,11 @@ def index(session: Session) -> Response:
 def show(session: Session, agent_id: str) -> Response:
     """Show an inbox's events by state, its events in flight and its agent's grants."""
     admin, state = current_user.admin, read_state_filter(Status)
-    inbox = read_inbox(session, admin, agent_id)
+    inbox = inboxes.read_inbox(session, admin, agent_id)
     # The scheduled event that is due next matters most.
     default_order = "oldest" if state is Status.SCHEDULED else "newest"
     order = request.args["order"] if request.args.get("order") in ORDERS else default_order
-    rows, token = list_events(
+    rows, token = inbox_events.list_events(
         session,
         admin,
         inbox.agent,
@@ -116,10 +100,12 @@ def show(session: Session, agent_id: str) -> Response:
         newest_first=order == "newest",
     )
     counts = {
-        status: EventCount(min(count, INBOX_COUNT_CAP), count > INBOX_COUNT_CAP)
+        status: inbox_events.EventCount(
+            min(count, inboxes.INBOX_COUNT_CAP), count > inboxes.INBOX_COUNT_CAP
+        )
         for status, count in inbox.counts.items()
     }
-    in_flight, more_in_flight = list_events(
+    in_flight, more_in_flight = inbox_events.list_events(
         session, admin, inbox.agent, Status.CLAIMED, limit=MAX_IN_FLIGHT_SHOWN, newest_first=False
     )
     cells = load_cells(session, load_grants(session, inbox.agent))
@@ -131,14 +117,14 @@ def show(session: Session, agent_id: str) -> Response:
         history=load_charts(session, inbox, filtered=False),
         state=state,
         order=order,
-        counts=counts | count_finished(session, inbox),
+        counts=counts | inbox_events.count_finished(session, inbox),
         rows=rows,
         page_token=token,
         in_flight=in_flight,
-        read_positions=load_cursor_positions(session, inbox.agent),
+        read_positions=inbox_events.load_cursor_positions(session, inbox.agent),
         more_in_flight=more_in_flight is not None,
         cells=[cell for cell in cells if cell.granted][:MAX_GRANTS_SHOWN],
-        live=LIVE_COUNT_CAP,
+        live=inboxes.LIVE_COUNT_CAP,
     )
 
 
@@ -182,20 +168,20 @@ class Column(NamedTuple):
     """A table column. `sort` is None if it is not sortable, and `descending` is its first order."""
 
     title: str
-    sort: InboxSort | None = None
+    sort: inboxes.InboxSort | None = None
     descending: bool = False
     is_number: bool = True
 
 
 COLUMNS = (
-    Column("Agent", InboxSort.NAME, is_number=False),
+    Column("Agent", inboxes.InboxSort.NAME, is_number=False),
     Column("Status", is_number=False),
-    Column("Pending", InboxSort.PENDING, descending=True),
+    Column("Pending", inboxes.InboxSort.PENDING, descending=True),
     Column("Last 24\N{NO-BREAK SPACE}h", is_number=False),
-    Column("Oldest pending", InboxSort.OLDEST, descending=True),
-    Column("In progress", InboxSort.CLAIMED, descending=True),
-    Column("Quarantined", InboxSort.QUARANTINED, descending=True),
-    Column("Last seen", InboxSort.SEEN),
+    Column("Oldest pending", inboxes.InboxSort.OLDEST, descending=True),
+    Column("In progress", inboxes.InboxSort.CLAIMED, descending=True),
+    Column("Quarantined", inboxes.InboxSort.QUARANTINED, descending=True),
+    Column("Last seen", inboxes.InboxSort.SEEN),
     Column("Projects", is_number=False),
 )
 
@@ -204,10 +190,10 @@ COLUMNS = (
 class InboxQuery:
     """The filter and sort order of the inbox table."""
 
-    state: InboxCategory | None = None
+    state: inboxes.InboxCategory | None = None
     name_part: str = ""
     project: str = ""
-    sort: InboxSort = DEFAULT_SORT
+    sort: inboxes.InboxSort = DEFAULT_SORT
     reverse: bool = False
     errors: Mapping[str, str] = field(default_factory=dict)
     """Errors by field. An invalid filter matches no inbox."""
@@ -228,9 +214,11 @@ class InboxQuery:
         sort = "" if self.sort is DEFAULT_SORT else self.sort
         return {"sort": sort, "order": "back" if self.reverse else ""}
 
-    def load_page(self, session: Session, *, limit: int, token: str | None) -> InboxOverviewPage:
+    def load_page(
+        self, session: Session, *, limit: int, token: str | None
+    ) -> inboxes.InboxOverviewPage:
         """Return one page of the matching inboxes."""
-        return list_inboxes(
+        return inboxes.list_inboxes(
             session,
             current_user.admin,
             limit=limit,
@@ -261,12 +249,12 @@ class InboxQuery:
 
 def parse_inbox_query(args: MultiDict[str, str]) -> InboxQuery:
     """Parse the query string. An unknown sort order falls back to the default."""
-    state = args.get("state", type=InboxCategory)
+    state = args.get("state", type=inboxes.InboxCategory)
     return InboxQuery(
         state=state,
         name_part=args.get("name", "").strip()[:190],
         project=args.get("project", "").strip()[:190],
-        sort=args.get("sort", DEFAULT_SORT, type=InboxSort),
+        sort=args.get("sort", DEFAULT_SORT, type=inboxes.InboxSort),
         reverse=args.get("order") == "back",
         errors={"state": INVALID_CHOICE} if args.get("state") and state is None else {},
     )

@@ -14,31 +14,12 @@ from flask import Blueprint, Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.api.auth import public, requires
+from blueprints.console import cookies, responses
 from blueprints.console.access.scope_labels import describe_scope
-from blueprints.console.cookies import (
-    AUTHORIZATION_COOKIE,
-    SESSION_COOKIE,
-    delete_cookie,
-    read_cookie,
-    set_cookie,
-)
 from blueprints.console.guard import check_host, permission_required
 from blueprints.console.login.device import NO_AGENT, load_agent_picker
-from blueprints.console.responses import (
-    NEXT_COOKIE_LIFETIME,
-    allow_form_redirect,
-    redirect,
-    render,
-    sign_in_url,
-    url_with_next,
-)
 from blueprints.console.user import current_user, is_local_demo
-from blueprints.oauth.authorization_code import (
-    PATH,
-    InvalidAuthorizationRequest,
-    build_authorization_response,
-    read_authorization_request,
-)
+from blueprints.oauth import authorization_code
 from restante.auth.login.drafts import Draft, read_draft, save_draft
 from restante.auth.login.sessions import resume_session
 from restante.auth.oauth.client_documents import fetch_client, get_document_host
@@ -80,10 +61,10 @@ class _PendingLogin:
     request: LoginRequest
 
 
-@blueprint.errorhandler(InvalidAuthorizationRequest)
-def _render_invalid_request(error: InvalidAuthorizationRequest) -> Response:
+@blueprint.errorhandler(authorization_code.InvalidAuthorizationRequest)
+def _render_invalid_request(error: authorization_code.InvalidAuthorizationRequest) -> Response:
     url = error.response_url
-    return render(
+    return responses.render(
         "login/consent_error.html",
         400,
         text=error.description,
@@ -92,35 +73,40 @@ def _render_invalid_request(error: InvalidAuthorizationRequest) -> Response:
     )
 
 
-@blueprint.get(PATH)
+@blueprint.get(authorization_code.PATH)
 @requires(public("checks the client, then requires a signed-in tenant admin"))
 def authorize() -> Response:
     """Start a browser login (RFC 6749, section 4.1.1)."""
     check_host()
     query = urlencode(list(request.args.items(multi=True)))
     if len(query) > MAX_QUERY_LENGTH:
-        raise InvalidAuthorizationRequest(
+        raise authorization_code.InvalidAuthorizationRequest(
             f"The query string is longer than {MAX_QUERY_LENGTH:,} characters."
         )
     sign_in = app_state().database.run(_find_sign_in_url)
     if sign_in is None:
         return _start()
-    response = redirect(sign_in)
-    set_cookie(response, AUTHORIZATION_COOKIE, query, max_age=NEXT_COOKIE_LIFETIME)
+    response = responses.redirect(sign_in)
+    cookies.set_cookie(
+        response, cookies.AUTHORIZATION_COOKIE, query, max_age=responses.NEXT_COOKIE_LIFETIME
+    )
     return response
 
 
 def _find_sign_in_url(session: Session) -> str | None:
     """Return where the visitor must authenticate first, or None. Reject a hopeless request early."""
     _find_registered_client(session, request.args)
-    token, resume_url = read_cookie(request, SESSION_COOKIE), url_for("console.consent.resume")
+    token, resume_url = (
+        cookies.read_cookie(request, cookies.SESSION_COOKIE),
+        url_for("console.consent.resume"),
+    )
     login = None if token is None else resume_session(session, token, extend=False)
     if login is None:
-        return sign_in_url(resume_url)
+        return responses.sign_in_url(resume_url)
     if role_allows(login.operator.role, Permission.DEVICES_APPROVE) and not (
         login.in_sudo_mode or is_local_demo()
     ):
-        return url_with_next("console.sudo.new", resume_url)
+        return responses.url_with_next("console.sudo.new", resume_url)
     return None
 
 
@@ -128,12 +114,12 @@ def _find_sign_in_url(session: Session) -> str | None:
 def _start() -> Response:
     try:
         pending = _save_request(request.args)
-    except InvalidAuthorizationRequest as error:
+    except authorization_code.InvalidAuthorizationRequest as error:
         # Anyone can publish a metadata document, so an automatic redirect to its URIs would be an
         # open redirect (RFC 9700, section 4.11.2). The error page links to the client instead.
         if error.response_url is None or get_document_host(request.args["client_id"]):
             raise
-        return redirect(error.response_url)
+        return responses.redirect(error.response_url)
     return run_in_db_session(lambda session: _render_consent(session, pending))
 
 
@@ -144,12 +130,12 @@ def resume() -> Response:
 
     An error is never redirected from here, because the sign-in form's CSP would block that.
     """
-    query = read_cookie(request, AUTHORIZATION_COOKIE, max_length=MAX_QUERY_LENGTH)
+    query = cookies.read_cookie(request, cookies.AUTHORIZATION_COOKIE, max_length=MAX_QUERY_LENGTH)
     if query is None:
         return _render_expired()
     pending = _save_request(_parse_query(query))
-    response = redirect(url_for(".show", draft_id=pending.draft_id))
-    delete_cookie(response, AUTHORIZATION_COOKIE)
+    response = responses.redirect(url_for(".show", draft_id=pending.draft_id))
+    cookies.delete_cookie(response, cookies.AUTHORIZATION_COOKIE)
     return response
 
 
@@ -188,7 +174,11 @@ def decide(session: Session, draft_id: str) -> Response:
     else:
         return _render_consent(session, pending)
     client = pending.request.client
-    return redirect(build_authorization_response(session, pending.parameters, client, approval))
+    return responses.redirect(
+        authorization_code.build_authorization_response(
+            session, pending.parameters, client, approval
+        )
+    )
 
 
 def _save_request(parameters: Parameters) -> _PendingLogin:
@@ -198,18 +188,18 @@ def _save_request(parameters: Parameters) -> _PendingLogin:
     if client is None:
         client = fetch_client(app_state().egress, parameters["client_id"])
         if client is None:
-            raise InvalidAuthorizationRequest(_NO_DOCUMENT)
+            raise authorization_code.InvalidAuthorizationRequest(_NO_DOCUMENT)
         _check_redirect_uri(parameters, client)
-    login = read_authorization_request(parameters, client)
+    login = authorization_code.read_authorization_request(parameters, client)
     query = urlencode(list(parameters.items(multi=True)))
-    draft = Draft(PATH, None, (("query", query), ("client_name", client.name)))
+    draft = Draft(authorization_code.PATH, None, (("query", query), ("client_name", client.name)))
     draft_id = database.run(lambda session: save_draft(session, current_user.operator, draft))
     return _PendingLogin(draft_id, parameters, login)
 
 
 def _load_request(session: Session, draft_id: str) -> _PendingLogin | None:
     draft = read_draft(session, current_user, draft_id)
-    if draft is None or draft.action != PATH:
+    if draft is None or draft.action != authorization_code.PATH:
         return None
     fields = dict(draft.fields)
     parameters = _parse_query(fields["query"])
@@ -217,7 +207,9 @@ def _load_request(session: Session, draft_id: str) -> _PendingLogin | None:
     client = _find_registered_client(session, parameters) or PublicClient(
         parameters["client_id"], fields["client_name"], (parameters["redirect_uri"],)
     )
-    return _PendingLogin(draft_id, parameters, read_authorization_request(parameters, client))
+    return _PendingLogin(
+        draft_id, parameters, authorization_code.read_authorization_request(parameters, client)
+    )
 
 
 def _find_registered_client(session: Session, parameters: Parameters) -> PublicClient | None:
@@ -231,14 +223,14 @@ def _find_registered_client(session: Session, parameters: Parameters) -> PublicC
         return None
     client = find_registered_client(session, client_id)
     if client is None:
-        raise InvalidAuthorizationRequest(_UNKNOWN_CLIENT)
+        raise authorization_code.InvalidAuthorizationRequest(_UNKNOWN_CLIENT)
     _check_redirect_uri(parameters, client)
     return client
 
 
 def _check_redirect_uri(parameters: Parameters, client: PublicClient) -> None:
     if not client.allows_redirect(_get_single(parameters, "redirect_uri")):
-        raise InvalidAuthorizationRequest(_WRONG_REDIRECT)
+        raise authorization_code.InvalidAuthorizationRequest(_WRONG_REDIRECT)
 
 
 def _get_single(parameters: Parameters, name: str) -> str:
@@ -260,7 +252,7 @@ def _render_consent(
     """Render the agent picker, or the chosen agent's scopes."""
     admin, login, offer = current_user.admin, pending.request, None
     # The query string of /oauth/authorize belongs to the client, which must not choose the agent.
-    if request.path != PATH and request.values.get("agent"):
+    if request.path != authorization_code.PATH and request.values.get("agent"):
         try:
             offer = offer_scopes(session, admin, login, _chosen_agent_id())
         except NotFound:
@@ -273,7 +265,7 @@ def _render_consent(
         template = "login/consent_scopes.html"
         step = {"offer": offer, "scopes": scopes, "selected": selected}
     target = parse_redirect_uri(login.redirect_uri)
-    response = render(
+    response = responses.render(
         template,
         422 if error else 200,
         action=url_for("console.consent.decide", draft_id=pending.draft_id),
@@ -284,11 +276,11 @@ def _render_consent(
         error=error,
         **step,
     )
-    return allow_form_redirect(response, target.scheme)
+    return responses.allow_form_redirect(response, target.scheme)
 
 
 def _render_expired() -> Response:
-    return render(
+    return responses.render(
         "error.html",
         404,
         title="Login request not found",

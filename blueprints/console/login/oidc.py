@@ -13,26 +13,13 @@ from flask import Blueprint, Response, request, url_for
 from werkzeug.exceptions import MethodNotAllowed, NotFound
 
 from blueprints.api.auth import public, requires
-from blueprints.console.cookies import (
-    NEXT_COOKIE,
-    SESSION_COOKIE,
-    VISITOR_COOKIE,
-    delete_cookie,
-    new_visitor_token,
-    read_cookie,
-    set_cookie,
-)
+from blueprints.console import cookies
 from blueprints.console.guard import check_host, check_public_request
 from blueprints.console.responses import redirect, render, url_after_sign_in, url_with_next
 from blueprints.console.user import anonymous_origin
+from restante.auth.login import oidc_users
 from restante.auth.login.oidc_flow import AuthorizationResponse, BrowserRequest, OidcFlow
 from restante.auth.login.oidc_state import InvalidState
-from restante.auth.login.oidc_users import (
-    LoginFailed,
-    LoginFailureReason,
-    OidcFailure,
-    UnknownUserReason,
-)
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("oidc", __name__)
@@ -47,7 +34,7 @@ _START_AGAIN = "Try again, and complete the sign-in in this browser."
 def start() -> Response:
     """Redirect to the provider. With the field `another`, ask it to offer a different account."""
     flow = _require_provider()
-    visitor = read_cookie(request, VISITOR_COOKIE)
+    visitor = cookies.read_cookie(request, cookies.VISITOR_COOKIE)
     check_public_request(visitor)
     another = bool(request.form.get("another"))
     return redirect_to_provider(flow, visitor, next_url=url_after_sign_in(), another=another)
@@ -61,7 +48,7 @@ def callback() -> Response:
     check_host()
     if request.method == "HEAD":  # A HEAD request must not use up the authorization code.
         raise MethodNotAllowed(["GET"])
-    visit = _build_visit(read_cookie(request, VISITOR_COOKIE))
+    visit = _build_visit(cookies.read_cookie(request, cookies.VISITOR_COOKIE))
     params = {name: request.args.getlist(name) for name in ("state", "code", "error", "iss")}
     if any(len(values) > 1 for values in params.values()):  # RFC 6749, section 3.1
         params = {}
@@ -69,17 +56,17 @@ def callback() -> Response:
         next(iter(params.get(name, ())), None) for name in ("state", "code", "error", "iss")
     )
     result = flow.finish(visit, AuthorizationResponse(state or "", code, error, issuer))
-    if isinstance(result, LoginFailed):
+    if isinstance(result, oidc_users.LoginFailed):
         return _render_failure(result, flow)
     response = redirect(
         url_for("console.sign_in.choose_tenant")
         if result.has_multiple_operators
         else result.return_path
     )
-    set_cookie(response, SESSION_COOKIE, result.token)
-    delete_cookie(response, VISITOR_COOKIE)
+    cookies.set_cookie(response, cookies.SESSION_COOKIE, result.token)
+    cookies.delete_cookie(response, cookies.VISITOR_COOKIE)
     if not result.has_multiple_operators:
-        delete_cookie(response, NEXT_COOKIE)
+        cookies.delete_cookie(response, cookies.NEXT_COOKIE)
     return response
 
 
@@ -92,19 +79,19 @@ def redirect_to_provider(
     reauthenticate: bool = False,
 ) -> Response:
     """Return a page that redirects to the provider, or an error page if that is not possible."""
-    visitor = visitor or new_visitor_token()
+    visitor = visitor or cookies.new_visitor_token()
     url = flow.start(
         _build_visit(visitor), return_path=next_url, switch_account=another, sudo=reauthenticate
     )
-    if isinstance(url, LoginFailed):
+    if isinstance(url, oidc_users.LoginFailed):
         return _render_failure(url, flow)
     return render("login/oidc_redirect.html", visitor=visitor, provider=flow.name, url=url)
 
 
-def _render_failure(failure: LoginFailed, flow: OidcFlow) -> Response:
+def _render_failure(failure: oidc_users.LoginFailed, flow: OidcFlow) -> Response:
     """Show why the sign-in failed, without revealing anything about tenants or other operators."""
     page = _FAILURE_PAGES[failure.reason]
-    visitor = read_cookie(request, VISITOR_COOKIE) or new_visitor_token()
+    visitor = cookies.read_cookie(request, cookies.VISITOR_COOKIE) or cookies.new_visitor_token()
     response = render(
         "login/oidc_error.html",
         page.status,
@@ -117,7 +104,7 @@ def _render_failure(failure: LoginFailed, flow: OidcFlow) -> Response:
         sudo_url=failure.sudo_return_path
         and url_with_next("console.sudo.new", failure.sudo_return_path),
     )
-    if failure.reason is OidcFailure.PROVIDER:
+    if failure.reason is oidc_users.OidcFailure.PROVIDER:
         response.headers["Retry-After"] = "10"
     return response
 
@@ -126,7 +113,7 @@ def _build_visit(visitor: str | None) -> BrowserRequest:
     return BrowserRequest(
         audit=anonymous_origin(),
         browser=visitor,
-        session_token=read_cookie(request, SESSION_COOKIE),
+        session_token=cookies.read_cookie(request, cookies.SESSION_COOKIE),
         user_agent=request.headers.get("User-Agent"),
     )
 
@@ -148,7 +135,7 @@ class FailurePage:
     shows_email: bool = False
 
 
-_FAILURE_PAGES: dict[LoginFailureReason, FailurePage] = {
+_FAILURE_PAGES: dict[oidc_users.LoginFailureReason, FailurePage] = {
     InvalidState.EXPIRED: FailurePage(
         400,
         "This sign-in request is no longer valid",
@@ -157,86 +144,88 @@ _FAILURE_PAGES: dict[LoginFailureReason, FailurePage] = {
     InvalidState.OTHER_BROWSER: FailurePage(
         400, "This sign-in was started in another browser", _START_AGAIN
     ),
-    UnknownUserReason.UNKNOWN: FailurePage(
+    oidc_users.UnknownUserReason.UNKNOWN: FailurePage(
         403, _UNKNOWN_USER, f"{_ASK_ADMIN} to invite this email address.", shows_email=True
     ),
-    UnknownUserReason.TAKEN: FailurePage(
+    oidc_users.UnknownUserReason.TAKEN: FailurePage(
         403,
         _UNKNOWN_USER,
         "This email address is linked to a different account at the identity provider. Ask your "
         "server administrator to unlink that account by running restante operator unbind.",
         shows_email=True,
     ),
-    UnknownUserReason.NO_GROUP: FailurePage(
+    oidc_users.UnknownUserReason.NO_GROUP: FailurePage(
         403,
         _UNKNOWN_USER,
         "You are not in a group that has access to Restante. Ask your identity provider's "
         "administrator to add you to such a group.",
         shows_email=True,
     ),
-    UnknownUserReason.TOO_MANY_GROUPS: FailurePage(
+    oidc_users.UnknownUserReason.TOO_MANY_GROUPS: FailurePage(
         403,
         "The identity provider did not send your groups",
         "You are in more groups than the identity provider can list. Ask your server administrator "
         "to check the server log.",
         shows_email=True,
     ),
-    OidcFailure.REQUIRED_CLAIM: FailurePage(
+    oidc_users.OidcFailure.REQUIRED_CLAIM: FailurePage(
         403,
         _UNKNOWN_USER,
         "This account is not allowed to use Restante. Sign in with your organization's account.",
         shows_email=True,
     ),
-    UnknownUserReason.UNVERIFIED: FailurePage(
+    oidc_users.UnknownUserReason.UNVERIFIED: FailurePage(
         403,
         "Your email address is not verified",
         "Verify your email address with the identity provider, then sign in again. If it is "
         "already verified, ask your server administrator to check the server log.",
         shows_email=True,
     ),
-    UnknownUserReason.NO_EMAIL: FailurePage(
+    oidc_users.UnknownUserReason.NO_EMAIL: FailurePage(
         403,
         "The identity provider did not send an email address",
         "Restante identifies operators by email address. Ask your server administrator to check "
         "the identity provider's settings.",
         shows_email=True,
     ),
-    UnknownUserReason.DISABLED: FailurePage(
+    oidc_users.UnknownUserReason.DISABLED: FailurePage(
         403,
         "Your account is disabled",
         f"{_ASK_ADMIN} to enable it. If the whole tenant is suspended, ask your server administrator.",
         shows_email=True,
     ),
-    OidcFailure.DENIED: FailurePage(
+    oidc_users.OidcFailure.DENIED: FailurePage(
         403,
         "The identity provider denied the sign-in",
         "Try again, or ask your identity provider's administrator for access.",
     ),
-    OidcFailure.PROVIDER: FailurePage(
+    oidc_users.OidcFailure.PROVIDER: FailurePage(
         502,
         "The identity provider is unavailable",
         "Try again in a moment. If the problem continues, ask your server administrator to check "
         "the server log and run restante doctor.",
     ),
-    OidcFailure.TOKEN: FailurePage(
+    oidc_users.OidcFailure.TOKEN: FailurePage(
         400,
         "The identity provider's response is invalid",
         "Try again. If the problem continues, ask your server administrator to check the audit log.",
     ),
-    OidcFailure.SESSION_OVER: FailurePage(400, "Your session has expired", "Sign in again."),
-    OidcFailure.OTHER_PERSON: FailurePage(
+    oidc_users.OidcFailure.SESSION_OVER: FailurePage(
+        400, "Your session has expired", "Sign in again."
+    ),
+    oidc_users.OidcFailure.OTHER_PERSON: FailurePage(
         403,
         "You signed in with a different account",
         "Confirm your identity with the account that started this session. "
         "Nothing was changed, and you are still signed in.",
     ),
-    OidcFailure.NOT_REAUTHENTICATED: FailurePage(
+    oidc_users.OidcFailure.NOT_REAUTHENTICATED: FailurePage(
         403,
         "Your identity was not confirmed",
         "The identity provider did not ask you to sign in again. Sign out of the identity "
         "provider and try again, or confirm with a sign-in link.",
     ),
-    OidcFailure.NO_AUTH_TIME: FailurePage(
+    oidc_users.OidcFailure.NO_AUTH_TIME: FailurePage(
         403,
         "Your identity was not confirmed",
         "The identity provider did not say when you last signed in. Confirm with a sign-in link, "

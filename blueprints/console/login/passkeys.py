@@ -12,27 +12,11 @@ from blueprints.console.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.filters import describe_browser
 from blueprints.console.forms import field_errors
 from blueprints.console.guard import login_required, require_sudo
+from blueprints.console.login import passkey_forms
 from blueprints.console.login.account import render_account
-from blueprints.console.login.passkey_forms import (
-    FAILURE_MESSAGES,
-    read_response,
-    require_relying_party,
-)
-from blueprints.console.responses import (
-    NEXT_FIELD,
-    json_response,
-    redirect,
-    render,
-    safe_next_url,
-)
+from blueprints.console.responses import NEXT_FIELD, json_response, redirect, render, safe_next_url
 from blueprints.console.user import current_user
-from restante.auth.login.passkeys import (
-    MAX_NAME_LENGTH,
-    MAX_PASSKEYS,
-    list_passkeys,
-    remove_passkey,
-    rename_passkey,
-)
+from restante.auth.login import passkeys
 from restante.auth.login.relying_party import PasskeyFailure
 from restante.errors import ValidationFailed
 from restante.permissions.roles import SudoRequired
@@ -55,7 +39,10 @@ def new(session: Session) -> Response | SudoRequired:
 @login_required(changes=())
 def start_registration(session: Session) -> Response | SudoRequired:
     """Return the options with which the browser creates a passkey."""
-    party, cookie = require_relying_party(), read_cookie(request, SESSION_COOKIE) or ""
+    party, cookie = (
+        passkey_forms.require_relying_party(),
+        read_cookie(request, SESSION_COOKIE) or "",
+    )
     if not current_user.in_sudo_mode:
         return require_sudo(session)
     return json_response(party.start_registration(session, current_user.operator, cookie))
@@ -66,17 +53,17 @@ def start_registration(session: Session) -> Response | SudoRequired:
 def create(session: Session) -> Response:
     """Verify and store the passkey that the browser created."""
     try:
-        failure = require_relying_party().register(
+        failure = passkey_forms.require_relying_party().register(
             session,
             current_user,
-            read_response(SESSION_COOKIE),
+            passkey_forms.read_response(SESSION_COOKIE),
             name=request.form.get("name", "").strip() or _suggest_name(),
             audit=current_user.origin,
         )
     except ValidationFailed as error:
         return _render_form(session, status=422, error=_describe_invalid_name(error))
     if failure is not None:
-        return _render_form(session, status=422, error=FAILURE_MESSAGES[failure])
+        return _render_form(session, status=422, error=passkey_forms.FAILURE_MESSAGES[failure])
     return redirect(_next_url())
 
 
@@ -86,7 +73,9 @@ def rename(session: Session, passkey_id: str) -> Response:
     """Rename a passkey."""
     name = request.form.get("name", "")
     try:
-        rename_passkey(session, current_user.operator, passkey_id, name, audit=current_user.origin)
+        passkeys.rename_passkey(
+            session, current_user.operator, passkey_id, name, audit=current_user.origin
+        )
     except ValidationFailed as error:
         return render_account(
             session, status=422, renaming=passkey_id, error=_describe_invalid_name(error)
@@ -98,22 +87,22 @@ def rename(session: Session, passkey_id: str) -> Response:
 @login_required(sudo_label="Remove passkey")
 def remove(session: Session, passkey_id: str) -> Response:
     """Remove a passkey. This needs sudo mode, so that a stolen session cannot lock its owner out."""
-    remove_passkey(session, current_user.operator, passkey_id, audit=current_user.origin)
+    passkeys.remove_passkey(session, current_user.operator, passkey_id, audit=current_user.origin)
     return redirect(url_for("console.account.index"))
 
 
 def _render_form(session: Session, *, status: int = 200, error: str | None = None) -> Response:
-    count = len(list_passkeys(session, current_user.operator))
-    is_full = count >= MAX_PASSKEYS
+    count = len(passkeys.list_passkeys(session, current_user.operator))
+    is_full = count >= passkeys.MAX_PASSKEYS
     return render(
         "login/passkey_new.html",
         status,
         is_first=count == 0,
         is_full=is_full,
         name=request.form.get("name", _suggest_name()),
-        max_name_length=MAX_NAME_LENGTH,
+        max_name_length=passkeys.MAX_NAME_LENGTH,
         next_url=_next_url(),
-        error=FAILURE_MESSAGES[PasskeyFailure.TOO_MANY] if is_full else error,
+        error=passkey_forms.FAILURE_MESSAGES[PasskeyFailure.TOO_MANY] if is_full else error,
     )
 
 
@@ -122,7 +111,7 @@ def _describe_invalid_name(error: ValidationFailed) -> str:
 
 
 def _suggest_name() -> str:
-    return describe_browser(request.headers.get("User-Agent"))[:MAX_NAME_LENGTH]
+    return describe_browser(request.headers.get("User-Agent"))[: passkeys.MAX_NAME_LENGTH]
 
 
 def _next_url() -> str:

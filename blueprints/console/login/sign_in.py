@@ -5,6 +5,7 @@ from __future__ import annotations
 from flask import Blueprint, Response, request, url_for
 
 from blueprints.api.auth import public, requires
+from blueprints.console import responses
 from blueprints.console.cookies import (
     NEXT_COOKIE,
     SESSION_COOKIE,
@@ -15,30 +16,10 @@ from blueprints.console.cookies import (
     set_cookie,
 )
 from blueprints.console.guard import check_public_request, login_required
-from blueprints.console.login.passkey_forms import (
-    FAILURE_MESSAGES,
-    read_response,
-    require_relying_party,
-    url_after_link,
-)
+from blueprints.console.login import passkey_forms
 from blueprints.console.login.sudo import parse_draft_url
-from blueprints.console.responses import (
-    NEXT_COOKIE_LIFETIME,
-    NEXT_FIELD,
-    json_response,
-    redirect,
-    render,
-    safe_next_url,
-    url_after_sign_in,
-)
 from blueprints.console.user import anonymous_origin, current_user
-from restante.auth.login.links import (
-    LinkRejected,
-    LinkRejectionReason,
-    inspect_link,
-    is_recovery_link,
-    sign_in_by_link,
-)
+from restante.auth.login import links
 from restante.auth.login.oidc_users import list_other_operators, switch_to_operator
 from restante.auth.login.relying_party import PasskeyFailure
 from restante.auth.login.sessions import end_session, resume_session
@@ -47,7 +28,7 @@ from restante_server.extensions import app_state, run_in_db_session
 
 blueprint = Blueprint("sign_in", __name__)
 
-_GONE = {LinkRejectionReason.SPENT, LinkRejectionReason.EXPIRED}
+_GONE = {links.LinkRejectionReason.SPENT, links.LinkRejectionReason.EXPIRED}
 
 
 @blueprint.get("/sign-in")
@@ -64,9 +45,9 @@ def start_passkey() -> Response:
     """Return the options with which the browser asks for any of its passkeys for this server."""
     visitor = read_cookie(request, VISITOR_COOKIE)
     check_public_request(visitor)
-    party = require_relying_party()
+    party = passkey_forms.require_relying_party()
     options = run_in_db_session(lambda s: party.start_authentication(s, None, visitor or ""))
-    return json_response(options)
+    return responses.json_response(options)
 
 
 @blueprint.post("/sign-in")
@@ -74,7 +55,10 @@ def start_passkey() -> Response:
 def create_with_passkey() -> Response:
     """Verify a passkey and start a session for its operator."""
     check_public_request(read_cookie(request, VISITOR_COOKIE))
-    party, response = require_relying_party(), read_response(VISITOR_COOKIE)
+    party, response = (
+        passkey_forms.require_relying_party(),
+        passkey_forms.read_response(VISITOR_COOKIE),
+    )
     origin, old_token = anonymous_origin(), read_cookie(request, SESSION_COOKIE)
     user_agent = request.headers.get("User-Agent")
     result = run_in_db_session(
@@ -83,16 +67,19 @@ def create_with_passkey() -> Response:
         )
     )
     if isinstance(result, PasskeyFailure):
-        return _render_options(status=403, error=FAILURE_MESSAGES[result])
-    return _enter(result, url_after_sign_in())
+        return _render_options(status=403, error=passkey_forms.FAILURE_MESSAGES[result])
+    return _enter(result, responses.url_after_sign_in())
 
 
 def _render_options(*, status: int = 200, error: str | None = None) -> Response:
     state, visitor = app_state(), None
-    flow, next_url = state.oidc_flow, safe_next_url(request.values.get(NEXT_FIELD))
+    flow, next_url = (
+        state.oidc_flow,
+        responses.safe_next_url(request.values.get(responses.NEXT_FIELD)),
+    )
     if flow is not None or state.relying_party is not None:
         visitor = read_cookie(request, VISITOR_COOKIE) or new_visitor_token()
-    response = render(
+    response = responses.render(
         "login/sign_in.html",
         status,
         visitor=visitor,
@@ -102,13 +89,13 @@ def _render_options(*, status: int = 200, error: str | None = None) -> Response:
         error=error,
     )
     if next_url is not None:
-        set_cookie(response, NEXT_COOKIE, next_url, max_age=NEXT_COOKIE_LIFETIME)
+        set_cookie(response, NEXT_COOKIE, next_url, max_age=responses.NEXT_COOKIE_LIFETIME)
     return response
 
 
 def _enter(token: str, next_url: str) -> Response:
     """Redirect with the new session's cookie, and delete the cookies of the sign-in."""
-    response = redirect(next_url)
+    response = responses.redirect(next_url)
     set_cookie(response, SESSION_COOKIE, token)
     delete_cookie(response, VISITOR_COOKIE)
     delete_cookie(response, NEXT_COOKIE)
@@ -122,14 +109,14 @@ def confirm(secret: str) -> Response:
     check_public_request(None)
 
     def render_link(session: Session) -> Response:
-        operator = inspect_link(session, secret)
-        if isinstance(operator, LinkRejected):
+        operator = links.inspect_link(session, secret)
+        if isinstance(operator, links.LinkRejected):
             return _render_invalid_link(operator)
         visitor = read_cookie(request, VISITOR_COOKIE) or new_visitor_token()
-        return render(
+        return responses.render(
             "login/link_confirm.html",
             operator=operator,
-            is_recovery=is_recovery_link(session, secret),
+            is_recovery=links.is_recovery_link(session, secret),
             visitor=visitor,
         )
 
@@ -145,14 +132,18 @@ def create(secret: str) -> Response:
     user_agent = request.headers.get("User-Agent")
 
     def use_link(session: Session) -> Response:
-        token = sign_in_by_link(
+        token = links.sign_in_by_link(
             session, secret, audit=origin, user_agent=user_agent, replaces=old_token
         )
-        if isinstance(token, LinkRejected):
+        if isinstance(token, links.LinkRejected):
             return _render_invalid_link(token)
-        login, next_url = resume_session(session, token, extend=False), url_after_sign_in()
+        login, next_url = (
+            resume_session(session, token, extend=False),
+            responses.url_after_sign_in(),
+        )
         return _enter(
-            token, url_after_link(session, login.operator, next_url) if login else next_url
+            token,
+            passkey_forms.url_after_link(session, login.operator, next_url) if login else next_url,
         )
 
     return run_in_db_session(use_link)
@@ -163,7 +154,7 @@ def create(secret: str) -> Response:
 def sign_out(session: Session) -> Response:
     """End the session on the server and delete its cookie."""
     end_session(session, read_cookie(request, SESSION_COOKIE) or "", audit=current_user.origin)
-    response = redirect(url_for(".signed_out"))
+    response = responses.redirect(url_for(".signed_out"))
     response.headers["Clear-Site-Data"] = '"cache"'
     delete_cookie(response, SESSION_COOKIE)
     return response
@@ -175,19 +166,19 @@ def signed_out() -> Response:
     """Confirm the sign-out, and link to the identity provider's sign-out page if it has one."""
     check_public_request(None)
     flow = app_state().oidc_flow
-    return render(
+    return responses.render(
         "login/signed_out.html",
         provider=flow and flow.name,
         provider_sign_out_url=flow and flow.sign_out_url,
     )
 
 
-def _render_invalid_link(failure: LinkRejected) -> Response:
-    if failure.reason is LinkRejectionReason.NEEDS_PROVIDER:
-        return redirect(url_for(".index"))
-    if failure.reason is LinkRejectionReason.DISABLED:
-        return render("login/link_error.html", 403, reason=failure.reason)
-    return render(
+def _render_invalid_link(failure: links.LinkRejected) -> Response:
+    if failure.reason is links.LinkRejectionReason.NEEDS_PROVIDER:
+        return responses.redirect(url_for(".index"))
+    if failure.reason is links.LinkRejectionReason.DISABLED:
+        return responses.render("login/link_error.html", 403, reason=failure.reason)
+    return responses.render(
         "login/link_error.html", 410 if failure.reason in _GONE else 404, reason=failure.reason
     )
 
@@ -196,10 +187,10 @@ def _render_invalid_link(failure: LinkRejected) -> Response:
 @login_required()
 def choose_tenant(session: Session) -> Response:
     """List the tenants in which the signed-in person is an operator."""
-    return render(
+    return responses.render(
         "login/select_tenant.html",
         others=list_other_operators(session, current_user),
-        next_url=url_after_sign_in(),
+        next_url=responses.url_after_sign_in(),
     )
 
 
@@ -210,7 +201,7 @@ def switch_tenant(session: Session) -> Response:
     token = switch_to_operator(
         session, current_user, request.form.get("operator", ""), audit=current_user.origin
     )
-    response = redirect(url_after_sign_in())
+    response = responses.redirect(responses.url_after_sign_in())
     set_cookie(response, SESSION_COOKIE, token)
     delete_cookie(response, NEXT_COOKIE)
     return response

@@ -5,6 +5,7 @@ from __future__ import annotations
 from flask import Blueprint, Response, request, url_for
 
 from blueprints.api.auth import requires, signed_in
+from blueprints.console import responses
 from blueprints.console.cookies import SESSION_COOKIE, VISITOR_COOKIE, read_cookie, set_cookie
 from blueprints.console.guard import check_public_request, find_sudo_form, login_required
 from blueprints.console.login.oidc import redirect_to_provider
@@ -14,17 +15,6 @@ from blueprints.console.login.passkey_forms import (
     read_response,
     require_relying_party,
     url_after_link,
-)
-from blueprints.console.responses import (
-    NEXT_FIELD,
-    home_url,
-    json_response,
-    redirect,
-    referring_page,
-    render,
-    requested_url,
-    safe_next_url,
-    url_with_next,
 )
 from blueprints.console.user import current_user
 from restante.auth.login.drafts import read_draft
@@ -55,8 +45,14 @@ EDITABLE_FIELDS = {
 def new(session: Session) -> Response:
     """Ask the operator to re-authenticate, with a passkey, the identity provider or a link."""
     method = _choose_method(session)
-    if method is LoginMethod.PASSKEY and current_user.in_sudo_mode and NEXT_FIELD in request.args:
-        return redirect(_next_url())  # For example, the operator has just signed in on this page.
+    if (
+        method is LoginMethod.PASSKEY
+        and current_user.in_sudo_mode
+        and responses.NEXT_FIELD in request.args
+    ):
+        return responses.redirect(
+            _next_url()
+        )  # For example, the operator has just signed in on this page.
     return _render_form(session, method)
 
 
@@ -76,7 +72,9 @@ def create(session: Session) -> Response:
 def start_passkey(session: Session) -> Response:
     """Return the options with which the browser asks for one of the operator's passkeys."""
     party, cookie = require_relying_party(), read_cookie(request, SESSION_COOKIE) or ""
-    return json_response(party.start_authentication(session, current_user.operator, cookie))
+    return responses.json_response(
+        party.start_authentication(session, current_user.operator, cookie)
+    )
 
 
 @blueprint.post("/sign-in/again/passkey")
@@ -98,7 +96,7 @@ def start_oidc() -> Response:
     flow, token = app_state().oidc_flow, read_cookie(request, SESSION_COOKIE)
     check_public_request(token)
     if flow is None or token is None:
-        return redirect(url_for(".new"))
+        return responses.redirect(url_for(".new"))
     visitor = read_cookie(request, VISITOR_COOKIE)
     return redirect_to_provider(flow, visitor, next_url=_next_url(), reauthenticate=True)
 
@@ -111,25 +109,25 @@ def show_draft(session: Session, draft_id: str) -> Response:
     form = None if draft is None else find_sudo_form(draft.action)
     if draft is None or form is None:
         raise NotFound
-    return render(
+    return responses.render(
         "login/resume_form.html",
         action_label=form.label,
         action=draft.action if form.resume is None else url_for(form.resume),
         fields=draft.fields,
         editable_fields=EDITABLE_FIELDS,
-        back_url=draft.return_path or home_url(),
+        back_url=draft.return_path or responses.home_url(),
     )
 
 
 def sudo_url(draft_id: str | None = None) -> str:
     """Return the URL for re-authentication, which then leads to the draft or the current page."""
     if draft_id is not None:
-        next_url = safe_next_url(url_for("console.sudo.show_draft", draft_id=draft_id))
+        next_url = responses.safe_next_url(url_for("console.sudo.show_draft", draft_id=draft_id))
     elif request.method == "GET":
-        next_url = safe_next_url(requested_url())
+        next_url = responses.safe_next_url(responses.requested_url())
     else:
-        next_url = referring_page() or safe_next_url(request.path)
-    return url_with_next("console.sudo.new", next_url)
+        next_url = responses.referring_page() or responses.safe_next_url(request.path)
+    return responses.url_with_next("console.sudo.new", next_url)
 
 
 def parse_draft_url(url: str) -> str | None:
@@ -154,7 +152,7 @@ def _render_form(session: Session, method: LoginMethod, *, error: str | None = N
     draft_id = parse_draft_url(next_url)
     draft = None if draft_id is None else read_draft(session, current_user, draft_id)
     form = None if draft is None else find_sudo_form(draft.action)
-    return render(
+    return responses.render(
         "login/sudo.html",
         200 if error is None else 403,
         method=method,
@@ -170,17 +168,17 @@ def _render_form(session: Session, method: LoginMethod, *, error: str | None = N
 
 def _find_cancel_url(next_url: str) -> str:
     """Return the page that led here. Without one, return the next page, unless it is a saved form."""
-    previous = referring_page()
+    previous = responses.referring_page()
     if previous is not None and not previous.startswith(url_for("console.sudo.new")):
         return previous
-    return next_url if parse_draft_url(next_url) is None else home_url()
+    return next_url if parse_draft_url(next_url) is None else responses.home_url()
 
 
 def _continue(token: str, next_url: str) -> Response:
-    response = redirect(next_url)
+    response = responses.redirect(next_url)
     set_cookie(response, SESSION_COOKIE, token)
     return response
 
 
 def _next_url() -> str:
-    return safe_next_url(request.values.get(NEXT_FIELD)) or home_url()
+    return responses.safe_next_url(request.values.get(responses.NEXT_FIELD)) or responses.home_url()

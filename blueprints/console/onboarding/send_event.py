@@ -20,17 +20,10 @@ from blueprints.console.lookups import load_live_agent, load_slugs
 from blueprints.console.quarantine.amend import validate_json
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
+from restante import errors
 from restante.accounts.clients import Client, list_clients, read_client
 from restante.accounts.grants import list_granted_projects
 from restante.accounts.names import MAX_NAME_LENGTH, resolve_agent_id
-from restante.errors import (
-    InboxFull,
-    NotFound,
-    QuotaExceeded,
-    RecipientRefused,
-    RestanteError,
-    ValidationFailed,
-)
 from restante.inbox.publishing.operators import publish_as_operator
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
@@ -85,15 +78,15 @@ class EventForm(EditForm):
         if problem := validate_json(field.text, max_bytes=app_state().settings.payload_limit_bytes):
             raise ValidationError(problem)
 
-    def describe_error(self, error: RestanteError) -> FormError:
+    def describe_error(self, error: errors.RestanteError) -> FormError:
         match error:
-            case ValidationFailed():
+            case errors.ValidationFailed():
                 return FormError(errors=dict(map(_describe_problem, error.members["errors"])))
-            case RecipientRefused():
+            case errors.RecipientRefused():
                 return FormError(errors={"project": REFUSED})
-            case InboxFull():
+            case errors.InboxFull():
                 return FormError(errors={"recipient": INBOX_FULL}, status=429)
-            case QuotaExceeded():
+            case errors.QuotaExceeded():
                 return FormError(errors={"recipient": error.detail}, status=429)
         raise error
 
@@ -129,7 +122,7 @@ def _find_recipient(session: Session, address: str) -> Client | None:
     agent_id = encode_id(Prefix.AGENT, resolve_agent_id(session, admin.tenant_id, address))
     try:
         return load_live_agent(session, agent_id)
-    except NotFound:
+    except errors.NotFound:
         return None
 
 

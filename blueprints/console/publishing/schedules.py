@@ -14,15 +14,8 @@ from blueprints.console.user import current_user
 from restante.accounts.redaction import RedactedJson
 from restante.permissions.roles import Permission
 from restante.reporting.schedules import read_schedule_payload
+from restante.schedules import manage
 from restante.schedules.cron import explain_expression, load_zone
-from restante.schedules.manage import (
-    delete_schedule,
-    get_schedule,
-    list_schedules,
-    load_publication,
-    pause_schedule,
-    resume_schedule,
-)
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
 
@@ -37,7 +30,7 @@ OCCURRENCES_SHOWN = 5
 def index(session: Session) -> Response:
     """List one page of schedules, oldest first."""
     admin = current_user.admin
-    schedules, token = list_schedules(
+    schedules, token = manage.list_schedules(
         session, admin, limit=PAGE_SIZE, token=request.args.get("page")
     )
     return render_page(
@@ -69,7 +62,7 @@ def show_payload(session: Session, schedule_id: str) -> Response:
 @permission_required(Permission.SCHEDULES_MANAGE)
 def pause(session: Session, schedule_id: str) -> Response:
     """Pause the schedule."""
-    pause_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))
+    manage.pause_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))
     return redirect(url_for(".show", schedule_id=schedule_id))
 
 
@@ -77,7 +70,7 @@ def pause(session: Session, schedule_id: str) -> Response:
 @permission_required(Permission.SCHEDULES_MANAGE)
 def resume(session: Session, schedule_id: str) -> Response:
     """Resume the schedule at its next occurrence."""
-    resume_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))
+    manage.resume_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))
     return redirect(url_for(".show", schedule_id=schedule_id))
 
 
@@ -85,7 +78,7 @@ def resume(session: Session, schedule_id: str) -> Response:
 @permission_required(Permission.SCHEDULES_MANAGE)
 def delete(session: Session, schedule_id: str) -> Response:
     """Delete the schedule. The events that it published are kept."""
-    delete_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))
+    manage.delete_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))
     return redirect(url_for(".index"))
 
 
@@ -97,8 +90,8 @@ def _render_schedule(
     session: Session, schedule_id: str, *, payload: RedactedJson | None = None
 ) -> Response:
     admin = current_user.admin
-    schedule = get_schedule(session, admin, _decode(schedule_id))
-    publication = load_publication(session, schedule)
+    schedule = manage.get_schedule(session, admin, _decode(schedule_id))
+    publication = manage.load_publication(session, schedule)
     recipients = [encode_id(Prefix.AGENT, raw_id) for raw_id in publication.recipients]
     return render_page(
         "publishing/schedule.html",

@@ -26,17 +26,8 @@ from restante.inbox.publishing.recipients import load_recipients
 from restante.permissions.roles import Permission
 from restante.reporting.sources import REFUSAL_WINDOW
 from restante.session import Session
+from restante.sources import manage
 from restante.sources.counts import REFUSALS
-from restante.sources.manage import (
-    MAX_RECIPIENTS,
-    Source,
-    create_source,
-    delete_source,
-    describe_refused_recipients,
-    get_source,
-    list_sources,
-    update_source,
-)
 from restante.sources.schemes import Scheme
 from restante_server.extensions import app_state, db
 
@@ -60,7 +51,9 @@ class RecipientsField(ListField):
 
     def parse(self, text: str) -> list[str]:
         lines = [line.strip() for line in text.splitlines()]
-        unclear = [line for line in lines if "," in line and line.isprintable()][:MAX_RECIPIENTS]
+        unclear = [line for line in lines if "," in line and line.isprintable()][
+            : manage.MAX_RECIPIENTS
+        ]
         tenant_id, split = current_user.admin.tenant_id, super().parse
         names = {line for line in unclear if find_agent_id_by_name(db.session(), tenant_id, line)}
         return [item for line in lines for item in ([line] if line in names else split(line))]
@@ -79,7 +72,7 @@ class SourceForm(EditForm):
 
     def describe_error(self, error: RestanteError) -> FormError:
         if isinstance(error, RecipientRefused):
-            return FormError(errors={"recipients": describe_refused_recipients(error)})
+            return FormError(errors={"recipients": manage.describe_refused_recipients(error)})
         return super().describe_error(error)
 
 
@@ -98,7 +91,7 @@ class NewSourceForm(SourceForm):
 @permission_required(Permission.SOURCES_READ)
 def index(session: Session) -> Response:
     """List one page of sources with their health, sorted by name."""
-    sources, token = list_sources(
+    sources, token = manage.list_sources(
         session, current_user.admin, limit=PAGE_SIZE, token=request.args.get("page")
     )
     return render_page(
@@ -128,7 +121,9 @@ def new(session: Session) -> Response:
 def create(session: Session) -> Response:
     """Create a source without a secret, and redirect to its set-up steps."""
     form, secrets = NewSourceForm(), app_state().source_secrets
-    source = form.create(partial(create_source, session, current_user.admin, secrets, secret=None))
+    source = form.create(
+        partial(manage.create_source, session, current_user.admin, secrets, secret=None)
+    )
     if source is None:
         return _render_form(session, form)
     return redirect(url_for(".show", source_id=source.public_id))
@@ -138,7 +133,7 @@ def create(session: Session) -> Response:
 @permission_required(Permission.SOURCES_READ)
 def show(session: Session, source_id: str) -> Response:
     """Show a source's URL, set-up steps, delivery counts and settings."""
-    source = get_source(session, current_user.admin, source_id)
+    source = manage.get_source(session, current_user.admin, source_id)
     agents = load_recipients(session, source.tenant_id, source.recipients, [source.project])
     return render_page(
         "publishing/source.html",
@@ -161,7 +156,7 @@ def show(session: Session, source_id: str) -> Response:
 @permission_required(Permission.SOURCES_WRITE)
 def edit(session: Session, source_id: str) -> Response:
     """Show the form for a source's settings."""
-    source = get_source(session, current_user.admin, source_id)
+    source = manage.get_source(session, current_user.admin, source_id)
     return _render_form(session, _load_form(session, source), source)
 
 
@@ -176,9 +171,11 @@ def edit(session: Session, source_id: str) -> Response:
 def update(session: Session, source_id: str) -> Response:
     """Save the edited settings, unless someone else has changed one of them in the meantime."""
     admin, secrets = current_user.admin, app_state().source_secrets
-    source = get_source(session, admin, source_id, locked=True)
+    source = manage.get_source(session, admin, source_id, locked=True)
     form = _load_form(session, source)
-    if form.save(lambda changes: update_source(session, admin, secrets, source_id, **changes)):
+    if form.save(
+        lambda changes: manage.update_source(session, admin, secrets, source_id, **changes)
+    ):
         return redirect(url_for(".show", source_id=source_id))
     return _render_form(session, form, source)
 
@@ -187,7 +184,7 @@ def update(session: Session, source_id: str) -> Response:
 @permission_required(Permission.SOURCES_WRITE)
 def confirm_delete(session: Session, source_id: str) -> Response:
     """Explain what deleting the source does, and ask for confirmation."""
-    source = get_source(session, current_user.admin, source_id)
+    source = manage.get_source(session, current_user.admin, source_id)
     return render_page("publishing/source_delete.html", session, source=source)
 
 
@@ -195,17 +192,19 @@ def confirm_delete(session: Session, source_id: str) -> Response:
 @permission_required(Permission.SOURCES_WRITE, sudo_label="Delete source", changes=Affects.SOURCES)
 def delete(session: Session, source_id: str) -> Response:
     """Delete the source. Its events are kept."""
-    delete_source(session, current_user.admin, source_id)
+    manage.delete_source(session, current_user.admin, source_id)
     return redirect(url_for(".index"))
 
 
-def _load_form(session: Session, source: Source) -> SourceForm:
+def _load_form(session: Session, source: manage.Source) -> SourceForm:
     """Return the form for a source, with its recipients by name."""
     names = load_names(session, source.recipients)
     return SourceForm(source, recipients=[names.get(id_, id_) for id_ in source.recipients])
 
 
-def _render_form(session: Session, form: SourceForm, source: Source | None = None) -> Response:
+def _render_form(
+    session: Session, form: SourceForm, source: manage.Source | None = None
+) -> Response:
     """Render the form that edits `source`, or that creates a source if it is None."""
     return render_page(
         "publishing/source_form.html",

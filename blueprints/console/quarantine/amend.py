@@ -13,35 +13,16 @@ from flask import Response, request
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
+from blueprints.console import forms
 from blueprints.console.drafts import load_triage_form
-from blueprints.console.forms import (
-    MAX_REASON_LENGTH,
-    FormError,
-    check_reason,
-    parse_count,
-    previous_result,
-    read_reason,
-)
 from blueprints.console.guard import deny, permission_required
 from blueprints.console.json_format import MAX_DISPLAY_BYTES, format_json, with_redaction_labels
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
+from blueprints.console.quarantine import redrive
 from blueprints.console.quarantine.filter import parse_selection
 from blueprints.console.quarantine.jobs import redirect_to_job, start_job_once
 from blueprints.console.quarantine.line_diff import diff_lines
-from blueprints.console.quarantine.redrive import (
-    INVALID_PACE,
-    INVALID_REASON,
-    PACE_SECONDS,
-    SELECTION_CHANGED,
-    describe_dry_run,
-    load_selection,
-    read_saved_error,
-    redirect_to_form,
-    redirect_with_error,
-    render_no_matches,
-    switch_action,
-)
 from blueprints.console.user import current_user
 from restante.accounts.operators import Administrator
 from restante.errors import NotFound, RestanteError, ValidationFailed
@@ -74,8 +55,8 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
     event = inspect_event(session, admin, raw_id)
     step, edited = request.form.get("step"), request.form.get("payload", "")
     edited = edited.replace("\r\n", "\n")
-    reason = read_reason()
-    if step == "go" and (job_id := previous_result(session)) is not None:
+    reason = forms.read_reason()
+    if step == "go" and (job_id := forms.previous_result(session)) is not None:
         return redirect_to_job(job_id)
     quarantined = event.status is Status.QUARANTINED and event.superseded_by is None
     if event.assigned or not quarantined:
@@ -98,8 +79,8 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
     else:
         error = validate_json(edited, max_bytes=app_state().settings.payload_limit_bytes)
         diff = diff_lines(original, edited) if error is None else None
-        if error is None and step == "go" and check_reason():
-            error = f"Enter a reason of up to {MAX_REASON_LENGTH:,} characters."
+        if error is None and step == "go" and forms.check_reason():
+            error = f"Enter a reason of up to {forms.MAX_REASON_LENGTH:,} characters."
         elif error is None and step == "go" and needs_force and not order.force:
             error = "This event might run twice or in the wrong order. Select “Amend anyway” to continue."
     if step == "go" and error is None:
@@ -113,7 +94,7 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
         event=event,
         json_text=edited,
         reason=reason,
-        error=FormError(error) if error else None,
+        error=forms.FormError(error) if error else None,
         needs_force=needs_force,
         force=order.force,
         checked=step in ("check", "go"),
@@ -158,15 +139,15 @@ def confirm_bulk(session: Session) -> Response:
     checked = "checked" in draft
     text, force = _patch_text(draft), _is_forced(draft)
     problem = _validate_patch(text) if checked else None
-    error = FormError(problem, "patch") if problem else None
+    error = forms.FormError(problem, "patch") if problem else None
     if checked and error is None:
         try:
             check_may_write(session, admin, text.encode())
         except PermissionDenied as denied:
-            error = FormError(deny(session, denied).detail, "patch", status=403)
+            error = forms.FormError(deny(session, denied).detail, "patch", status=403)
     checked = checked and error is None
     patch = text.encode() if checked else None
-    selection = load_selection(session, draft)
+    selection = redrive.load_selection(session, draft)
     order = TriageRequest(
         action=TriageAction.PATCH,
         chosen=selection.target,
@@ -178,16 +159,16 @@ def confirm_bulk(session: Session) -> Response:
     try:
         dry_run = jobs.preview_job(session, admin, order)
     except ValidationFailed:
-        return render_no_matches(session, "amend", status=404)
+        return redrive.render_no_matches(session, "amend", status=404)
     if not dry_run.matched:
         status = 404 if "cause" in selection.fields else 200
         if error is not None and error.status == 403:
             status = 403
-        return render_no_matches(session, "amend", status=status, selected=selection.fields)
+        return redrive.render_no_matches(session, "amend", status=status, selected=selection.fields)
     return render_page(
         "quarantine/amend_bulk.html",
         session,
-        **describe_dry_run(session, selection, dry_run, draft),
+        **redrive.describe_dry_run(session, selection, dry_run, draft),
         json_text=text or EMPTY_PATCH,
         patch_hash=_hash_patch(draft),
         force=force,
@@ -197,7 +178,7 @@ def confirm_bulk(session: Session) -> Response:
         - (dry_run.removed or 0)
         - dry_run.total,
         checked=checked,
-        error=error or read_saved_error(draft),
+        error=error or redrive.read_saved_error(draft),
         fit=dry_run.fit,
         **(_preview_patch(session, dry_run, patch) if patch is not None else {}),
     )
@@ -211,49 +192,51 @@ def bulk(session: Session) -> Response:
     """Check the merge patch or start the job, depending on the field `step`."""
     form = request.form
     extra = {"checked": "yes"} if "seen" in form and form.get("to") == "amend" else {}
-    if (response := switch_action(session, **extra)) is not None:
+    if (response := redrive.switch_action(session, **extra)) is not None:
         return response
     return _start_patch_job(session) if form.get("step") == "go" else _redirect_to_preview(session)
 
 
 def _start_patch_job(session: Session) -> Response:
     form = request.form
-    if (job_id := previous_result(session)) is not None:
+    if (job_id := forms.previous_result(session)) is not None:
         return redirect_to_job(job_id)
-    reason, pace = read_reason(), form.get("way", "")
+    reason, pace = forms.read_reason(), form.get("way", "")
     error, field = "", ""
-    if check_reason():
-        error, field = INVALID_REASON, "why"
-    elif pace not in PACE_SECONDS:
-        error, field = INVALID_PACE, "way"
+    if forms.check_reason():
+        error, field = redrive.INVALID_REASON, "why"
+    elif pace not in redrive.PACE_SECONDS:
+        error, field = redrive.INVALID_PACE, "way"
     elif form.get("seen") != _hash_patch(form):
         error = PATCH_CHANGED
     if error or _validate_patch(_patch_text(form)) is not None:
-        return redirect_with_error(session, "amend", error, field, checked="yes")
-    expected = parse_count(form.get("total", ""))
+        return redrive.redirect_with_error(session, "amend", error, field, checked="yes")
+    expected = forms.parse_count(form.get("total", ""))
     order = TriageRequest(
         action=TriageAction.PATCH,
         chosen=parse_selection(session, form).target,
         merge_patch=_patch_text(form).encode(),
         reason=reason,
         force=_is_forced(form),
-        stagger_seconds=PACE_SECONDS[pace],
+        stagger_seconds=redrive.PACE_SECONDS[pace],
         canary=pace == "first",
         expected=-1 if expected is None else expected,
     )
     try:
         return start_job_once(session, order)
     except SelectionChanged:
-        return redirect_with_error(session, "amend", SELECTION_CHANGED, checked="yes")
+        return redrive.redirect_with_error(
+            session, "amend", redrive.SELECTION_CHANGED, checked="yes"
+        )
     except ValidationFailed:
-        return render_no_matches(session, "amend", status=404)
+        return redrive.render_no_matches(session, "amend", status=404)
     except PermissionDenied:  # The preview page shows and audits the denial.
         return _redirect_to_preview(session)
 
 
 def _redirect_to_preview(session: Session) -> Response:
     """Save the input and redirect to the dry run, so that the page can be reloaded."""
-    return redirect_to_form(session, "amend", {"checked": "yes"})
+    return redrive.redirect_to_form(session, "amend", {"checked": "yes"})
 
 
 def _preview_patch(session: Session, dry_run: TriageJob, patch: bytes) -> dict[str, Any]:

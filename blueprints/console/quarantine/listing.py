@@ -17,14 +17,7 @@ from blueprints.console.quarantine.filter import REASON_LABELS, TIME_RANGES, par
 from blueprints.console.user import current_user
 from restante.inbox.search_index import TermKind
 from restante.permissions.roles import Permission
-from restante.quarantine.causes import (
-    MAX_GROUPS,
-    SCAN_LIMIT,
-    FailureCause,
-    list_groups,
-    load_trends,
-    mark_variants,
-)
+from restante.quarantine import causes
 from restante.quarantine.jobs import QUARANTINE_ACTIONS, list_jobs
 from restante.quarantine.listing import COUNT_CAP, list_quarantined
 from restante.quarantine.progress import list_job_progress
@@ -55,19 +48,19 @@ def index(session: Session) -> Response:
     jobs, _ = list_jobs(session, admin, limit=1)
     jobs = [job for job in jobs if job.action in QUARANTINE_ACTIONS]
     running = list_job_progress(session, admin, selection.filter)
-    groups = list_groups(session, admin, selection.filter, cap=CAUSE_COUNT_CAP)
+    groups = causes.list_groups(session, admin, selection.filter, cap=CAUSE_COUNT_CAP)
     actor_ids = [progress.job.actor_id for progress in running] + [job.actor_id for job in jobs]
     return render_page(
         "quarantine/causes.html",
         session,
         selection=selection,
-        groups=mark_variants(session, admin, selection.filter, groups),
-        trends=load_trends(
+        groups=causes.mark_variants(session, admin, selection.filter, groups),
+        trends=causes.load_trends(
             session, admin, selection.filter, [group.failure_signature for group in groups]
         ),
         count_cap=CAUSE_COUNT_CAP,
-        scan_limit=SCAN_LIMIT,
-        max_causes=MAX_GROUPS,
+        scan_limit=causes.SCAN_LIMIT,
+        max_causes=causes.MAX_GROUPS,
         running=running,
         last_job=jobs[0] if jobs else None,
         names=load_names(session, [*actor_ids, *(group.recipient_id for group in groups)]),
@@ -97,7 +90,7 @@ def show_sample(session: Session, signature: str) -> Response:
 
 
 def _describe_cause(
-    session: Session, filters: FailureFilter, cause: FailureCause
+    session: Session, filters: FailureFilter, cause: causes.FailureCause
 ) -> dict[str, Any]:
     """Return the template variables for the top of a cause's page."""
     admin, signature = current_user.admin, cause.failure_signature
@@ -109,7 +102,7 @@ def _describe_cause(
             (read_inbox(session, admin, agent_id), count)
             for agent_id, count in breakdown.inboxes[:MAX_SHARES]
         ],
-        "trend": load_trends(session, admin, filters, [signature]).get(signature),
+        "trend": causes.load_trends(session, admin, filters, [signature]).get(signature),
         "sample_id": encode_id(Prefix.EVENT, cause.sample_id),
         "sample": read_content(session, admin, cause.sample_id)
         if request.method == "POST"
@@ -129,10 +122,10 @@ def _render_events(session: Session, *, cause: str | None) -> Response:
                 join_errors(selection.errors),
                 back_url=url_for("console.quarantine.show_cause", signature=cause),
             )
-        groups = list_groups(session, admin, selection.filter)
+        groups = causes.list_groups(session, admin, selection.filter)
         if not groups:  # A resolved cause looks the same as an unknown one.
             return render_page("quarantine/no_matches.html", session, status=404)
-        (group,) = mark_variants(session, admin, selection.filter, groups[:1])
+        (group,) = causes.mark_variants(session, admin, selection.filter, groups[:1])
         running = [
             progress
             for progress in list_job_progress(session, admin, selection.filter)

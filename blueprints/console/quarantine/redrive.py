@@ -10,29 +10,12 @@ from werkzeug.datastructures import MultiDict
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import Affects
-from blueprints.console.drafts import (
-    DRAFT_FIELD,
-    TRIAGE_FORMS,
-    load_triage_form,
-    save_triage_form,
-)
-from blueprints.console.forms import (
-    MAX_REASON_LENGTH,
-    FormError,
-    check_reason,
-    parse_count,
-    read_reason,
-)
+from blueprints.console import forms
+from blueprints.console.drafts import DRAFT_FIELD, TRIAGE_FORMS, load_triage_form, save_triage_form
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
-from blueprints.console.quarantine.filter import (
-    ALL_FIELD,
-    COUNTED_AT_FIELD,
-    QuarantineFilter,
-    check_query,
-    parse_selection,
-)
+from blueprints.console.quarantine import filter as quarantine_filter
 from blueprints.console.quarantine.jobs import start_job_once
 from blueprints.console.quarantine.listing import CAUSE_COUNT_CAP
 from blueprints.console.responses import redirect
@@ -58,7 +41,9 @@ SELECTION_CHANGED = (
     "The matching events changed after the dry run, so the job was not started. "
     "Review the new counts and submit again."
 )
-INVALID_REASON = f"Enter a reason of up to {MAX_REASON_LENGTH:,} characters. Nothing was changed."
+INVALID_REASON = (
+    f"Enter a reason of up to {forms.MAX_REASON_LENGTH:,} characters. Nothing was changed."
+)
 INVALID_PACE = "Select a rate. Nothing was changed."
 PACE_SECONDS = {"first": 0.05, "spread": 0.05, "slow": 1.0, "now": 0.0}
 """Seconds between events. `first` sends one event as a canary, and the rest once it completes."""
@@ -123,13 +108,15 @@ def render_no_matches(
     session: Session, action: str, *, status: int, selected: Collection[str] = ()
 ) -> Response:
     """Show that no selected event is in quarantine. `selected` names the selection's fields."""
-    everything = ALL_FIELD in selected
+    everything = quarantine_filter.ALL_FIELD in selected
     return render_page(
         "quarantine/no_matches.html", session, status=status, action=action, everything=everything
     )
 
 
-def load_selection(session: Session, draft: MultiDict[str, str]) -> QuarantineFilter:
+def load_selection(
+    session: Session, draft: MultiDict[str, str]
+) -> quarantine_filter.QuarantineFilter:
     """Return the selection from the URL or else from the draft, fixed to the time of its dry run.
 
     Raises:
@@ -137,8 +124,8 @@ def load_selection(session: Session, draft: MultiDict[str, str]) -> QuarantineFi
 
     """
     args = request.args
-    check_query(args)
-    selection = parse_selection(
+    quarantine_filter.check_query(args)
+    selection = quarantine_filter.parse_selection(
         session, args if any(name != DRAFT_FIELD for name in args) else draft
     )
     return selection if selection.counted_at else selection.as_of(database_now(session))
@@ -151,10 +138,10 @@ def redirect_to_form(
 
     With `recount`, the form also selects the events that were quarantined after the dry run.
     """
-    selection = parse_selection(session, request.form)
+    selection = quarantine_filter.parse_selection(session, request.form)
     overrides = {DRAFT_FIELD: save_triage_form(session, **extra)}
     if recount:
-        overrides[COUNTED_AT_FIELD] = ""
+        overrides[quarantine_filter.COUNTED_AT_FIELD] = ""
     return redirect(url_for(TRIAGE_FORMS[action]) + selection.query(**overrides))
 
 
@@ -166,13 +153,16 @@ def redirect_with_error(
     return redirect_to_form(session, action, saved, recount=error == SELECTION_CHANGED)
 
 
-def read_saved_error(draft: MultiDict[str, str]) -> FormError:
+def read_saved_error(draft: MultiDict[str, str]) -> forms.FormError:
     """Return the error that `redirect_with_error` saved. It has no message if there was none."""
-    return FormError(draft.get("fault"), draft.get("field"), status=200)
+    return forms.FormError(draft.get("fault"), draft.get("field"), status=200)
 
 
 def describe_dry_run(
-    session: Session, selection: QuarantineFilter, dry_run: TriageJob, draft: MultiDict[str, str]
+    session: Session,
+    selection: quarantine_filter.QuarantineFilter,
+    dry_run: TriageJob,
+    draft: MultiDict[str, str],
 ) -> dict[str, Any]:
     """Return the template variables for a dry run: its events, running jobs and saved input."""
     admin = current_user.admin
@@ -194,7 +184,7 @@ def describe_dry_run(
     return {
         "selection": selection,
         "dry_run": dry_run,
-        "reason": draft.get("why", "")[:MAX_REASON_LENGTH],
+        "reason": draft.get("why", "")[: forms.MAX_REASON_LENGTH],
         "pace": draft["way"] if draft.get("way") in PACE_SECONDS else "first",
         "cause": causes[0] if causes and "cause" in selection.fields else None,
         "causes": causes,
@@ -221,17 +211,17 @@ def _start_job(session: Session, action: TriageAction) -> Response:
     form = request.form
     if (response := switch_action(session)) is not None:
         return response
-    if check_reason():
+    if forms.check_reason():
         return redirect_with_error(session, action, INVALID_REASON, "why")
     force = action is TriageAction.REDRIVE and form.get("force") == "yes"
-    expected = parse_count(form.get("matched" if force else "total", ""))
+    expected = forms.parse_count(form.get("matched" if force else "total", ""))
     if not force and expected == 0:
         error = (
             "All of these events might run twice or in the wrong order. Select the checkbox to "
             "include them. Nothing was changed."
         )
         return redirect_with_error(session, action, error, "force")
-    if action is TriageAction.DISCARD and parse_count(form.get("typed", "")) != expected:
+    if action is TriageAction.DISCARD and forms.parse_count(form.get("typed", "")) != expected:
         error = "The number you typed does not match the number of events. Nothing was changed."
         return redirect_with_error(session, action, error, "typed")
     pace = form.get("way", "first") if action is TriageAction.REDRIVE else "now"
@@ -239,8 +229,8 @@ def _start_job(session: Session, action: TriageAction) -> Response:
         return redirect_with_error(session, action, INVALID_PACE, "way")
     order = TriageRequest(
         action=action,
-        chosen=parse_selection(session, form).target,
-        reason=read_reason(),
+        chosen=quarantine_filter.parse_selection(session, form).target,
+        reason=forms.read_reason(),
         force=force,
         stagger_seconds=PACE_SECONDS[pace],
         canary=pace == "first",

@@ -19,18 +19,7 @@ from restante.accounts.clients import Client, lookup_client
 from restante.errors import RestanteError, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
-from restante.questions import listing
-from restante.questions.answering import (
-    Decision,
-    NotAnAnswerer,
-    Question,
-    QuestionClosed,
-    RecordedAnswer,
-    Reply,
-    answer_question,
-    load_answer,
-    read_question,
-)
+from restante.questions import answering, listing
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.pagination import Page
@@ -60,7 +49,7 @@ def show(session: Session, event_id: str) -> Response:
     """Show a question. An operator who does not answer it gets the ordinary event page."""
     try:
         return _render_question(session, _load_question(session, event_id))
-    except NotAnAnswerer:
+    except answering.NotAnAnswerer:
         return redirect(url_for("console.events.show", event_id=event_id))
 
 
@@ -73,13 +62,13 @@ def answer(session: Session, event_id: str) -> Response | RestanteError:
     person, raw_id = current_user.operator, decode_id(Prefix.EVENT, event_id)
     try:
         try:
-            answer_question(session, person, current_user.origin, raw_id, _parse_reply())
+            answering.answer_question(session, person, current_user.origin, raw_id, _parse_reply())
         except ValidationFailed as error:
             question = _load_question(session, event_id)
             return _render_question(session, question, FormError(errors=field_errors(error)))
-    except NotAnAnswerer as error:
+    except answering.NotAnAnswerer as error:
         return deny(session, error)
-    except QuestionClosed:
+    except answering.QuestionClosed:
         return _render_question(session, _load_question(session, event_id), FormError(status=409))
     return redirect(url_for(".next_question", answered=event_id))
 
@@ -97,31 +86,33 @@ def next_question(session: Session) -> Response:
     return redirect(url_for(".show", event_id=queue[0].public_id, **query))
 
 
-def _parse_reply() -> Reply:
+def _parse_reply() -> answering.Reply:
     """Read the submitted form, or raise ValidationFailed."""
     form = request.form
     if len(form.getlist("decision")) + len(form.getlist("choice")) != 1:
         raise ValidationFailed.at("/decision", "Select exactly one answer")
     if (choice := form.get("choice")) is not None:
         is_index = choice.isascii() and choice.isdigit() and len(choice) < 10
-        return Reply(Decision.RESPOND, choice=int(choice) if is_index else -1)
-    if form["decision"] not in list(Decision):
+        return answering.Reply(answering.Decision.RESPOND, choice=int(choice) if is_index else -1)
+    if form["decision"] not in list(answering.Decision):
         raise ValidationFailed.at("/decision", "Select Accept, Edit, Respond or Decline")
-    decision = Decision(form["decision"])
-    field = "proposal" if decision is Decision.EDIT else "response"
-    if decision is Decision.EDIT and field not in form:
+    decision = answering.Decision(form["decision"])
+    field = "proposal" if decision is answering.Decision.EDIT else "response"
+    if decision is answering.Decision.EDIT and field not in form:
         raise ValidationFailed.at("/proposal", "Enter the edited proposal")
-    return Reply(decision, form.get(field, "").replace("\r\n", "\n"))
+    return answering.Reply(decision, form.get(field, "").replace("\r\n", "\n"))
 
 
-def _load_question(session: Session, event_id: str) -> Question:
-    return read_question(session, current_user.operator, decode_id(Prefix.EVENT, event_id))
+def _load_question(session: Session, event_id: str) -> answering.Question:
+    return answering.read_question(
+        session, current_user.operator, decode_id(Prefix.EVENT, event_id)
+    )
 
 
-def _load_sent_answer(session: Session) -> RecordedAnswer | None:
+def _load_sent_answer(session: Session) -> answering.RecordedAnswer | None:
     """Return the answer that the `answered` parameter names, if the operator gave it."""
     event_id = decode_id(Prefix.EVENT, request.args.get("answered", ""))
-    sent = None if event_id is None else load_answer(session, event_id)
+    sent = None if event_id is None else answering.load_answer(session, event_id)
     return sent if sent is not None and sent.operator_id == current_user.operator.id else None
 
 
@@ -155,7 +146,7 @@ def _render_list(session: Session, template: str, load_page: Callable[..., Page[
 
 
 def _render_question(
-    session: Session, question: Question, error: FormError | None = None
+    session: Session, question: answering.Question, error: FormError | None = None
 ) -> Response:
     """Render the question page. After a POST, its fields keep what the operator typed."""
     content, typed = question.content, request.form

@@ -13,16 +13,8 @@ from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
+from restante.accounts import projects
 from restante.accounts.names import find_agent_id_by_name
-from restante.accounts.projects import (
-    OPERATORS,
-    OnQuarantine,
-    ProjectSettings,
-    add_project,
-    change_project,
-    list_projects,
-    read_project,
-)
 from restante.errors import RecipientRefused, RestanteError, ValidationFailed
 from restante.permissions.roles import Permission
 from restante.session import Session
@@ -34,19 +26,19 @@ blueprint = SectionBlueprint("projects", __name__, section="projects")
 PAGE_SIZE = 50
 UNIT_SECONDS = {"s": 1, "min": 60, "h": 3_600, "d": 86_400}
 """The length of each unit in which a duration can be entered."""
-POLICY_LABELS = {OnQuarantine.SKIP: "Continue", OnQuarantine.HOLD: "Hold"}
+POLICY_LABELS = {projects.OnQuarantine.SKIP: "Continue", projects.OnQuarantine.HOLD: "Hold"}
 UNKNOWN_AGENT = "Enter the name of an agent that has a scope in this project"
 
 
 class PolicyField(EditField):
     """What happens to an ordering key when one of its events is quarantined."""
 
-    def parse(self, text: str) -> OnQuarantine:
+    def parse(self, text: str) -> projects.OnQuarantine:
         if text not in POLICY_LABELS:
             raise ValueError("Select Continue or Hold")
-        return OnQuarantine(text)
+        return projects.OnQuarantine(text)
 
-    def describe(self, value: OnQuarantine) -> str:
+    def describe(self, value: projects.OnQuarantine) -> str:
         return POLICY_LABELS[value]
 
 
@@ -72,7 +64,7 @@ class EscalationField(EditField):
 
     def parse(self, text: str) -> str:
         if not (name := text.strip()[:190]):
-            return OPERATORS
+            return projects.OPERATORS
         agent_id = find_agent_id_by_name(db.session(), current_user.admin.tenant_id, name)
         if agent_id is None:
             raise ValueError(UNKNOWN_AGENT)
@@ -112,7 +104,7 @@ def create(session: Session) -> Response:
     """Create a project and redirect to its settings."""
     slug = request.form.get("slug", "").strip()
     try:
-        project = add_project(
+        project = projects.add_project(
             session, current_user.admin, slug, keep_payload_seconds=read_payload_retention()
         )
     except ValidationFailed as error:
@@ -124,7 +116,7 @@ def create(session: Session) -> Response:
 @permission_required(Permission.AGENTS_READ)
 def show(session: Session, slug: str) -> Response:
     """Show a project's settings."""
-    project = read_project(session, current_user.admin, slug)
+    project = projects.read_project(session, current_user.admin, slug)
     return _render_project(session, project, ProjectForm(project))
 
 
@@ -132,9 +124,9 @@ def show(session: Session, slug: str) -> Response:
 @permission_required(Permission.AGENTS_WRITE)
 def update(session: Session, slug: str) -> Response:
     """Save the edited settings, unless someone else has changed one of them in the meantime."""
-    project = read_project(session, current_user.admin, slug, locked=True)
+    project = projects.read_project(session, current_user.admin, slug, locked=True)
     form = ProjectForm(project)
-    if form.save(partial(change_project, session, current_user.admin, slug)):
+    if form.save(partial(projects.change_project, session, current_user.admin, slug)):
         return redirect(url_for(".show", slug=project.slug, set="yes"))
     return _render_project(session, project, form)
 
@@ -146,7 +138,7 @@ def read_payload_retention() -> int:
 
 def _render_list(session: Session, error: FormError | None = None) -> Response:
     admin = current_user.admin
-    page = list_projects(session, admin, limit=PAGE_SIZE, token=request.args.get("page"))
+    page = projects.list_projects(session, admin, limit=PAGE_SIZE, token=request.args.get("page"))
     return render_page(
         "tenant/projects.html",
         session,
@@ -158,7 +150,9 @@ def _render_list(session: Session, error: FormError | None = None) -> Response:
     )
 
 
-def _render_project(session: Session, project: ProjectSettings, form: ProjectForm) -> Response:
+def _render_project(
+    session: Session, project: projects.ProjectSettings, form: ProjectForm
+) -> Response:
     return render_page("tenant/project.html", session, project=project, form=form, error=form.error)
 
 

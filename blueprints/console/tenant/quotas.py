@@ -13,6 +13,7 @@ from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
+from restante.accounts.quotas import manage
 from restante.accounts.quotas.limits import (
     DEFAULT,
     DEFAULT_LIMITS,
@@ -20,12 +21,6 @@ from restante.accounts.quotas.limits import (
     format_limit,
     format_usage,
     parse_limit,
-)
-from restante.accounts.quotas.manage import (
-    QuotaReport,
-    change_tenant_quotas,
-    read_own_quotas,
-    read_tenant_quotas,
 )
 from restante.accounts.tenants import Tenant
 from restante.errors import ValidationFailed
@@ -90,7 +85,7 @@ for _quota in Quota:
 @permission_required(Permission.SETTINGS_WRITE)
 def show(session: Session) -> Response:
     """Show the tenant's usage of each quota."""
-    rows = _build_rows(read_own_quotas(session, current_user.admin))
+    rows = _build_rows(manage.read_own_quotas(session, current_user.admin))
     return render_page("tenant/quotas.html", session, section="settings", rows=rows)
 
 
@@ -98,7 +93,7 @@ def show(session: Session) -> Response:
 @permission_required(Permission.TENANTS_READ)
 def edit(session: Session, tenant_id: str) -> Response:
     """Show a tenant's usage, with the form that changes its quotas."""
-    tenant, report = read_tenant_quotas(session, current_user.operator, tenant_id)
+    tenant, report = manage.read_tenant_quotas(session, current_user.operator, tenant_id)
     return _render_form(session, tenant, report, _build_form(report))
 
 
@@ -106,30 +101,34 @@ def edit(session: Session, tenant_id: str) -> Response:
 @permission_required(Permission.TENANTS_WRITE, sudo_label="Change quotas")
 def update(session: Session, tenant_id: str) -> Response:
     """Save the edited quotas, unless someone else has changed one of them in the meantime."""
-    tenant, report = read_tenant_quotas(session, current_user.operator, tenant_id, locked=True)
+    tenant, report = manage.read_tenant_quotas(
+        session, current_user.operator, tenant_id, locked=True
+    )
     form = _build_form(report)
 
     def change(edited: Mapping[str, int | None]) -> None:
         limits = {Quota(name): limit for name, limit in edited.items()}
-        change_tenant_quotas(session, current_user.operator, tenant_id, limits, current_user.origin)
+        manage.change_tenant_quotas(
+            session, current_user.operator, tenant_id, limits, current_user.origin
+        )
 
     if form.save(change):
         return redirect(url_for(".edit", tenant_id=tenant_id, set="yes"))
     return _render_form(session, tenant, report, form)
 
 
-def _build_form(report: QuotaReport) -> QuotasForm:
+def _build_form(report: manage.QuotaReport) -> QuotasForm:
     return QuotasForm(**{quota.value: limit for quota, limit in report.limits.items()})
 
 
 def _render_form(
-    session: Session, tenant: Tenant, report: QuotaReport, form: QuotasForm
+    session: Session, tenant: Tenant, report: manage.QuotaReport, form: QuotasForm
 ) -> Response:
     template, rows = "tenant/platform_quotas.html", _build_rows(report)
     return render_page(template, session, tenant=tenant, rows=rows, form=form, error=form.error)
 
 
-def _build_rows(report: QuotaReport) -> list[QuotaRow]:
+def _build_rows(report: manage.QuotaReport) -> list[QuotaRow]:
     usage = {**report.usage, **app_state().tenant_limiter.get_usage(report.tenant_id)}
     return [
         QuotaRow(

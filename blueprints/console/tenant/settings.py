@@ -7,13 +7,7 @@ from functools import partial
 
 from flask import Response, request, url_for
 
-from blueprints.console.edit_form import (
-    CheckboxField,
-    EditField,
-    EditForm,
-    LinesField,
-    WholeNumberField,
-)
+from blueprints.console import edit_form
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.responses import redirect
@@ -32,7 +26,7 @@ MAX_PROJECTS_SHOWN = 20
 MAX_FORM_BYTES = 64_000
 
 
-class ProtocolsField(EditField):
+class ProtocolsField(edit_form.EditField):
     """One checkbox for each protocol, such as `protocol_mcp`."""
 
     def format(self, value: Iterable[AgentProtocol]) -> str:
@@ -42,13 +36,13 @@ class ProtocolsField(EditField):
         self.data = [p for p in AgentProtocol if request.form.get(f"protocol_{p}") == "yes"]
 
 
-class SettingsForm(EditForm):
+class SettingsForm(edit_form.EditForm):
     """The settings that apply to all of a tenant's projects."""
 
-    require_signatures = CheckboxField()
-    allowed_origins = LinesField()
-    max_pending = WholeNumberField(optional=True)
-    redacted_paths = LinesField()
+    require_signatures = edit_form.CheckboxField()
+    allowed_origins = edit_form.LinesField()
+    max_pending = edit_form.WholeNumberField(optional=True)
+    redacted_paths = edit_form.LinesField()
     protocols = ProtocolsField()
 
 

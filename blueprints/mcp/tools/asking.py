@@ -8,24 +8,9 @@ from typing import Annotated, Any
 from pydantic import Field
 
 from blueprints.api.raw_json import RawJson
-from blueprints.mcp.tools.arguments import (
-    DEFAULT_WAIT_SECONDS,
-    Capability,
-    CauseLease,
-    IdempotencyKey,
-    Payload,
-    Project,
-    Seconds,
-)
+from blueprints.mcp.tools import arguments, outcomes
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import FIX_ARGUMENTS_STEP, ToolFailure
-from blueprints.mcp.tools.outcomes import (
-    OPEN_STATUSES,
-    Wait,
-    describe_assignment,
-    get_assignment,
-    get_receipt,
-)
 from blueprints.mcp.tools.publishing import build_origin, load_cause, sending_once
 from blueprints.mcp.tools.results import Result
 from restante.errors import RestanteError
@@ -43,20 +28,20 @@ _REPORTED_STEP = (
 def ask(
     context: ToolContext,
     *,
-    payload: Payload,
+    payload: arguments.Payload,
     to: Annotated[str | None, Field(description="The name or ID of the agent.")] = None,
     capability: Annotated[
-        Capability | None,
+        arguments.Capability | None,
         Field(description="Instead of `to`: ask the least busy agent with this capability."),
     ] = None,
-    project: Project = None,
+    project: arguments.Project = None,
     type: Annotated[
         str | None,
         Field(description="The event type, with `to`. Default: payload.type, or else `request`."),
     ] = None,
-    seconds: Seconds = DEFAULT_WAIT_SECONDS,
-    lease: CauseLease = None,
-    idempotency_key: IdempotencyKey = None,
+    seconds: arguments.Seconds = arguments.DEFAULT_WAIT_SECONDS,
+    lease: arguments.CauseLease = None,
+    idempotency_key: arguments.IdempotencyKey = None,
 ) -> Result:
     """Send a request to one agent and wait for its answer. The agent may be offline.
 
@@ -76,24 +61,29 @@ def ask(
             "Put your type into the payload, and call ask again without the type argument.",
         )
     body = {"payload": payload, **build_origin(context, project, load_cause(context, lease))}
-    wait, has_inbox = Wait(context, seconds), _can_claim(context, body["project"])
+    wait, has_inbox = outcomes.Wait(context, seconds), _can_claim(context, body["project"])
     if has_inbox:
         failed = "unroutable" if to is None else "quarantined"
         body["report"] = ["completed", failed, "expired", "cancelled"]
     if to is None:
         created = _create_assignment(context, body | {"capability": capability}, idempotency_key)
-        name, tool, get, status = "assignment_id", "assignment", get_assignment, created["state"]
+        name, tool, get, status = (
+            "assignment_id",
+            "assignment",
+            outcomes.get_assignment,
+            created["state"],
+        )
     else:
         body |= {"recipients": [to], "type": _choose_type(type, payload)}
         created = _publish_request(context, body, idempotency_key)
-        name, tool, get, status = "event_id", "receipt", get_receipt, created["status"]
+        name, tool, get, status = "event_id", "receipt", outcomes.get_receipt, created["status"]
     try:
         result = get(context, created[name], wait)
     except RestanteError:
         # The request has been sent. An error, even a 401, would make the client send it again.
         step = f"The request was sent. For its answer, call {tool} with {name}={created[name]}."
         result = {name: created[name], "status": status, "next": step}
-    if has_inbox and result["status"] in OPEN_STATUSES:
+    if has_inbox and result["status"] in outcomes.OPEN_STATUSES:
         result["next"] += _REPORTED_STEP
     return result
 
@@ -101,14 +91,14 @@ def ask(
 def assign(
     context: ToolContext,
     *,
-    payload: Payload,
+    payload: arguments.Payload,
     capability: Annotated[
-        Capability | None, Field(description="A capability that the agent must have.")
+        arguments.Capability | None, Field(description="A capability that the agent must have.")
     ] = None,
     candidates: Annotated[
         list[str] | None, Field(description="The names or IDs to choose from. Default: all agents.")
     ] = None,
-    project: Project = None,
+    project: arguments.Project = None,
     deadline_seconds: Annotated[
         float | None, Field(description="Give up if no agent has started by then.")
     ] = None,
@@ -116,8 +106,8 @@ def assign(
         float | None,
         Field(description="Try the next agent if the chosen one has not started by then."),
     ] = None,
-    lease: CauseLease = None,
-    idempotency_key: IdempotencyKey = None,
+    lease: arguments.CauseLease = None,
+    idempotency_key: arguments.IdempotencyKey = None,
 ) -> Result:
     """Give work to the least busy suitable agent, without waiting. If it fails, another gets it."""
     body = {
@@ -128,7 +118,7 @@ def assign(
         "unread_timeout_seconds": unread_timeout_seconds,
         **build_origin(context, project, load_cause(context, lease)),
     }
-    return describe_assignment(context, _create_assignment(context, body, idempotency_key))
+    return outcomes.describe_assignment(context, _create_assignment(context, body, idempotency_key))
 
 
 def _can_claim(context: ToolContext, project: str) -> bool:

@@ -12,20 +12,10 @@ from pydantic import Field
 from blueprints.api.auth import own_agent
 from blueprints.api.call import ApiResponse
 from blueprints.api.long_polling import long_poll
+from blueprints.mcp.tools import leases
 from blueprints.mcp.tools.arguments import DEFAULT_WAIT_SECONDS, JsonObject, LeaseHandle, Seconds
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import ToolFailure
-from blueprints.mcp.tools.leases import (
-    Event,
-    Lease,
-    choose_next_step,
-    describe_lease,
-    describe_leases,
-    get_position,
-    load_event,
-    parse_event,
-    using_lease,
-)
 from blueprints.mcp.tools.results import Result
 from restante.errors import StaleClaim
 from restante.permissions.scopes import ScopeAction
@@ -71,7 +61,9 @@ def claim(
     """Take events from the inbox. Each has a lease, which you end with ack, release, reject or turn."""
     options = context.options
     if options.max_held is not None:
-        handles = [str(Lease.of(event)) for event in islice(_iter_held(context), options.max_held)]
+        handles = [
+            str(leases.Lease.of(event)) for event in islice(_iter_held(context), options.max_held)
+        ]
         if len(handles) == options.max_held:
             raise ToolFailure(
                 f"You already hold {len(handles)} leases, which is the limit.",
@@ -85,14 +77,14 @@ def claim(
         "projects": options.project or None,
     }
     claimed = context.call("agents.claim_events", body=body).content
-    events = [parse_event(event) for event in claimed["events"]]
-    context.leases |= {str(Lease.of(event)): True for event in events}
+    events = [leases.parse_event(event) for event in claimed["events"]]
+    context.leases |= {str(leases.Lease.of(event)): True for event in events}
     reason = claimed.get("reason")
     return {
-        "leases": describe_leases(events),
+        "leases": leases.describe_leases(events),
         "claimable": claimed["claimable"],
         **({"reason": reason} if reason else {}),
-        "next": choose_next_step(events) if events else _NOTHING_CLAIMED[reason],
+        "next": leases.choose_next_step(events) if events else _NOTHING_CLAIMED[reason],
     }
 
 
@@ -105,23 +97,25 @@ def list_held(context: ToolContext, *, after: tuple[int, int] | None) -> Result:
     """List the caller's leases that follow a position in claim order."""
     events = []
     for listed in _iter_held(context):
-        if after is None or get_position(listed) > after:
+        if after is None or leases.get_position(listed) > after:
             # The list does not say whether the sender has cancelled an event.
             with suppress(StaleClaim):
-                events.append(load_event(context, str(Lease.of(listed))))
+                events.append(leases.load_event(context, str(leases.Lease.of(listed))))
         if len(events) > MAX_LEASES:
             break
     return {
-        "leases": describe_leases(events[:MAX_LEASES], has_more=len(events) > MAX_LEASES),
-        "next": choose_next_step(events) if events else "You hold no leases. Call wait or claim.",
+        "leases": leases.describe_leases(events[:MAX_LEASES], has_more=len(events) > MAX_LEASES),
+        "next": leases.choose_next_step(events)
+        if events
+        else "You hold no leases. Call wait or claim.",
     }
 
 
-def _iter_held(context: ToolContext) -> Iterator[Event]:
+def _iter_held(context: ToolContext) -> Iterator[leases.Event]:
     query: dict[str, Any] = {"consumer": context.consumer, "limit": MAX_LEASES + 1}
     while True:
         page = context.call("agents.list_claims", query=query).content
-        yield from map(parse_event, page["events"])
+        yield from map(leases.parse_event, page["events"])
         if page["next_page_token"] is None:
             return
         query |= {"page_token": page["next_page_token"], "limit": 100}
@@ -129,8 +123,8 @@ def _iter_held(context: ToolContext) -> Iterator[Event]:
 
 def read_lease(context: ToolContext, handle: str) -> Result:
     """Describe one lease again, for `read_more`."""
-    event = load_event(context, handle)
-    return describe_lease(event) | {"next": choose_next_step([event])}
+    event = leases.load_event(context, handle)
+    return leases.describe_lease(event) | {"next": leases.choose_next_step([event])}
 
 
 def renew(
@@ -148,7 +142,7 @@ def renew(
 
     During long work, call this at least every 10 minutes, or you may lose the lease.
     """
-    with using_lease(context, lease) as (event_id, generation):
+    with leases.using_lease(context, lease) as (event_id, generation):
         body = {
             "claim_generation": generation,
             "lease_seconds": context.options.lease_seconds,

@@ -8,14 +8,9 @@ from typing import Annotated, Any
 from pydantic import Field
 
 from blueprints.api.fields import MAX_INT64
+from blueprints.mcp.tools import errors
 from blueprints.mcp.tools.arguments import JsonValue, MemoryKey, Project, Version
 from blueprints.mcp.tools.context import ToolContext
-from blueprints.mcp.tools.errors import (
-    VERSION_STEP,
-    ToolFailure,
-    describe_version_conflict,
-    explain_not_found,
-)
 from blueprints.mcp.tools.results import Result, build_source
 from blueprints.mcp.tools.untrusted import Untrusted
 from restante.errors import VersionConflict
@@ -29,7 +24,7 @@ def memory_get(context: ToolContext, key: MemoryKey, project: MemoryProject = No
     """Read one key of your memory. Others may have written it, so the value is untrusted."""
     context.require_inbox()
     path = {"project": project or context.choose_project(ScopeAction.READ), "key": key}
-    with explain_not_found(_MISSING.format(**path)):
+    with errors.explain_not_found(_MISSING.format(**path)):
         entry = context.call("agents.get_memory_key", path).content
     return {
         "project": entry["project"],
@@ -97,10 +92,12 @@ def _write(
     if if_version is not None:
         headers = {"If-Match": f'"{if_version}"'} if if_version else {"If-None-Match": "*"}
     try:
-        with explain_not_found(_MISSING.format(**path)):
+        with errors.explain_not_found(_MISSING.format(**path)):
             entry = context.call(endpoint, path, body=body, headers=headers).content
     except VersionConflict as error:
-        raise ToolFailure(describe_version_conflict(error, key, if_version), VERSION_STEP) from None
+        raise errors.ToolFailure(
+            errors.describe_version_conflict(error, key, if_version), errors.VERSION_STEP
+        ) from None
     return {"project": entry["project"], "version": entry["version"]}
 
 

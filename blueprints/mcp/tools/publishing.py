@@ -9,15 +9,7 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
-from blueprints.mcp.tools.arguments import (
-    Arguments,
-    Delay,
-    EventType,
-    IdempotencyKey,
-    Payload,
-    Priority,
-    Project,
-)
+from blueprints.mcp.tools import arguments
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import ToolFailure
 from blueprints.mcp.tools.leases import Event, load_event
@@ -43,30 +35,30 @@ Recipients = Annotated[
 ]
 
 
-class Message(Arguments):
+class Message(arguments.Arguments):
     """A message to other agents."""
 
-    payload: Payload
-    type: EventType = None
+    payload: arguments.Payload
+    type: arguments.EventType = None
     recipients: Recipients = None
-    project: Project = None
-    delay_seconds: Delay = None
-    priority: Priority = None
+    project: arguments.Project = None
+    delay_seconds: arguments.Delay = None
+    priority: arguments.Priority = None
 
 
 def publish(
     context: ToolContext,
     *,
-    payload: Payload,
-    type: EventType = None,
+    payload: arguments.Payload,
+    type: arguments.EventType = None,
     recipients: Recipients = None,
-    project: Project = None,
+    project: arguments.Project = None,
     in_reply_to: Annotated[
         str | None, Field(description="To reply to an event that you hold, pass its lease.")
     ] = None,
-    delay_seconds: Delay = None,
-    priority: Priority = None,
-    idempotency_key: IdempotencyKey = None,
+    delay_seconds: arguments.Delay = None,
+    priority: arguments.Priority = None,
+    idempotency_key: arguments.IdempotencyKey = None,
 ) -> Result:
     """Send a message to agents, by name or ID. If you need an answer, use ask instead."""
     message = Message(

@@ -11,24 +11,8 @@ from typing import Annotated, Any, Literal
 
 from pydantic import Field
 
-from blueprints.mcp.tools.arguments import (
-    Arguments,
-    Delay,
-    JsonValue,
-    LeaseHandle,
-    MemoryKey,
-    Project,
-    Version,
-)
+from blueprints.mcp.tools import arguments, errors
 from blueprints.mcp.tools.context import ToolContext
-from blueprints.mcp.tools.errors import (
-    FIX_ARGUMENTS_STEP,
-    LEASE_LOST_STEP,
-    TURN_STEP,
-    ToolFailure,
-    describe_error,
-    describe_version_conflict,
-)
 from blueprints.mcp.tools.leases import load_event, using_lease
 from blueprints.mcp.tools.publishing import Message, build_publication, explain_loop
 from blueprints.mcp.tools.results import Result
@@ -41,7 +25,7 @@ MAX_TURN_ITEMS = 100
 CLAIM_NEXT_STEP = "Call claim for the next event."
 
 EventResult = Annotated[
-    JsonValue | None,
+    arguments.JsonValue | None,
     Field(description="Any JSON value, at most 256 KiB by default. The sender receives it."),
 ]
 ErrorText = Annotated[
@@ -54,31 +38,31 @@ ErrorText = Annotated[
 Reason = Annotated[str, Field(min_length=1, max_length=1000)]
 
 
-class Memory(Arguments):
+class Memory(arguments.Arguments):
     """A write to your memory. A `value` of null deletes the key."""
 
-    key: MemoryKey
-    value: JsonValue
-    project: Project = None
-    if_version: Version = None
+    key: arguments.MemoryKey
+    value: arguments.JsonValue
+    project: arguments.Project = None
+    if_version: arguments.Version = None
 
 
-class ReleaseOptions(Arguments):
+class ReleaseOptions(arguments.Arguments):
     """Release the event instead of completing it."""
 
-    delay_seconds: Delay = None
+    delay_seconds: arguments.Delay = None
     error: ErrorText = None
 
 
-def ack(context: ToolContext, lease: LeaseHandle, result: EventResult = None) -> Result:
+def ack(context: ToolContext, lease: arguments.LeaseHandle, result: EventResult = None) -> Result:
     """Complete an event, with an optional result for its sender. It is not delivered again."""
     return _settle(context, lease, "ack", {"result": result})
 
 
 def release(
     context: ToolContext,
-    lease: LeaseHandle,
-    delay_seconds: Delay = None,
+    lease: arguments.LeaseHandle,
+    delay_seconds: arguments.Delay = None,
     error: ErrorText = None,
     outcome: Annotated[
         Literal["none", "unknown", "failed"],
@@ -95,7 +79,7 @@ def release(
 
 def reject(
     context: ToolContext,
-    lease: LeaseHandle,
+    lease: arguments.LeaseHandle,
     reason: Annotated[Reason, Field(description="The operator and the sender can read this.")],
 ) -> Result:
     """Reject an event that cannot or should not be handled. It moves to quarantine for review."""
@@ -104,7 +88,7 @@ def reject(
 
 def turn(
     context: ToolContext,
-    lease: LeaseHandle,
+    lease: arguments.LeaseHandle,
     result: EventResult = None,
     publish: Annotated[list[Message] | None, Field(max_length=MAX_TURN_ITEMS)] = None,
     memory: Annotated[list[Memory] | None, Field(max_length=MAX_TURN_ITEMS)] = None,
@@ -118,14 +102,14 @@ def turn(
     The event is completed with `result`, unless you give `release` or `reject`.
     """
     if sum(end is not None for end in (result, release, reject)) > 1:
-        raise ToolFailure(
+        raise errors.ToolFailure(
             "A turn accepts only one of result, release and reject.", "Call turn with one of them."
         )
     messages, writes = publish or [], memory or []
     if (count := sum(len(message.recipients or ()) or 1 for message in messages)) > MAX_TURN_ITEMS:
-        raise ToolFailure(
+        raise errors.ToolFailure(
             f"The turn would publish {count} events, and the limit is {MAX_TURN_ITEMS}.",
-            FIX_ARGUMENTS_STEP,
+            errors.FIX_ARGUMENTS_STEP,
         )
     parts = {}
     if messages or writes:
@@ -176,8 +160,8 @@ def _take_turn(
             ).content
         except IdempotencyKeyReused:
             context.leases[handle] = False
-            raise ToolFailure(
-                f"You already ended {lease} with a different call.", LEASE_LOST_STEP
+            raise errors.ToolFailure(
+                f"You already ended {lease} with a different call.", errors.LEASE_LOST_STEP
             ) from None
         except TurnConflict as conflict:
             part, _, error = conflict.failures[0]
@@ -188,12 +172,16 @@ def _take_turn(
     return turned
 
 
-def _explain_conflict(conflict: TurnConflict, writes: Sequence[dict[str, Any]]) -> ToolFailure:
+def _explain_conflict(
+    conflict: TurnConflict, writes: Sequence[dict[str, Any]]
+) -> errors.ToolFailure:
     texts = []
     for part, index, error in conflict.failures:
-        text = describe_error(error)
+        text = errors.describe_error(error)
         if isinstance(error, VersionConflict):
             write = writes[index]
-            text = describe_version_conflict(error, write["key"], write["if_version"])
+            text = errors.describe_version_conflict(error, write["key"], write["if_version"])
         texts.append(f"{part}[{index}]: {text}")
-    return ToolFailure(f"No part of the turn was applied. {' '.join(texts)}", TURN_STEP)
+    return errors.ToolFailure(
+        f"No part of the turn was applied. {' '.join(texts)}", errors.TURN_STEP
+    )

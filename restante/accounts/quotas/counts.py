@@ -13,13 +13,7 @@ from collections.abc import Collection
 
 from sqlalchemy import ColumnElement, Row, Select, Table, bindparam, func, select, update
 
-from restante.accounts.quotas.limits import (
-    Quota,
-    build_error,
-    decode_amounts,
-    decode_limits,
-    encode_amounts,
-)
+from restante.accounts.quotas import limits
 from restante.errors import NotFound
 from restante.session import Session
 from restante.storage.tables.accounts import principal, project, tenant
@@ -43,7 +37,7 @@ def lock_tenant(session: Session, tenant_id: bytes) -> Row[str | None, str | Non
     return row
 
 
-def reserve_object(session: Session, tenant_id: bytes, quota: Quota) -> None:
+def reserve_object(session: Session, tenant_id: bytes, quota: limits.Quota) -> None:
     """Count one more object against a quota. Call this just before inserting the object.
 
     Raises:
@@ -51,22 +45,25 @@ def reserve_object(session: Session, tenant_id: bytes, quota: Quota) -> None:
         NotFound: The tenant does not exist.
     """
     row = lock_tenant(session, tenant_id)
-    limit, bounds = decode_limits(row.quota_limits)[quota], decode_amounts(row.quota_bounds)
+    limit, bounds = (
+        limits.decode_limits(row.quota_limits)[quota],
+        limits.decode_amounts(row.quota_bounds),
+    )
     used = bounds.get(quota)
     if used is None or (limit is not None and used >= limit):
         used = count_objects(session, quota, [tenant_id]).get(tenant_id, 0)
     if limit is not None and used >= limit:
-        raise build_error(quota, limit)
+        raise limits.build_error(quota, limit)
     bounds[quota] = used + 1
     session.execute(
         update(tenant)
         .where(tenant.c.tenant_id == tenant_id)
-        .values(quota_bounds=encode_amounts(bounds))
+        .values(quota_bounds=limits.encode_amounts(bounds))
     )
 
 
 def count_objects(
-    session: Session, quota: Quota, tenant_ids: Collection[bytes]
+    session: Session, quota: limits.Quota, tenant_ids: Collection[bytes]
 ) -> dict[bytes, int]:
     """Return the number of objects by tenant id. Tenants that have none are left out."""
     rows = session.execute(_COUNTS[quota], {"tenants": list(tenant_ids)})
@@ -90,11 +87,11 @@ def _select_client_counts(kind: str) -> Select[bytes, int]:
 
 
 _COUNTS = {
-    Quota.AGENTS: _select_client_counts("agent"),
-    Quota.SERVICES: _select_client_counts("service"),
-    Quota.PROJECTS: _select_counts(project),
-    Quota.ROOMS: _select_counts(room),
-    Quota.SCHEDULES: _select_counts(schedule),
-    Quota.SOURCES: _select_counts(source),
+    limits.Quota.AGENTS: _select_client_counts("agent"),
+    limits.Quota.SERVICES: _select_client_counts("service"),
+    limits.Quota.PROJECTS: _select_counts(project),
+    limits.Quota.ROOMS: _select_counts(room),
+    limits.Quota.SCHEDULES: _select_counts(schedule),
+    limits.Quota.SOURCES: _select_counts(source),
 }
 COUNT_QUOTAS = tuple(_COUNTS)

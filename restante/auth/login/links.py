@@ -13,28 +13,11 @@ from enum import StrEnum
 
 from sqlalchemy import delete, insert, select, update
 
-from restante.accounts.operators import (
-    OPERATORS,
-    Operator,
-    OperatorStatus,
-    get_operator,
-    lock_operator,
-    mark_signed_in,
-    select_operators,
-)
+from restante.accounts import operators
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
+from restante.auth.login import sessions
 from restante.auth.login.passkeys import remove_all_passkeys
-from restante.auth.login.sessions import (
-    LoginMethod,
-    SignedIn,
-    accepts_method,
-    begin_session,
-    end_session,
-    enter_sudo_mode,
-    record_operator_refusal,
-    revoke_all_sessions,
-)
 from restante.auth.rate_limits import limit_sign_in_guesses
 from restante.errors import RestanteError
 from restante.permissions.roles import Role
@@ -76,7 +59,7 @@ class LinkRejected:
     """A rejected link. `operator` is the link's owner, if known."""
 
     reason: LinkRejectionReason
-    operator: Operator | None = None
+    operator: operators.Operator | None = None
 
 
 class OperatorDisabled(RestanteError):
@@ -85,7 +68,7 @@ class OperatorDisabled(RestanteError):
 
 def create_link(
     session: Session,
-    user: Operator,
+    user: operators.Operator,
     purpose: LinkPurpose,
     *,
     issuer_id: bytes | None = None,
@@ -96,7 +79,7 @@ def create_link(
     A link with an `issuer_id` works only while that operator is an active tenant admin, and only
     on a server without an identity provider.
     """
-    if user.status is OperatorStatus.DISABLED:
+    if user.status is operators.OperatorStatus.DISABLED:
         raise OperatorDisabled
     secret = new_secret(_LINK_PREFIX)
     now = database_now(session)
@@ -114,7 +97,7 @@ def create_link(
     return secret
 
 
-def delete_unused_links(session: Session, user: Operator) -> None:
+def delete_unused_links(session: Session, user: operators.Operator) -> None:
     """Delete all of an operator's unused links."""
     session.execute(
         delete(sign_in_link).where(
@@ -129,16 +112,16 @@ def is_recovery_link(session: Session, secret: str) -> bool:
     return bool(session.execute(query).scalar() == LinkPurpose.RECOVERY)
 
 
-def _load_method(session: Session, secret: str) -> LoginMethod:
+def _load_method(session: Session, secret: str) -> sessions.LoginMethod:
     query = select(sign_in_link.c.issuer_id).where(sign_in_link.c.link_hash == hash_secret(secret))
     has_issuer = session.execute(query).scalar() is not None
-    return LoginMethod.CONSOLE_LINK if has_issuer else LoginMethod.LINK
+    return sessions.LoginMethod.CONSOLE_LINK if has_issuer else sessions.LoginMethod.LINK
 
 
-def inspect_link(session: Session, secret: str) -> Operator | LinkRejected:
+def inspect_link(session: Session, secret: str) -> operators.Operator | LinkRejected:
     """Return the operator that a link would sign in, without consuming the link."""
     row = session.execute(
-        select_operators(
+        operators.select_operators(
             sign_in_link.c.used_at, sign_in_link.c.expires_at, sign_in_link.c.issuer_id
         )
         .join(sign_in_link, sign_in_link.c.operator_id == operator.c.operator_id)
@@ -146,23 +129,25 @@ def inspect_link(session: Session, secret: str) -> Operator | LinkRejected:
     ).one_or_none()
     if row is None:
         return LinkRejected(LinkRejectionReason.UNKNOWN)
-    user = OPERATORS.build(row)
-    if row.issuer_id is not None and not accepts_method(session, LoginMethod.CONSOLE_LINK):
+    user = operators.OPERATORS.build(row)
+    if row.issuer_id is not None and not sessions.accepts_method(
+        session, sessions.LoginMethod.CONSOLE_LINK
+    ):
         return LinkRejected(LinkRejectionReason.NEEDS_PROVIDER, user)
     reason = _find_rejection_reason(user, row.used_at, row.expires_at, database_now(session))
     if reason is None and row.issuer_id is not None:
-        issuer = get_operator(session, row.issuer_id)
+        issuer = operators.get_operator(session, row.issuer_id)
         if issuer.is_locked_out or issuer.role is not Role.TENANT_ADMIN:
             reason = LinkRejectionReason.EXPIRED
     return user if reason is None else LinkRejected(reason, user)
 
 
-def consume_link(session: Session, secret: str) -> Operator | LinkRejected:
+def consume_link(session: Session, secret: str) -> operators.Operator | LinkRejected:
     """Consume a link and activate its operator. Only one concurrent caller succeeds."""
     result = inspect_link(session, secret)
     if isinstance(result, LinkRejected):
         return result
-    lock_operator(session, result.id)
+    operators.lock_operator(session, result.id)
     consumed = session.execute(
         update(sign_in_link)
         .where(sign_in_link.c.link_hash == hash_secret(secret), sign_in_link.c.used_at.is_(None))
@@ -170,13 +155,13 @@ def consume_link(session: Session, secret: str) -> Operator | LinkRejected:
     )
     if not consumed.rowcount:
         return LinkRejected(LinkRejectionReason.SPENT, result)
-    if not mark_signed_in(session, result):
+    if not operators.mark_signed_in(session, result):
         return LinkRejected(LinkRejectionReason.DISABLED, result)
     return result
 
 
 def _find_rejection_reason(
-    user: Operator, used_at: datetime | None, expires_at: datetime, now: datetime
+    user: operators.Operator, used_at: datetime | None, expires_at: datetime, now: datetime
 ) -> LinkRejectionReason | None:
     if used_at is not None:
         return LinkRejectionReason.SPENT
@@ -213,38 +198,42 @@ def sign_in_by_link(
     if isinstance(user, LinkRejected):
         _record_rejection(session, user, audit)
         return user
-    end_session(session, replaces, audit=audit)
+    sessions.end_session(session, replaces, audit=audit)
     operator_audit = replace(audit, actor=user.actor)
     if is_recovery_link(session, secret):
         delete_unused_links(session, user)
         remove_all_passkeys(session, user, audit=operator_audit)
-        revoke_all_sessions(session, user, audit=operator_audit)
+        sessions.revoke_all_sessions(session, user, audit=operator_audit)
     method = _load_method(session, secret)
-    return begin_session(session, user, method=method, user_agent=user_agent, audit=operator_audit)
+    return sessions.begin_session(
+        session, user, method=method, user_agent=user_agent, audit=operator_audit
+    )
 
 
 def reauthenticate_by_link(
-    session: Session, signed_in: SignedIn, secret: str, *, audit: AuditContext
+    session: Session, signed_in: sessions.SignedIn, secret: str, *, audit: AuditContext
 ) -> str | LinkRejected:
     """Enter sudo mode with one of the operator's own links, and return the new cookie value.
 
     Another operator's link or a recovery link is rejected without being consumed.
     """
     result = inspect_link(session, secret)
-    if isinstance(result, Operator):
+    if isinstance(result, operators.Operator):
         fits = result.id == signed_in.operator.id and not is_recovery_link(session, secret)
         unknown = LinkRejected(LinkRejectionReason.UNKNOWN, result)
         result = consume_link(session, secret) if fits else unknown
     if isinstance(result, LinkRejected):
         _record_rejection(session, result, audit)
         return result
-    return enter_sudo_mode(session, signed_in, method=_load_method(session, secret), audit=audit)
+    return sessions.enter_sudo_mode(
+        session, signed_in, method=_load_method(session, secret), audit=audit
+    )
 
 
 def _record_rejection(session: Session, rejection: LinkRejected, audit: AuditContext) -> None:
     user = rejection.operator
     if user is None:
         limit_sign_in_guesses(session, audit.address)
-    record_operator_refusal(
+    sessions.record_operator_refusal(
         session, user, audit, Action.SIGNIN_REFUSE, _AUDIT_REASONS[rejection.reason]
     )

@@ -16,11 +16,7 @@ from typing import Any
 
 from sqlalchemy import Row, Select, func, select
 
-from restante.accounts.approved_logins import (
-    ApprovedLogin,
-    list_approved_logins,
-    revoke_approved_logins,
-)
+from restante.accounts import approved_logins
 from restante.accounts.operators import (
     OPERATORS,
     Administrator,
@@ -34,14 +30,9 @@ from restante.accounts.operators import (
 )
 from restante.audit.chain import record_refusal
 from restante.audit.entries import Action
+from restante.auth.login import sessions as login_sessions
 from restante.auth.login.links import LinkPurpose, create_link, delete_unused_links
 from restante.auth.login.passkeys import Passkey, list_passkeys, remove_all_passkeys
-from restante.auth.login.sessions import (
-    SessionSummary,
-    list_sessions,
-    revoke_all_sessions,
-    revoke_session,
-)
 from restante.errors import NotFound, RestanteError, ValidationFailed
 from restante.permissions.roles import Permission, Role
 from restante.session import Session
@@ -107,10 +98,10 @@ def read_member(session: Session, admin: Administrator, public_id: str) -> Membe
 
 def list_member_sessions(
     session: Session, admin: Administrator, member: Member
-) -> list[SessionSummary]:
+) -> list[login_sessions.SessionSummary]:
     """Return a member's live sessions."""
     admin.require(Permission.OPERATORS_READ)
-    return list_sessions(session, member.operator.id)
+    return login_sessions.list_sessions(session, member.operator.id)
 
 
 def list_member_passkeys(session: Session, admin: Administrator, member: Member) -> list[Passkey]:
@@ -121,10 +112,10 @@ def list_member_passkeys(session: Session, admin: Administrator, member: Member)
 
 def logins_approved_by(
     session: Session, admin: Administrator, member: Member, *, limit: int
-) -> list[ApprovedLogin]:
+) -> list[approved_logins.ApprovedLogin]:
     """Return up to `limit` live device logins that the member approved, newest first."""
     admin.require(Permission.OPERATORS_READ)
-    return list_approved_logins(session, member.operator.id, limit=limit)
+    return approved_logins.list_approved_logins(session, member.operator.id, limit=limit)
 
 
 def revoke_logins_approved_by(session: Session, admin: Administrator, public_id: str) -> None:
@@ -136,7 +127,7 @@ def revoke_logins_approved_by(session: Session, admin: Administrator, public_id:
     """
     admin.require(Permission.CREDENTIALS_REVOKE)
     target = _lock_for_revocation(session, admin, public_id)
-    revoke_approved_logins(session, target.id, audit=admin.audit)
+    approved_logins.revoke_approved_logins(session, target.id, audit=admin.audit)
 
 
 def invite_member(
@@ -192,7 +183,7 @@ def revoke_member_passkeys(session: Session, admin: Administrator, public_id: st
         admin.require(Permission.OPERATORS_WRITE)
     delete_unused_links(session, target)
     remove_all_passkeys(session, target, audit=admin.audit)
-    revoke_all_sessions(session, target, audit=admin.audit)
+    login_sessions.revoke_all_sessions(session, target, audit=admin.audit)
 
 
 def set_member_role(session: Session, admin: Administrator, public_id: str, role: str) -> Operator:
@@ -231,14 +222,14 @@ def end_member_session(
 ) -> Operator:
     """End one of a member's sessions, on every node at once."""
     target = _lock_for_revocation(session, admin, public_id)
-    revoke_session(session, target, session_id, audit=admin.audit)
+    login_sessions.revoke_session(session, target, session_id, audit=admin.audit)
     return target
 
 
 def end_member_sessions(session: Session, admin: Administrator, public_id: str) -> Operator:
     """End all of a member's sessions."""
     target = _lock_for_revocation(session, admin, public_id)
-    revoke_all_sessions(session, target, audit=admin.audit)
+    login_sessions.revoke_all_sessions(session, target, audit=admin.audit)
     return target
 
 

@@ -15,32 +15,10 @@ from datetime import timedelta
 from urllib.parse import urlencode, urlsplit
 
 from restante.audit.entries import AuditContext
+from restante.auth.login import oidc_client, oidc_state, oidc_users
 from restante.auth.login.oidc_claims import Claims, OidcIdentity, needs_userinfo, parse_identity
-from restante.auth.login.oidc_client import (
-    InvalidIdToken,
-    OidcProvider,
-    ProviderFailed,
-    ProviderTokens,
-    get_time_claim,
-)
 from restante.auth.login.oidc_quirks import build_prompt_parameters
 from restante.auth.login.oidc_settings import SKEW_SECONDS
-from restante.auth.login.oidc_state import (
-    LOGIN_ENCRYPTION_PURPOSE,
-    InvalidState,
-    LoginSecrets,
-    LoginState,
-    consume_login_state,
-    create_login_state,
-)
-from restante.auth.login.oidc_users import (
-    LoginFailed,
-    LoginSucceeded,
-    OidcFailure,
-    reauthenticate_identity,
-    reject_login,
-    sign_in_identity,
-)
 from restante.auth.login.sessions import resume_session
 from restante.auth.rate_limits import get_network, limit_attempts
 from restante.crypto import Encryptor
@@ -84,11 +62,11 @@ class OidcFlow:
     """The OIDC login flow. Each process has one if an identity provider is configured."""
 
     def __init__(
-        self, database: Database, provider: OidcProvider, secret_keys: Sequence[str]
+        self, database: Database, provider: oidc_client.OidcProvider, secret_keys: Sequence[str]
     ) -> None:
         self.provider = provider
         self._database = database
-        self._encryptor = Encryptor(secret_keys, LOGIN_ENCRYPTION_PURPOSE)
+        self._encryptor = Encryptor(secret_keys, oidc_state.LOGIN_ENCRYPTION_PURPOSE)
 
     @property
     def name(self) -> str:
@@ -112,7 +90,7 @@ class OidcFlow:
         return_path: str,
         sudo: bool = False,
         switch_account: bool = False,
-    ) -> str | LoginFailed:
+    ) -> str | oidc_users.LoginFailed:
         """Start a login and return the provider's URL to redirect to.
 
         Args:
@@ -127,11 +105,11 @@ class OidcFlow:
         """
         try:
             metadata = self.provider.metadata()
-        except ProviderFailed as error:
+        except oidc_client.ProviderFailed as error:
             _log_provider_failure(error)
-            return LoginFailed(OidcFailure.PROVIDER)
+            return oidc_users.LoginFailed(oidc_users.OidcFailure.PROVIDER)
         login = self._database.run(lambda s: self._create_state(s, visit, return_path, sudo=sudo))
-        if isinstance(login, LoginFailed):
+        if isinstance(login, oidc_users.LoginFailed):
             return login
         prompt = build_prompt_parameters(self.provider.configuration.issuer, reauthenticate=sudo)
         return self.provider.authorization_url(
@@ -144,51 +122,54 @@ class OidcFlow:
 
     def finish(
         self, visit: BrowserRequest, response: AuthorizationResponse
-    ) -> LoginSucceeded | LoginFailed:
+    ) -> oidc_users.LoginSucceeded | oidc_users.LoginFailed:
         """Handle the provider's callback. Raises RateLimited after too many failures from the address."""
         login_state = self._database.run(lambda s: self._consume_state(s, visit, response))
-        if isinstance(login_state, LoginFailed):
+        if isinstance(login_state, oidc_users.LoginFailed):
             return login_state
         result = self._authenticate(visit, login_state, response)
-        if isinstance(result, LoginSucceeded):
+        if isinstance(result, oidc_users.LoginSucceeded):
             return result
         # A new installation has no operator yet who could read the reason in the audit log.
         log.warning(
             "A sign-in through the identity provider was refused.",
             extra={"verb": "oidc_sign_in_refused", "detail": result.detail},
         )
-        if login_state.session_id is None or result.reason is OidcFailure.SESSION_OVER:
+        if login_state.session_id is None or result.reason is oidc_users.OidcFailure.SESSION_OVER:
             return result
         return replace(result, sudo_return_path=login_state.return_path)
 
     def _authenticate(
-        self, visit: BrowserRequest, login_state: LoginState, response: AuthorizationResponse
-    ) -> LoginSucceeded | LoginFailed:
+        self,
+        visit: BrowserRequest,
+        login_state: oidc_state.LoginState,
+        response: AuthorizationResponse,
+    ) -> oidc_users.LoginSucceeded | oidc_users.LoginFailed:
         try:
             identity, auth_time = self._fetch_identity(login_state, response)
-        except ProviderFailed as error:
+        except oidc_client.ProviderFailed as error:
             _log_provider_failure(error)
-            return self._reject(visit, OidcFailure.PROVIDER, str(error.cause))
+            return self._reject(visit, oidc_users.OidcFailure.PROVIDER, str(error.cause))
         except _AuthorizationDenied as error:
-            return self._reject(visit, OidcFailure.DENIED, error.note)
-        except InvalidIdToken as error:
-            return self._reject(visit, OidcFailure.TOKEN, error.note)
+            return self._reject(visit, oidc_users.OidcFailure.DENIED, error.note)
+        except oidc_client.InvalidIdToken as error:
+            return self._reject(visit, oidc_users.OidcFailure.TOKEN, error.note)
         return self._database.run(
             lambda s: self._complete_login(s, visit, login_state, identity, auth_time)
         )
 
     def _create_state(
         self, session: Session, visit: BrowserRequest, return_path: str, *, sudo: bool
-    ) -> LoginSecrets | LoginFailed:
+    ) -> oidc_state.LoginSecrets | oidc_users.LoginFailed:
         session_id = None
         if sudo:
             signed_in = resume_session(session, visit.session_token)
             if signed_in is None:
-                return LoginFailed(OidcFailure.SESSION_OVER)
+                return oidc_users.LoginFailed(oidc_users.OidcFailure.SESSION_OVER)
             session_id = signed_in.session_id
         caller = session_id.hex() if session_id else get_network(visit.audit.address)
         limit_attempts(session, f"departure:{caller}", limit=MAX_LOGIN_STARTS)
-        return create_login_state(
+        return oidc_state.create_login_state(
             session,
             self._encryptor,
             browser=visit.browser or "",
@@ -198,43 +179,45 @@ class OidcFlow:
 
     def _consume_state(
         self, session: Session, visit: BrowserRequest, response: AuthorizationResponse
-    ) -> LoginState | LoginFailed:
-        login_state = consume_login_state(
+    ) -> oidc_state.LoginState | oidc_users.LoginFailed:
+        login_state = oidc_state.consume_login_state(
             session, self._encryptor, state=response.state, browser=visit.browser
         )
-        if isinstance(login_state, InvalidState):
-            return reject_login(session, login_state, audit=visit.audit)
+        if isinstance(login_state, oidc_state.InvalidState):
+            return oidc_users.reject_login(session, login_state, audit=visit.audit)
         return login_state
 
     def _fetch_identity(
-        self, login_state: LoginState, response: AuthorizationResponse
+        self, login_state: oidc_state.LoginState, response: AuthorizationResponse
     ) -> tuple[OidcIdentity, float | None]:
         """Redeem the code, outside any transaction. Return the identity and its `auth_time`."""
         config, metadata = self.provider.configuration, self.provider.metadata()
         if response.issuer != config.issuer and (
             response.issuer is not None or metadata.sends_issuer
         ):
-            raise InvalidIdToken("the iss parameter is missing or names another issuer")
+            raise oidc_client.InvalidIdToken("the iss parameter is missing or names another issuer")
         if response.error is not None:
             remedy = ". Check RESTANTE_OIDC_SCOPE" if response.error == "invalid_scope" else ""
             raise _AuthorizationDenied(f"{response.error:.100}{remedy}")
         if not response.code or len(response.code) > _MAX_CODE_LENGTH:
-            raise InvalidIdToken("the authorization code is missing or too long")
+            raise oidc_client.InvalidIdToken("the authorization code is missing or too long")
         tokens = self.provider.redeem(response.code, login_state.verifier)
         claims = self.provider.verify(
             tokens, nonce_hash=login_state.nonce_hash, now=login_state.now
         )
-        auth_time = get_time_claim(claims, "auth_time") if "auth_time" in claims else None
+        auth_time = (
+            oidc_client.get_time_claim(claims, "auth_time") if "auth_time" in claims else None
+        )
         return parse_identity(config, claims, self._fetch_userinfo(tokens, claims)), auth_time
 
-    def _fetch_userinfo(self, tokens: ProviderTokens, claims: Claims) -> Claims:
+    def _fetch_userinfo(self, tokens: oidc_client.ProviderTokens, claims: Claims) -> Claims:
         """Return the UserInfo claims if they can affect the sign-in, and otherwise {}."""
         config = self.provider.configuration
         is_needed = needs_userinfo(config, claims)
         may_verify = "email_verified" not in claims and self.provider.metadata().may_verify_email
         try:
             return self.provider.userinfo(tokens, claims["sub"]) if is_needed or may_verify else {}
-        except (ProviderFailed, InvalidIdToken):
+        except (oidc_client.ProviderFailed, oidc_client.InvalidIdToken):
             if is_needed or config.trust_email:  # The response might have denied a trusted address.
                 raise
             return {}  # The address stays unverified, which does not affect a known operator.
@@ -243,21 +226,21 @@ class OidcFlow:
         self,
         session: Session,
         visit: BrowserRequest,
-        login_state: LoginState,
+        login_state: oidc_state.LoginState,
         identity: OidcIdentity,
         auth_time: float | None,
-    ) -> LoginSucceeded | LoginFailed:
+    ) -> oidc_users.LoginSucceeded | oidc_users.LoginFailed:
         config = self.provider.configuration
         if identity.unmet_claim is not None:
-            return reject_login(
+            return oidc_users.reject_login(
                 session,
-                OidcFailure.REQUIRED_CLAIM,
+                oidc_users.OidcFailure.REQUIRED_CLAIM,
                 audit=visit.audit,
                 identity=identity,
                 note=identity.unmet_claim,
             )
         if login_state.session_id is not None:
-            return reauthenticate_identity(
+            return oidc_users.reauthenticate_identity(
                 session,
                 login_state,
                 identity,
@@ -269,7 +252,7 @@ class OidcFlow:
         authenticated_ago = None
         if auth_time is not None and 0 <= auth_time <= login_state.now + SKEW_SECONDS:
             authenticated_ago = timedelta(seconds=max(0, login_state.now - auth_time))
-        return sign_in_identity(
+        return oidc_users.sign_in_identity(
             session,
             identity,
             groups=config.groups,
@@ -280,15 +263,19 @@ class OidcFlow:
             replaces=visit.session_token,
         )
 
-    def _reject(self, visit: BrowserRequest, reason: OidcFailure, note: str) -> LoginFailed:
-        return self._database.run(lambda s: reject_login(s, reason, audit=visit.audit, note=note))
+    def _reject(
+        self, visit: BrowserRequest, reason: oidc_users.OidcFailure, note: str
+    ) -> oidc_users.LoginFailed:
+        return self._database.run(
+            lambda s: oidc_users.reject_login(s, reason, audit=visit.audit, note=note)
+        )
 
 
-class _AuthorizationDenied(InvalidIdToken):
+class _AuthorizationDenied(oidc_client.InvalidIdToken):
     """The provider sent an error instead of a code."""
 
 
-def _log_provider_failure(error: ProviderFailed) -> None:
+def _log_provider_failure(error: oidc_client.ProviderFailed) -> None:
     log.error(
         "The request to the identity provider failed.",
         extra={"verb": "oidc_provider_failed", "cause": error.cause, "detail": error.note},

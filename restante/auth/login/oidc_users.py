@@ -37,20 +37,11 @@ from restante.accounts.operators import (
 from restante.accounts.tenants import find_tenant
 from restante.audit.chain import record
 from restante.audit.entries import Action, Actor, ActorKind, AuditContext
+from restante.auth.login import sessions
 from restante.auth.login.links import delete_unused_links
 from restante.auth.login.oidc_claims import OidcIdentity
 from restante.auth.login.oidc_settings import SKEW_SECONDS, GroupMapping
 from restante.auth.login.oidc_state import InvalidState, LoginState
-from restante.auth.login.sessions import (
-    LoginMethod,
-    SignedIn,
-    begin_session,
-    end_session,
-    enter_sudo_mode,
-    record_operator_refusal,
-    resume_session,
-    switch_operator,
-)
 from restante.auth.rate_limits import limit_sign_in_guesses
 from restante.errors import NotFound
 from restante.permissions.roles import Role
@@ -317,11 +308,11 @@ def sign_in_identity(
         note = _explain_refusal(operators, identity)
         return reject_login(session, operators, audit=audit, identity=identity, note=note)
     user = operators[0]
-    end_session(session, replaces, audit=audit)
-    token = begin_session(
+    sessions.end_session(session, replaces, audit=audit)
+    token = sessions.begin_session(
         session,
         user,
-        method=LoginMethod.OIDC,
+        method=sessions.LoginMethod.OIDC,
         user_agent=user_agent,
         authenticated_ago=authenticated_ago,
         audit=audit,
@@ -370,7 +361,7 @@ def reauthenticate_identity(
     login started. Its groups apply as at a sign-in, so a lost or changed role ends the session.
     """
     reject = partial(reject_login, session, audit=audit, identity=identity)
-    signed_in = resume_session(session, session_token)
+    signed_in = sessions.resume_session(session, session_token)
     if signed_in is None or signed_in.session_id != login_state.session_id:
         return reject(OidcFailure.SESSION_OVER)
     if signed_in.operator.subject_key != identity.key:
@@ -389,14 +380,16 @@ def reauthenticate_identity(
         return reject(OidcFailure.NO_AUTH_TIME, user=signed_in.operator)
     if not int(earliest) <= auth_time <= latest:
         return reject(OidcFailure.NOT_REAUTHENTICATED, user=signed_in.operator)
-    token = enter_sudo_mode(session, signed_in, method=LoginMethod.OIDC, audit=audit)
+    token = sessions.enter_sudo_mode(
+        session, signed_in, method=sessions.LoginMethod.OIDC, audit=audit
+    )
     return LoginSucceeded(token, login_state.return_path)
 
 
-def list_other_operators(session: Session, signed_in: SignedIn) -> list[Operator]:
+def list_other_operators(session: Session, signed_in: sessions.SignedIn) -> list[Operator]:
     """Return the user's operators in other tenants that a login has confirmed during this session."""
     key = signed_in.operator.subject_key
-    if key is None or signed_in.method is not LoginMethod.OIDC:
+    if key is None or signed_in.method is not sessions.LoginMethod.OIDC:
         return []
     confirmed = operator.c.signed_in_at >= signed_in.created_at
     operators = find_bound_operators(session, key, confirmed)
@@ -410,12 +403,12 @@ def list_other_operators(session: Session, signed_in: SignedIn) -> list[Operator
 
 
 def switch_to_operator(
-    session: Session, signed_in: SignedIn, public_id: str, *, audit: AuditContext
+    session: Session, signed_in: sessions.SignedIn, public_id: str, *, audit: AuditContext
 ) -> str:
     """Switch to another of the user's operators and return the new cookie. Raises NotFound."""
     for candidate in list_other_operators(session, signed_in):
         if candidate.public_id == public_id:
-            return switch_operator(session, signed_in, candidate, audit=audit)
+            return sessions.switch_operator(session, signed_in, candidate, audit=audit)
     raise NotFound
 
 
@@ -434,7 +427,7 @@ def reject_login(
     description = _AUDIT_REASONS[failure] if note is None else f"{_AUDIT_REASONS[failure]}: {note}"
     if identity is not None:
         audit = _with_claimed_actor(audit, identity)
-    record_operator_refusal(session, user, audit, Action.SIGNIN_REFUSE, description)
+    sessions.record_operator_refusal(session, user, audit, Action.SIGNIN_REFUSE, description)
     return LoginFailed(failure, None if identity is None else identity.email, description)
 
 

@@ -21,7 +21,7 @@ from webauthn.helpers import structs
 
 from restante.accounts.operators import Operator, get_operator, lock_operator, mark_signed_in
 from restante.audit.entries import Action, AuditContext
-from restante.auth.login import passkeys
+from restante.auth.login import passkeys, sessions
 from restante.auth.login.passkey_challenges import (
     CHALLENGE_LIFETIME,
     Ceremony,
@@ -29,15 +29,6 @@ from restante.auth.login.passkey_challenges import (
     mark_used,
 )
 from restante.auth.login.passkeys import MAX_PASSKEYS, Credential, Passkey
-from restante.auth.login.sessions import (
-    LoginMethod,
-    SignedIn,
-    begin_session,
-    end_session,
-    enter_sudo_mode,
-    record_operator_refusal,
-    resume_session,
-)
 from restante.auth.rate_limits import limit_sign_in_guesses
 from restante.errors import NotFound
 from restante.permissions.roles import SudoRequired
@@ -139,7 +130,7 @@ class RelyingParty:
     def register(
         self,
         session: Session,
-        signed_in: SignedIn,
+        signed_in: sessions.SignedIn,
         response: PasskeyResponse,
         *,
         name: str,
@@ -157,7 +148,7 @@ class RelyingParty:
         name = passkeys.check_passkey_name(name)
         # A recovery holds this lock too, so a session that it ends cannot leave a passkey behind.
         owner = lock_operator(session, signed_in.operator.id)
-        if resume_session(session, response.cookie, extend=False) is None:
+        if sessions.resume_session(session, response.cookie, extend=False) is None:
             raise NotFound
         try:
             credential = self._verify_registration(session, owner, response)
@@ -186,15 +177,15 @@ class RelyingParty:
                 session, Action.SIGNIN_REFUSE, rejected.failure, rejected.owner, audit
             )
         mark_signed_in(session, owner)
-        end_session(session, replaces, audit=audit)
-        return begin_session(
-            session, owner, method=LoginMethod.PASSKEY, user_agent=user_agent, audit=audit
+        sessions.end_session(session, replaces, audit=audit)
+        return sessions.begin_session(
+            session, owner, method=sessions.LoginMethod.PASSKEY, user_agent=user_agent, audit=audit
         )
 
     def reauthenticate(
         self,
         session: Session,
-        signed_in: SignedIn,
+        signed_in: sessions.SignedIn,
         response: PasskeyResponse,
         *,
         audit: AuditContext,
@@ -206,7 +197,9 @@ class RelyingParty:
             return _record_rejection(
                 session, Action.SIGNIN_REFUSE, rejected.failure, signed_in.operator, audit
             )
-        return enter_sudo_mode(session, signed_in, method=LoginMethod.PASSKEY, audit=audit)
+        return sessions.enter_sudo_mode(
+            session, signed_in, method=sessions.LoginMethod.PASSKEY, audit=audit
+        )
 
     def _verify_registration(
         self, session: Session, owner: Operator, response: PasskeyResponse
@@ -317,5 +310,5 @@ def _record_rejection(
 ) -> PasskeyFailure:
     if failure not in (PasskeyFailure.COUNTER, PasskeyFailure.LOCKED_OUT):
         limit_sign_in_guesses(session, audit.address)
-    record_operator_refusal(session, owner, audit, action, failure.value)
+    sessions.record_operator_refusal(session, owner, audit, action, failure.value)
     return failure

@@ -18,14 +18,7 @@ from sqlalchemy import Select, insert, or_, select, update
 from restante.accounts.names import find_client_tenant_id
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
-from restante.auth.signatures.jwk import (
-    Algorithm,
-    InvalidPublicKey,
-    VerifyingKey,
-    canonical_jwk,
-    parse_jwk,
-    validate_public_key,
-)
+from restante.auth.signatures import jwk
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.errors import NotFound, TooManyKeys, ValidationFailed
 from restante.session import Session
@@ -49,7 +42,7 @@ class SigningKey:
     """An agent's signing key. Without `expires_at`, it lasts until it or its credential is revoked."""
 
     key_id: str
-    algorithm: Algorithm
+    algorithm: jwk.Algorithm
     created_at: datetime
     expires_at: datetime | None
     public_jwk: dict[str, str] | None = None
@@ -82,7 +75,7 @@ class SigningKeys:
             principal_id,
             credential_id=credential_id,
             audit=audit,
-            algorithm=Algorithm.HMAC_SHA256,
+            algorithm=jwk.Algorithm.HMAC_SHA256,
             lifetime=LIFETIME,
             secret_encrypted=self._encryptor.encrypt(
                 secret.encode(), encode_id(Prefix.KEY, raw_id)
@@ -101,10 +94,10 @@ class SigningKeys:
     ) -> SigningKey:
         """Register a public key. Raises TooManyKeys, or ValidationFailed for an unsafe key."""
         try:
-            algorithm, _ = validate_public_key(public_jwk)
-        except InvalidPublicKey as error:
+            algorithm, _ = jwk.validate_public_key(public_jwk)
+        except jwk.InvalidPublicKey as error:
             raise ValidationFailed.at("/public_jwk", str(error)) from None
-        stored = canonical_jwk(public_jwk)
+        stored = jwk.canonical_jwk(public_jwk)
         key = _insert_key(
             session,
             new_id(),
@@ -116,7 +109,9 @@ class SigningKeys:
         )
         return replace(key, public_jwk=stored)
 
-    def load_verifying_keys(self, session: Session, principal_id: bytes) -> dict[str, VerifyingKey]:
+    def load_verifying_keys(
+        self, session: Session, principal_id: bytes
+    ) -> dict[str, jwk.VerifyingKey]:
         """Return an agent's live keys by id, with shared secrets decrypted."""
         started_at = session.execute(select(incarnation.c.started_at)).scalar()
         since, now = nonces_recorded_since(started_at), database_now(session)
@@ -131,10 +126,12 @@ class SigningKeys:
                 if row.public_jwk is None:
                     material = self._encryptor.decrypt(row.secret_encrypted, key_id)
                 else:
-                    material = parse_jwk(row.public_jwk)[1]
+                    material = jwk.parse_jwk(row.public_jwk)[1]
             except DecryptionFailed:
                 continue  # The secret cannot be decrypted, so the agent must create a new key.
-            keys[key_id] = VerifyingKey.from_material(key_id, row.algorithm, material, since=since)
+            keys[key_id] = jwk.VerifyingKey.from_material(
+                key_id, row.algorithm, material, since=since
+            )
         return keys
 
 
@@ -179,7 +176,7 @@ def _insert_key(
     *,
     credential_id: bytes,
     audit: AuditContext,
-    algorithm: Algorithm,
+    algorithm: jwk.Algorithm,
     lifetime: timedelta | None = None,
     **material: bytes | str,
 ) -> SigningKey:

@@ -14,31 +14,8 @@ from typing import Any
 
 from sqlalchemy.exc import IntegrityError
 
-from restante.auth.signatures.base import (
-    ParsedSignature,
-    RawRequest,
-    join_header_lines,
-    read_dictionary,
-    read_signature,
-    signature_base,
-)
-from restante.auth.signatures.errors import (
-    DigestInvalid,
-    DigestMalformed,
-    DigestMismatch,
-    DigestUnsupported,
-    SignatureAlgMismatch,
-    SignatureComponentMissing,
-    SignatureExpired,
-    SignatureInvalid,
-    SignatureNonceInvalid,
-    SignatureNonceReplayed,
-    SignatureNotYetValid,
-    SignatureParamMissing,
-    SignatureUnknownKey,
-    SignatureWindowInvalid,
-    SignatureWindowTooLong,
-)
+from restante.auth.signatures import base as signature_base
+from restante.auth.signatures import errors
 from restante.auth.signatures.jwk import VerifyingKey
 from restante.session import Session
 from restante.storage.clock import from_unix_time
@@ -57,23 +34,23 @@ def check_digest(lines: Sequence[str], content: bytes) -> None:
     Every digest with a supported algorithm must match. Other algorithms are ignored.
     """
     try:
-        members = read_dictionary(join_header_lines(lines))
+        members = signature_base.read_dictionary(signature_base.join_header_lines(lines))
     except ValueError:
-        raise DigestMalformed from None
+        raise errors.DigestMalformed from None
     digests: dict[str, bytes] = {}
     for name, (value, _parameters) in members.items():
         if type(value) is not bytes:
-            raise DigestMalformed
+            raise errors.DigestMalformed
         if name in DIGEST_ALGORITHMS:
             digests[name] = value
     if not digests:
-        raise DigestUnsupported
+        raise errors.DigestUnsupported
     for name, digest in digests.items():
         if len(digest) != DIGEST_ALGORITHMS[name]().digest_size:
-            raise DigestInvalid
+            raise errors.DigestInvalid
     for name, digest in digests.items():
         if not hmac.compare_digest(digest, DIGEST_ALGORITHMS[name](content).digest()):
-            raise DigestMismatch
+            raise errors.DigestMismatch
 
 
 REQUIRED_COMPONENTS = ("@method", "@authority", "@path", "content-digest")
@@ -101,23 +78,25 @@ def required_components(*, has_query: bool) -> tuple[str, ...]:
     return REQUIRED_WITH_QUERY if has_query else REQUIRED_COMPONENTS
 
 
-def check_coverage(signature: ParsedSignature, message: RawRequest) -> None:
+def check_coverage(
+    signature: signature_base.ParsedSignature, message: signature_base.RawRequest
+) -> None:
     """Raise SignatureComponentMissing if the signature omits a required component."""
     covered = {c.name for c in signature.components if not c.parameters}
     for name in required_components(has_query=message.has_query):
         if name not in covered:
-            raise SignatureComponentMissing(
+            raise errors.SignatureComponentMissing(
                 f"The signature does not cover `{name}`. Add it to the components in "
                 "Signature-Input."
             )
 
 
-def check_parameters(signature: ParsedSignature, now: float) -> SignatureParameters:
+def check_parameters(signature: signature_base.ParsedSignature, now: float) -> SignatureParameters:
     """Validate the parameters at Unix time `now`. Raises a SignatureError subclass."""
     given = signature.parameters
     for name in REQUIRED_PARAMETERS:
         if name not in given:
-            raise SignatureParamMissing(
+            raise errors.SignatureParamMissing(
                 f"The signature lacks the parameter `{name}`. Add it to Signature-Input."
             )
     parameters = SignatureParameters(
@@ -128,14 +107,14 @@ def check_parameters(signature: ParsedSignature, now: float) -> SignatureParamet
         alg=given.get("alg"),
     )
     if len(parameters.nonce) not in NONCE_LENGTHS:
-        raise SignatureNonceInvalid(
+        raise errors.SignatureNonceInvalid(
             f"The signature's `nonce` has {len(parameters.nonce)} characters, but must have "
             f"{NONCE_LENGTHS[0]} to {NONCE_LENGTHS[-1]}."
         )
     if parameters.expires <= parameters.created:
-        raise SignatureWindowInvalid
+        raise errors.SignatureWindowInvalid
     if parameters.expires - parameters.created > WINDOW_SECONDS:
-        raise SignatureWindowTooLong(
+        raise errors.SignatureWindowTooLong(
             f"The signature is valid for {parameters.expires - parameters.created} seconds, but "
             f"the maximum is {WINDOW_SECONDS}. Set an earlier `expires` time."
         )
@@ -146,12 +125,12 @@ def check_parameters(signature: ParsedSignature, now: float) -> SignatureParamet
 def check_window(parameters: SignatureParameters, now: float) -> None:
     """Raise SignatureNotYetValid or SignatureExpired unless the signature is valid at `now`."""
     if parameters.created > now + SKEW_SECONDS:
-        raise SignatureNotYetValid(
+        raise errors.SignatureNotYetValid(
             f"The signature's `created` time ({parameters.created}) is more than {SKEW_SECONDS} "
             "seconds in the future. Check the client's clock, then sign the request again."
         )
     if parameters.expires < now:
-        raise SignatureExpired(
+        raise errors.SignatureExpired(
             f"The signature's `expires` time ({parameters.expires}) has passed. Sign the request "
             "again. If that fails, check the client's clock."
         )
@@ -160,7 +139,7 @@ def check_window(parameters: SignatureParameters, now: float) -> None:
 def check_not_before(parameters: SignatureParameters, since: float) -> None:
     """Raise SignatureNonceReplayed if the signature is older than the record of used nonces."""
     if parameters.created < since:
-        raise SignatureNonceReplayed
+        raise errors.SignatureNonceReplayed
 
 
 def accept_signature(*, has_query: bool) -> str:
@@ -184,7 +163,7 @@ ConsumeNonce = Callable[[NonceUse], bool]
 
 
 def verify(
-    message: RawRequest,
+    message: signature_base.RawRequest,
     *,
     now: float,
     find_key: FindKey,
@@ -205,28 +184,28 @@ def verify(
         SignatureError: The signature is missing, invalid or replayed.
         DigestError: The digest is invalid or does not match the body.
     """
-    signature = read_signature(message.headers)
-    base = signature_base(signature, message)
+    signature = signature_base.read_signature(message.headers)
+    base = signature_base.signature_base(signature, message)
     check_coverage(signature, message)
     parameters = check_parameters(signature, now)
     key = _resolve_key(parameters, find_key)
     if not message.matches_origin:
-        raise SignatureInvalid(
+        raise errors.SignatureInvalid(
             "The request's Host header does not match this server's public URL. Send signed "
             f"requests to {message.origin}."
         )
     if not key.verifies(signature.signature, base):
-        raise SignatureInvalid
+        raise errors.SignatureInvalid
     check_digest(message.headers["content-digest"], read_content())
     check_not_before(parameters, key.since)
     if not consume_nonce(NonceUse(key, parameters.nonce, parameters.expires)):
-        raise SignatureNonceReplayed
+        raise errors.SignatureNonceReplayed
     return parameters
 
 
-def unknown_key_error() -> SignatureUnknownKey:
+def unknown_key_error() -> errors.SignatureUnknownKey:
     """Return the error for a `keyid` that is unknown, expired or revoked."""
-    return SignatureUnknownKey(
+    return errors.SignatureUnknownKey(
         "The signature's `keyid` is not an active signing key of this agent. Create a new "
         "signing key, then sign the request again."
     )
@@ -237,7 +216,7 @@ def _resolve_key(parameters: SignatureParameters, find_key: FindKey) -> Verifyin
     if key is None:
         raise unknown_key_error()
     if parameters.alg is not None and parameters.alg != key.algorithm:
-        raise SignatureAlgMismatch(
+        raise errors.SignatureAlgMismatch(
             f"The signature's `alg` does not match its key. Use {key.algorithm}, or omit `alg`."
         )
     return key

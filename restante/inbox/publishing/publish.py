@@ -16,16 +16,10 @@ from collections.abc import Collection, Mapping, Sequence
 from sqlalchemy import insert
 
 from restante.inbox import failures
-from restante.inbox.publishing import capacity, idempotency, supersede
+from restante.inbox.publishing import capacity, idempotency, prepare, supersede
 from restante.inbox.publishing.append import LockedInboxRow, append, lock_inboxes
 from restante.inbox.publishing.growth import measure_growth
 from restante.inbox.publishing.hops import LOOP_REASON
-from restante.inbox.publishing.prepare import (
-    CorrelationRow,
-    EventBatch,
-    build_batch,
-    check_publications,
-)
 from restante.inbox.publishing.publication import NewEvent, Publication, Published
 from restante.inbox.publishing.recipients import check_recipients
 from restante.lifecycle import State
@@ -36,7 +30,7 @@ from restante.storage.mysql.statements import BulkInsert
 from restante.storage.tables.inbox import event_correlation, scheduled_event
 from restante.storage.transaction import RetryTransaction, TransactionLocal, before_commit
 
-_BUFFER: TransactionLocal[list[EventBatch]] = TransactionLocal()
+_BUFFER: TransactionLocal[list[prepare.EventBatch]] = TransactionLocal()
 
 
 def publish(
@@ -90,18 +84,18 @@ def prepare_batch(
     *,
     server_type: str | None = None,
     settled: Collection[bytes] = (),
-) -> EventBatch:
+) -> prepare.EventBatch:
     """Run the checks of `publish`, except the quotas, and build the events without publishing them.
 
     `settled` has the ids of the events that the same turn settles. They are parents of the new ones.
     """
-    check_publications(producer, publications, server_type)
+    prepare.check_publications(producer, publications, server_type)
     recipients = check_recipients(session, producer, publications)
     earlier = _BUFFER.get(session) or ()
-    return build_batch(session, producer, publications, recipients, earlier, settled)
+    return prepare.build_batch(session, producer, publications, recipients, earlier, settled)
 
 
-def buffer_batch(session: Session, batch: EventBatch) -> None:
+def buffer_batch(session: Session, batch: prepare.EventBatch) -> None:
     """Keep a batch in the transaction until `write_events`."""
     if batch.events:
         _BUFFER.setdefault(session, []).append(batch)
@@ -119,7 +113,7 @@ def write_events(session: Session) -> None:
 
 
 def write_batches(
-    session: Session, batches: Sequence[EventBatch], inboxes: Mapping[bytes, LockedInboxRow]
+    session: Session, batches: Sequence[prepare.EventBatch], inboxes: Mapping[bytes, LockedInboxRow]
 ) -> None:
     """Write events to their locked inboxes and notify the recipients, with one INSERT per table.
 
@@ -175,4 +169,4 @@ def _schedule(session: Session, events: Sequence[NewEvent]) -> None:
     capacity.add_scheduled(session, Counter(event.recipient_id for event in events))
 
 
-_INSERT_CORRELATIONS = BulkInsert(event_correlation, *CorrelationRow._fields)
+_INSERT_CORRELATIONS = BulkInsert(event_correlation, *prepare.CorrelationRow._fields)

@@ -32,14 +32,8 @@ from restante.inbox.indexes import SCHEDULED_INDEX_HINT, select_in_states
 from restante.lifecycle import PENDING_STATES, State
 from restante.session import Session
 from restante.storage.numbering import Numbering
+from restante.storage.tables import coordination as coordination_tables
 from restante.storage.tables.accounts import tenant
-from restante.storage.tables.coordination import (
-    agent_memory,
-    assignment,
-    memory_entry,
-    room,
-    room_post,
-)
 from restante.storage.tables.inbox import (
     agent_inbox,
     archived_event,
@@ -79,12 +73,17 @@ class SegmentKind:
 
 _EVENTS = SegmentKind((agent_inbox, archived_event), "recipient_id", "sequence_number")
 _SCHEDULED = SegmentKind((scheduled_event,), "recipient_id")
-_MEMORY = SegmentKind((memory_entry,), "agent_id")
-_POSTS = SegmentKind((room_post,), "room_id", "number")
+_MEMORY = SegmentKind((coordination_tables.memory_entry,), "agent_id")
+_POSTS = SegmentKind((coordination_tables.room_post,), "room_id", "number")
 _BY_MINUTE = (
     SegmentKind((schedule,), "tenant_id", "schedule_id"),
     # The payload and the result of any other assignment are counted with its event.
-    SegmentKind((assignment,), "tenant_id", "assignment_id", assignment.c.state == "unroutable"),
+    SegmentKind(
+        (coordination_tables.assignment,),
+        "tenant_id",
+        "assignment_id",
+        coordination_tables.assignment.c.state == "unroutable",
+    ),
     # A job keeps its payload only while it runs or can be continued.
     SegmentKind((triage_job,), "tenant_id", "job_id", triage_job.c.due_at.is_not(None)),
     SegmentKind((triage_job,), "tenant_id", "job_id", triage_job.c.needs_attention == true()),
@@ -321,16 +320,16 @@ _INBOXES = select(
     ),
 ).where(inbox.c.head + inbox.c.scheduled_total > 0)
 _MEMORIES = select(
-    *agent_memory.c["agent_id", "tenant_id", "memory_revision"],
+    *coordination_tables.agent_memory.c["agent_id", "tenant_id", "memory_revision"],
     _select_first(
-        memory_entry.c.revision,
-        agent_memory.c.agent_id,
+        coordination_tables.memory_entry.c.revision,
+        coordination_tables.agent_memory.c.agent_id,
         "ix_restante_memory_entry_agent_id_revision",
     ),
 )
 _ROOMS = select(
-    *room.c["room_id", "tenant_id", "last_number", "skips"],
-    _select_first(room_post.c.number, room.c.room_id),
+    *coordination_tables.room.c["room_id", "tenant_id", "last_number", "skips"],
+    _select_first(coordination_tables.room_post.c.number, coordination_tables.room.c.room_id),
 )
 
 _PENDING_COUNTS = tuple(map(_count_queued, PENDING_STATES))

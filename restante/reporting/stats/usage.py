@@ -30,14 +30,7 @@ from restante.accounts.quotas.limits import (
     encode_amounts,
 )
 from restante.accounts.quotas.volume import is_output_excessive
-from restante.reporting.stats.segments import (
-    LISTINGS,
-    SEGMENT_KINDS,
-    Segment,
-    SegmentKey,
-    Size,
-    measure_segments,
-)
+from restante.reporting.stats import segments as usage_segments
 from restante.session import Session
 from restante.storage.ids import not_self_test
 from restante.storage.tables.accounts import tenant
@@ -63,7 +56,7 @@ class _Measured(NamedTuple):
     """A segment's size, with its version and the number of the pass at that time."""
 
     version: object
-    size: Size
+    size: usage_segments.Size
     pass_number: int
 
 
@@ -80,13 +73,13 @@ class UsageMeter:
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._measured: dict[SegmentKey, _Measured] = {}
+        self._measured: dict[usage_segments.SegmentKey, _Measured] = {}
         self._pass_number = 0
 
     def measure(self, should_stop: Callable[[], bool] = lambda: False) -> dict[str, int]:
         """Run one pass. Return the numbers of segments that it measured and of tenants that changed."""
         self._pass_number += 1
-        segments: dict[bytes, list[Segment]] = defaultdict(list)
+        segments: dict[bytes, list[usage_segments.Segment]] = defaultdict(list)
         for segment in self._list_segments():
             segments[segment.tenant_id].append(segment)
         self._measured = {
@@ -108,21 +101,23 @@ class UsageMeter:
             after = max(tenants)
         return dict(counts)
 
-    def _list_segments(self) -> Iterator[Segment]:
-        for listing in LISTINGS:
+    def _list_segments(self) -> Iterator[usage_segments.Segment]:
+        for listing in usage_segments.LISTINGS:
             after: bytes | None = b""
             while after is not None:
                 batch, after = self._database.run(partial(listing, after=after))
                 yield from batch
 
-    def _choose(self, segments: Sequence[Segment], quotas: _StoredUsage) -> Iterator[Segment]:
+    def _choose(
+        self, segments: Sequence[usage_segments.Segment], quotas: _StoredUsage
+    ) -> Iterator[usage_segments.Segment]:
         """Yield the segments of one tenant that this pass measures."""
         limit = decode_limits(quotas.quota_limits)[Quota.STORED_BYTES]
         used = decode_amounts(quotas.quota_usage).get(Quota.STORED_BYTES, 0)
         is_urgent = limit is not None and used >= URGENT_SHARE * limit
         row_budget = MAX_CHANGED_ROWS
         byte_budget = URGENT_RECHECK_BYTES if is_urgent else RECHECK_BYTES
-        never = _Measured(None, Size(), 0)
+        never = _Measured(None, usage_segments.Size(), 0)
         for segment in sorted(segments, key=lambda s: self._measured.get(s.key, never).pass_number):
             measured = self._measured.get(segment.key, never)
             size, age = measured.size, self._pass_number - measured.pass_number
@@ -136,13 +131,15 @@ class UsageMeter:
                 byte_budget -= size.bytes + ROW_BYTES * size.rows
                 yield segment
 
-    def _measure_segments(self, due: Sequence[Segment], should_stop: Callable[[], bool]) -> None:
-        for kind in SEGMENT_KINDS:
+    def _measure_segments(
+        self, due: Sequence[usage_segments.Segment], should_stop: Callable[[], bool]
+    ) -> None:
+        for kind in usage_segments.SEGMENT_KINDS:
             for batch in _split([segment for segment in due if segment.key.kind is kind]):
                 if should_stop():
                     return
                 keys = [segment.key for segment in batch]
-                sizes = self._database.run(partial(measure_segments, keys=keys))
+                sizes = self._database.run(partial(usage_segments.measure_segments, keys=keys))
                 for segment in batch:
                     size = sizes[segment.key]
                     self._measured[segment.key] = _Measured(
@@ -150,7 +147,9 @@ class UsageMeter:
                     )
 
     def _save_usage(
-        self, tenants: Mapping[bytes, _StoredUsage], segments: Mapping[bytes, Sequence[Segment]]
+        self,
+        tenants: Mapping[bytes, _StoredUsage],
+        segments: Mapping[bytes, Sequence[usage_segments.Segment]],
     ) -> int:
         """Store the usage of those tenants for which it has changed, and return their number."""
         counted = self._database.run(partial(_count_all_objects, tenant_ids=list(tenants)))
@@ -202,9 +201,9 @@ def list_measured_usage(session: Session) -> list[QuotaUse]:
     return found
 
 
-def _split(segments: Sequence[Segment]) -> Iterator[list[Segment]]:
+def _split(segments: Sequence[usage_segments.Segment]) -> Iterator[list[usage_segments.Segment]]:
     """Divide segments into batches that one query can measure quickly."""
-    batch: list[Segment] = []
+    batch: list[usage_segments.Segment] = []
     rows = 0
     for segment in segments:
         if batch and (len(batch) == SEGMENTS_PER_QUERY or rows + segment.rows > ROWS_PER_QUERY):

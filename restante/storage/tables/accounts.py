@@ -17,22 +17,13 @@ from sqlalchemy import (
     UniqueConstraint,
 )
 
-from restante.storage.types import (
-    TABLE_OPTIONS,
-    Blob,
-    Hash,
-    Id,
-    Instant,
-    Number,
-    ascii_text,
-    metadata,
-)
+from restante.storage import types
 
 # One tenant. Tenants cannot see each other's data.
 tenant = Table(
     "restante_tenant",
-    metadata,
-    Column("tenant_id", Id, primary_key=True),
+    types.metadata,
+    Column("tenant_id", types.Id, primary_key=True),
     Column("name", String(190), nullable=False, unique=True),
     Column("require_signatures", Boolean, nullable=False),
     # The browser origins that may call the API (CORS).
@@ -48,54 +39,54 @@ tenant = Table(
     Column("claims_stopped", Boolean, nullable=False, server_default="0"),
     # Upper bounds of the numbers of agents, rooms and so on, which let most creations skip a count.
     Column("quota_bounds", Text, nullable=True),
-    Column("created_at", Instant, nullable=False),
+    Column("created_at", types.Instant, nullable=False),
     # JSON: the parts of payloads that are hidden from operators.
     Column("redacted_paths", Text, nullable=True),
     # Gets a new value when a project is created or changed, which invalidates cached projects.
-    Column("projects_revision", Id, nullable=True),
+    Column("projects_revision", types.Id, nullable=True),
     # The agent protocols that are turned on, separated by spaces.
-    Column("protocols", ascii_text(32), nullable=False, server_default="mcp a2a"),
-    Column("status", ascii_text(12), nullable=False, server_default="active"),
-    Column("status_changed_at", Instant, nullable=True),
+    Column("protocols", types.ascii_text(32), nullable=False, server_default="mcp a2a"),
+    Column("status", types.ascii_text(12), nullable=False, server_default="active"),
+    Column("status_changed_at", types.Instant, nullable=True),
     # When the first-run checklist was dismissed.
-    Column("checklist_dismissed_at", Instant, nullable=True),
+    Column("checklist_dismissed_at", types.Instant, nullable=True),
     CheckConstraint("status IN ('active', 'suspended', 'deleting')", name="status"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One project of a tenant.
 project = Table(
     "restante_project",
-    metadata,
-    Column("project_id", Id, primary_key=True),
-    Column("tenant_id", Id, nullable=False),
-    Column("slug", ascii_text(64), nullable=False),
+    types.metadata,
+    Column("project_id", types.Id, primary_key=True),
+    Column("tenant_id", types.Id, nullable=False),
+    Column("slug", types.ascii_text(64), nullable=False),
     # Whether a quarantined event blocks its ordering key or is skipped.
-    Column("on_quarantine", ascii_text(8), nullable=False, server_default="skip"),
-    Column("created_at", Instant, nullable=False),
+    Column("on_quarantine", types.ascii_text(8), nullable=False, server_default="skip"),
+    Column("created_at", types.Instant, nullable=False),
     # An event that stays unread for this long is escalated. NULL turns escalation off.
     Column("unread_after_seconds", Integer, nullable=True),
     # The agent that receives escalations. NULL means the operators.
-    Column("unread_escalate_to", Id, nullable=True),
+    Column("unread_escalate_to", types.Id, nullable=True),
     # An event with more hops starts in quarantine.
     Column("max_hops", Integer, nullable=False, server_default="50"),
     # How long operators can still read the payload of a completed event.
     Column("keep_payload_seconds", Integer, nullable=False, server_default="0"),
     UniqueConstraint("tenant_id", "slug"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One API client: an agent or a service.
 principal = Table(
     "restante_principal",
-    metadata,
-    Column("principal_id", Id, primary_key=True),
-    Column("tenant_id", Id, nullable=False),
+    types.metadata,
+    Column("principal_id", types.Id, primary_key=True),
+    Column("tenant_id", types.Id, nullable=False),
     # "agent" or "service".
-    Column("kind", ascii_text(8), nullable=False),
+    Column("kind", types.ascii_text(8), nullable=False),
     Column("name", String(190), nullable=False),
-    Column("status", ascii_text(8), nullable=False, server_default="active"),
-    Column("created_at", Instant, nullable=False),
+    Column("status", types.ascii_text(8), nullable=False, server_default="active"),
+    Column("created_at", types.Instant, nullable=False),
     # This column and the following ones apply only to agents.
     Column("capabilities", Text, nullable=True),
     Column("description", Text, nullable=True),
@@ -107,7 +98,7 @@ principal = Table(
     # The next two columns are used only while this limit is set (see accounts/throttle.py).
     Column("max_claims_per_hour", Integer, nullable=True),
     Column("claims_in_hour", Integer, nullable=False, server_default="0"),
-    Column("claim_hour_ends_at", Instant, nullable=True),
+    Column("claim_hour_ends_at", types.Instant, nullable=True),
     # Whether the agent has rows in restante_answerer. Every API request reads this column.
     Column("answered_by_people", Boolean, nullable=False, server_default="0"),
     UniqueConstraint("tenant_id", "kind", "name"),
@@ -117,112 +108,112 @@ principal = Table(
     Index(None, "tenant_id", "max_pending"),
     # Finds disabled and paused clients.
     Index(None, "tenant_id", "kind", "status", "paused"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One scope that a client may request.
 granted_scope = Table(
     "restante_granted_scope",
-    metadata,
-    Column("principal_id", Id, primary_key=True),
-    Column("scope", ascii_text(96), primary_key=True),
+    types.metadata,
+    Column("principal_id", types.Id, primary_key=True),
+    Column("scope", types.ascii_text(96), primary_key=True),
     # Finds the clients that have a scope.
     Index(None, "scope"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # A named set of grants that an administrator can apply to agents.
 scope_template = Table(
     "restante_scope_template",
-    metadata,
-    Column("template_id", Id, primary_key=True),
-    Column("tenant_id", Id, nullable=False),
+    types.metadata,
+    Column("template_id", types.Id, primary_key=True),
+    Column("tenant_id", types.Id, nullable=False),
     Column("name", String(190), nullable=False),
     # JSON: a list of [project, [action, ...]]. The project may be a slug, a pattern or "*".
     Column("rules", Text, nullable=False),
     Column("created_by", String(190), nullable=False),
-    Column("created_at", Instant, nullable=False),
+    Column("created_at", types.Instant, nullable=False),
     UniqueConstraint("tenant_id", "name"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One way for a client to authenticate.
 credential = Table(
     "restante_credential",
-    metadata,
-    Column("credential_id", Id, primary_key=True),
-    Column("principal_id", Id, nullable=False),
+    types.metadata,
+    Column("credential_id", types.Id, primary_key=True),
+    Column("principal_id", types.Id, nullable=False),
     # client_secret, public_jwk, device or a2a_push.
-    Column("kind", ascii_text(16), nullable=False),
-    Column("secret_hash", Hash, nullable=True),
+    Column("kind", types.ascii_text(16), nullable=False),
+    Column("secret_hash", types.Hash, nullable=True),
     Column("public_jwk", Text, nullable=True),
-    Column("created_at", Instant, nullable=False),
-    Column("revoked_at", Instant, nullable=True),
+    Column("created_at", types.Instant, nullable=False),
+    Column("revoked_at", types.Instant, nullable=True),
     # The next two columns are set only for a2a_push. Such a credential ends when its parent does.
-    Column("parent_id", Id, nullable=True),
-    Column("expires_at", Instant, nullable=True),
+    Column("parent_id", types.Id, nullable=True),
+    Column("expires_at", types.Instant, nullable=True),
     # Set for a2a_push, and for a login that was made through a browser.
     Column("description", String(190), nullable=True),
     # Lists a client's credentials.
     Index(None, "principal_id"),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # The number of failed authentication attempts of one subject in a one-minute window.
 failed_attempt = Table(
     "restante_failed_attempt",
-    metadata,
+    types.metadata,
     # The hash of what is rate limited, such as an IP address or a session.
-    Column("subject_hash", Hash, primary_key=True),
+    Column("subject_hash", types.Hash, primary_key=True),
     Column("failures", Integer, nullable=False),
-    Column("window_started_at", Instant, nullable=False),
+    Column("window_started_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "window_started_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One of the server's own signing keys.
 server_key = Table(
     "restante_server_key",
-    metadata,
+    types.metadata,
     # The key id that appears in the JWKS and in token headers.
-    Column("kid", ascii_text(64), primary_key=True),
-    Column("algorithm", ascii_text(16), nullable=False),
+    Column("kid", types.ascii_text(64), primary_key=True),
+    Column("algorithm", types.ascii_text(16), nullable=False),
     Column("public_jwk", Text, nullable=False),
-    Column("private_encrypted", Blob, nullable=False),
-    Column("created_at", Instant, nullable=False),
+    Column("private_encrypted", types.Blob, nullable=False),
+    Column("created_at", types.Instant, nullable=False),
     # This column and the next are NULL until the key is rotated out.
-    Column("signs_until", Instant, nullable=True),
-    Column("verifies_until", Instant, nullable=True),
+    Column("signs_until", types.Instant, nullable=True),
+    Column("verifies_until", types.Instant, nullable=True),
     # What the key signs (server_keys.Purpose).
-    Column("purpose", ascii_text(8), nullable=False, server_default="token"),
-    **TABLE_OPTIONS,
+    Column("purpose", types.ascii_text(8), nullable=False, server_default="token"),
+    **types.TABLE_OPTIONS,
 )
 
 
 # One operator of a tenant or of the platform.
 operator = Table(
     "restante_operator",
-    metadata,
-    Column("operator_id", Id, primary_key=True),
+    types.metadata,
+    Column("operator_id", types.Id, primary_key=True),
     # NULL for a platform administrator.
-    Column("tenant_id", Id, nullable=True),
+    Column("tenant_id", types.Id, nullable=True),
     # In lower case.
     Column("email", String(254), nullable=False),
     Column("name", String(190), nullable=True),
-    Column("role", ascii_text(16), nullable=False),
-    Column("status", ascii_text(8), nullable=False, server_default="invited"),
+    Column("role", types.ascii_text(16), nullable=False),
+    Column("status", types.ascii_text(8), nullable=False, server_default="invited"),
     # Set at the first OIDC sign-in. Issuer and subject then identify the person, even if the email
     # address changes.
     Column("oidc_issuer", String(255), nullable=True),
     Column("oidc_subject", String(255), nullable=True),
     # The hash of the issuer, a NUL byte and the subject.
-    Column("oidc_hash", Hash, nullable=True),
-    Column("invited_by", Id, nullable=True),
-    Column("created_at", Instant, nullable=False),
-    Column("signed_in_at", Instant, nullable=True),
+    Column("oidc_hash", types.Hash, nullable=True),
+    Column("invited_by", types.Id, nullable=True),
+    Column("created_at", types.Instant, nullable=False),
+    Column("signed_in_at", types.Instant, nullable=True),
     CheckConstraint("role IN ('operator', 'tenant_admin', 'platform_admin')", name="role"),
     CheckConstraint("status IN ('invited', 'active', 'disabled')", name="status"),
     CheckConstraint("role = 'platform_admin' OR tenant_id IS NOT NULL", name="tenant"),
@@ -231,129 +222,129 @@ operator = Table(
     # These two find a person's accounts in all tenants at sign-in.
     Index(None, "email"),
     Index(None, "oidc_hash"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One single-use invitation, sign-in link or recovery link.
 sign_in_link = Table(
     "restante_sign_in_link",
-    metadata,
-    Column("link_hash", Hash, primary_key=True),
-    Column("purpose", ascii_text(8), nullable=False),
-    Column("operator_id", Id, nullable=False),
+    types.metadata,
+    Column("link_hash", types.Hash, primary_key=True),
+    Column("purpose", types.ascii_text(8), nullable=False),
+    Column("operator_id", types.Id, nullable=False),
     # The tenant admin who created the link in the console. The link ends when their access does.
-    Column("issuer_id", Id, nullable=True),
-    Column("created_at", Instant, nullable=False),
-    Column("expires_at", Instant, nullable=False),
+    Column("issuer_id", types.Id, nullable=True),
+    Column("created_at", types.Instant, nullable=False),
+    Column("expires_at", types.Instant, nullable=False),
     # Set by an update with the condition "used_at IS NULL", so that only one request wins.
-    Column("used_at", Instant, nullable=True),
+    Column("used_at", types.Instant, nullable=True),
     CheckConstraint("purpose IN ('invite', 'sign_in', 'recovery')", name="purpose"),
     # Finds an operator's links.
     Index(None, "operator_id"),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One WebAuthn credential of an operator.
 passkey = Table(
     "restante_passkey",
-    metadata,
-    Column("passkey_id", Id, primary_key=True),
-    Column("operator_id", Id, nullable=False),
+    types.metadata,
+    Column("passkey_id", types.Id, primary_key=True),
+    Column("operator_id", types.Id, nullable=False),
     Column("name", String(64), nullable=False),
     # The host name for which the passkey was created. It works for no other.
-    Column("rp_id", ascii_text(253), nullable=False),
+    Column("rp_id", types.ascii_text(253), nullable=False),
     # The authenticator chooses this id. It has up to 1,023 bytes, so its hash is indexed instead.
-    Column("credential_id", Blob, nullable=False),
-    Column("credential_hash", Hash, nullable=False, unique=True),
+    Column("credential_id", types.Blob, nullable=False),
+    Column("credential_hash", types.Hash, nullable=False, unique=True),
     # A COSE key (RFC 9052).
-    Column("public_key", Blob, nullable=False),
-    Column("sign_count", Number, nullable=False),
-    Column("created_at", Instant, nullable=False),
-    Column("used_at", Instant, nullable=True),
+    Column("public_key", types.Blob, nullable=False),
+    Column("sign_count", types.Number, nullable=False),
+    Column("created_at", types.Instant, nullable=False),
+    Column("used_at", types.Instant, nullable=True),
     # Lists an operator's passkeys.
     Index(None, "operator_id"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One WebAuthn challenge that was answered. The row prevents a replay until the challenge expires.
 used_challenge = Table(
     "restante_used_challenge",
-    metadata,
-    Column("challenge_hash", Hash, primary_key=True),
-    Column("expires_at", Instant, nullable=False),
+    types.metadata,
+    Column("challenge_hash", types.Hash, primary_key=True),
+    Column("expires_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One OIDC sign-in that is in progress. The row is deleted when the browser returns from the
 # provider.
 oidc_transaction = Table(
     "restante_oidc_transaction",
-    metadata,
-    Column("state_hash", Hash, primary_key=True),
+    types.metadata,
+    Column("state_hash", types.Hash, primary_key=True),
     # The hash of a cookie, which binds the sign-in to the browser that started it.
-    Column("browser_hash", Hash, nullable=False),
-    Column("nonce_hash", Hash, nullable=False),
+    Column("browser_hash", types.Hash, nullable=False),
+    Column("nonce_hash", types.Hash, nullable=False),
     # The PKCE code verifier.
-    Column("verifier_encrypted", Blob, nullable=False),
+    Column("verifier_encrypted", types.Blob, nullable=False),
     Column("return_path", String(512), nullable=False),
     # The invitation that this sign-in accepts, if any.
-    Column("link_hash", Hash, nullable=True),
+    Column("link_hash", types.Hash, nullable=True),
     # The session that is re-authenticating, if any.
-    Column("session_id", Id, nullable=True),
-    Column("created_at", Instant, nullable=False),
-    Column("expires_at", Instant, nullable=False),
+    Column("session_id", types.Id, nullable=True),
+    Column("created_at", types.Instant, nullable=False),
+    Column("expires_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One console session. Signing out or revoking it deletes the row.
 operator_session = Table(
     "restante_operator_session",
-    metadata,
+    types.metadata,
     # A public id for session lists.
-    Column("session_id", Id, primary_key=True),
+    Column("session_id", types.Id, primary_key=True),
     # The hash of the session cookie.
-    Column("token_hash", Hash, nullable=False, unique=True),
-    Column("operator_id", Id, nullable=False),
-    Column("method", ascii_text(8), nullable=False),
-    Column("created_at", Instant, nullable=False),
-    Column("seen_at", Instant, nullable=False),
+    Column("token_hash", types.Hash, nullable=False, unique=True),
+    Column("operator_id", types.Id, nullable=False),
+    Column("method", types.ascii_text(8), nullable=False),
+    Column("created_at", types.Instant, nullable=False),
+    Column("seen_at", types.Instant, nullable=False),
     # The idle timeout or the maximum age, whichever comes first.
-    Column("expires_at", Instant, nullable=False),
+    Column("expires_at", types.Instant, nullable=False),
     # When the operator last re-authenticated.
-    Column("sudo_at", Instant, nullable=True),
-    Column("address", ascii_text(45), nullable=True),
+    Column("sudo_at", types.Instant, nullable=True),
+    Column("address", types.ascii_text(45), nullable=True),
     Column("user_agent", String(512), nullable=True),
     CheckConstraint("method IN ('link', 'console', 'oidc', 'passkey')", name="method"),
     # Lists an operator's sessions.
     Index(None, "operator_id"),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # The input of a form that has not been applied yet. It is kept for 30 minutes.
 form_draft = Table(
     "restante_form_draft",
-    metadata,
-    Column("draft_id", Id, primary_key=True),
+    types.metadata,
+    Column("draft_id", types.Id, primary_key=True),
     # The session that owns the draft, or the operator's id if the session had expired.
-    Column("session_id", Id, nullable=False),
+    Column("session_id", types.Id, nullable=False),
     # The path that the form posts to.
     Column("action", String(190), nullable=False),
     # The page that showed the form.
     Column("return_path", String(190), nullable=True),
     # JSON: a list of [name, value].
-    Column("fields", Blob, nullable=False),
-    Column("expires_at", Instant, nullable=False),
+    Column("fields", types.Blob, nullable=False),
+    Column("expires_at", types.Instant, nullable=False),
     # Finds a session's drafts.
     Index(None, "session_id"),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )

@@ -4,43 +4,43 @@ from __future__ import annotations
 
 from sqlalchemy import Column, Index, String, Table
 
-from restante.storage.types import TABLE_OPTIONS, Hash, Id, Instant, Number, ascii_text, metadata
+from restante.storage import types
 
 # The end of one chain. Writers lock this row to append, and it comes last in the lock order.
 audit_chain = Table(
     "restante_audit_chain",
-    metadata,
+    types.metadata,
     # The tenant's id, or all zeros for the platform.
-    Column("chain_id", Id, primary_key=True),
-    Column("last_number", Number, nullable=False),
-    Column("last_hash", Hash, nullable=False),
-    **TABLE_OPTIONS,
+    Column("chain_id", types.Id, primary_key=True),
+    Column("last_number", types.Number, nullable=False),
+    Column("last_hash", types.Hash, nullable=False),
+    **types.TABLE_OPTIONS,
 )
 
 # One audited action.
 audit_entry = Table(
     "restante_audit_entry",
-    metadata,
-    Column("chain_id", Id, primary_key=True),
+    types.metadata,
+    Column("chain_id", types.Id, primary_key=True),
     # Starts at 1 and has no gaps.
-    Column("number", Number, primary_key=True, autoincrement=False),
-    Column("entry_id", Id, nullable=False, unique=True),
-    Column("at", Instant, nullable=False),
-    Column("actor_kind", ascii_text(16), nullable=False),
+    Column("number", types.Number, primary_key=True, autoincrement=False),
+    Column("entry_id", types.Id, nullable=False, unique=True),
+    Column("at", types.Instant, nullable=False),
+    Column("actor_kind", types.ascii_text(16), nullable=False),
     Column("actor_id", String(190), nullable=True),
-    Column("action", ascii_text(40), nullable=False),
+    Column("action", types.ascii_text(40), nullable=False),
     Column("target", String(190), nullable=True),
-    Column("outcome", ascii_text(8), nullable=False),
+    Column("outcome", types.ascii_text(8), nullable=False),
     Column("reason", String(500), nullable=True),
     # The caller's IP address.
-    Column("address", ascii_text(45), nullable=True),
-    Column("request_id", ascii_text(128), nullable=True),
-    Column("previous_hash", Hash, nullable=False),
-    Column("entry_hash", Hash, nullable=False),
+    Column("address", types.ascii_text(45), nullable=True),
+    Column("request_id", types.ascii_text(128), nullable=True),
+    Column("previous_hash", types.Hash, nullable=False),
+    Column("entry_hash", types.Hash, nullable=False),
     # Each index serves one filter of the audit list: target, action, actor and time.
     Index(None, "chain_id", "target", "number"),
     Index(None, "chain_id", "action", "number"),
     Index(None, "chain_id", "actor_id", "number"),
     Index(None, "chain_id", "at", "number"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )

@@ -8,86 +8,86 @@ from __future__ import annotations
 
 from sqlalchemy import CheckConstraint, Column, Index, SmallInteger, String, Table, Text
 
-from restante.storage.types import TABLE_OPTIONS, Blob, Hash, Id, Instant, ascii_text, metadata
+from restante.storage import types
 
 # One device login or browser login, which owns a chain of refresh tokens.
 refresh_family = Table(
     "restante_refresh_family",
-    metadata,
+    types.metadata,
     # Also the id of a credential of kind "device". Revoking it ends the login and its access
     # tokens.
-    Column("family_id", Id, primary_key=True),
-    Column("principal_id", Id, nullable=False),
-    Column("tenant_id", Id, nullable=False),
+    Column("family_id", types.Id, primary_key=True),
+    Column("principal_id", types.Id, nullable=False),
+    Column("tenant_id", types.Id, nullable=False),
     # The OAuth client_id that started the login.
-    Column("client", ascii_text(512), nullable=False),
+    Column("client", types.ascii_text(512), nullable=False),
     # Where the login's access tokens are valid: "api" or "mcp".
-    Column("audience", ascii_text(8), nullable=False, server_default="api"),
+    Column("audience", types.ascii_text(8), nullable=False, server_default="api"),
     # The scopes that were approved. A refresh cannot exceed them.
     Column("scopes", Text, nullable=False),
     # An operator's id.
-    Column("approved_by", Id, nullable=True),
+    Column("approved_by", types.Id, nullable=True),
     Column("host", String(190), nullable=True),
     Column("user_agent", String(512), nullable=True),
-    Column("address", ascii_text(45), nullable=True),
-    Column("created_at", Instant, nullable=False),
-    Column("refreshed_at", Instant, nullable=False),
+    Column("address", types.ascii_text(45), nullable=True),
+    Column("created_at", types.Instant, nullable=False),
+    Column("refreshed_at", types.Instant, nullable=False),
     # Refreshing does not extend this time.
-    Column("expires_at", Instant, nullable=False),
+    Column("expires_at", types.Instant, nullable=False),
     # Lists an agent's logins.
     Index(None, "principal_id"),
     # Lists the logins that an operator approved.
     Index(None, "approved_by"),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One single-use refresh token. Using it creates its child.
 refresh_token = Table(
     "restante_refresh_token",
-    metadata,
-    Column("token_hash", Hash, primary_key=True),
-    Column("family_id", Id, nullable=False),
-    Column("parent_hash", Hash, nullable=True),
-    Column("child_hash", Hash, nullable=True),
-    Column("created_at", Instant, nullable=False),
+    types.metadata,
+    Column("token_hash", types.Hash, primary_key=True),
+    Column("family_id", types.Id, nullable=False),
+    Column("parent_hash", types.Hash, nullable=True),
+    Column("child_hash", types.Hash, nullable=True),
+    Column("created_at", types.Instant, nullable=False),
     # Set by an update with the condition "used_at IS NULL", so that only one request wins.
-    Column("used_at", Instant, nullable=True),
-    Column("expires_at", Instant, nullable=False),
+    Column("used_at", types.Instant, nullable=True),
+    Column("expires_at", types.Instant, nullable=False),
     CheckConstraint("child_hash IS NULL OR used_at IS NOT NULL", name="parent_is_used"),
     # Finds the tokens of a login.
     Index(None, "family_id"),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One device authorization request (RFC 8628). Its status changes by compare-and-swap.
 device_authorization = Table(
     "restante_device_authorization",
-    metadata,
-    Column("device_code_hash", Hash, primary_key=True),
+    types.metadata,
+    Column("device_code_hash", types.Hash, primary_key=True),
     # A keyed hash, because a user code is short enough to be recovered from a plain one.
-    Column("user_code_hash", Hash, nullable=False, unique=True),
-    Column("client", ascii_text(64), nullable=False),
+    Column("user_code_hash", types.Hash, nullable=False, unique=True),
+    Column("client", types.ascii_text(64), nullable=False),
     # The tenant and agent that the device requested, or that the operator chose.
-    Column("tenant_id", Id, nullable=True),
-    Column("principal_id", Id, nullable=True),
+    Column("tenant_id", types.Id, nullable=True),
+    Column("principal_id", types.Id, nullable=True),
     Column("requested_scopes", Text, nullable=True),
     Column("granted_scopes", Text, nullable=True),
     Column("host", String(190), nullable=True),
     Column("user_agent", String(512), nullable=True),
-    Column("address", ascii_text(45), nullable=True),
-    Column("status", ascii_text(8), nullable=False, server_default="pending"),
+    Column("address", types.ascii_text(45), nullable=True),
+    Column("status", types.ascii_text(8), nullable=False, server_default="pending"),
     # An operator's id.
-    Column("decided_by", Id, nullable=True),
-    Column("decided_at", Instant, nullable=True),
+    Column("decided_by", types.Id, nullable=True),
+    Column("decided_at", types.Instant, nullable=True),
     # The minimum time between two polls.
     Column("interval_seconds", SmallInteger, nullable=False),
-    Column("polled_at", Instant, nullable=True),
-    Column("created_at", Instant, nullable=False),
-    Column("expires_at", Instant, nullable=False),
+    Column("polled_at", types.Instant, nullable=True),
+    Column("created_at", types.Instant, nullable=False),
+    Column("expires_at", types.Instant, nullable=False),
     CheckConstraint("status IN ('pending', 'approved', 'denied', 'spent')", name="status"),
     CheckConstraint("(status = 'pending') = (decided_at IS NULL)", name="decided_has_time"),
     CheckConstraint(
@@ -95,91 +95,91 @@ device_authorization = Table(
     ),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One registered OAuth client that logs in through a browser. It belongs to no tenant.
 oauth_client = Table(
     "restante_oauth_client",
-    metadata,
-    Column("client_id", Id, primary_key=True),
+    types.metadata,
+    Column("client_id", types.Id, primary_key=True),
     Column("name", String(190), nullable=False),
     # JSON: a list of URLs.
     Column("redirect_uris", Text, nullable=False),
-    Column("created_at", Instant, nullable=False),
-    **TABLE_OPTIONS,
+    Column("created_at", types.Instant, nullable=False),
+    **types.TABLE_OPTIONS,
 )
 
 # One authorization code (RFC 6749, section 4.1), which stands for an approved browser login.
 authorization_code = Table(
     "restante_authorization_code",
-    metadata,
-    Column("code_hash", Hash, primary_key=True),
+    types.metadata,
+    Column("code_hash", types.Hash, primary_key=True),
     # A registered client's public id, or the URL of a client's metadata document.
-    Column("client", ascii_text(512), nullable=False),
+    Column("client", types.ascii_text(512), nullable=False),
     # The description of the credential that the code creates.
     Column("description", String(190), nullable=False),
-    Column("redirect_uri", ascii_text(512), nullable=False),
-    Column("code_challenge", ascii_text(43), nullable=False),
-    Column("audience", ascii_text(8), nullable=False),
-    Column("tenant_id", Id, nullable=False),
-    Column("principal_id", Id, nullable=False),
+    Column("redirect_uri", types.ascii_text(512), nullable=False),
+    Column("code_challenge", types.ascii_text(43), nullable=False),
+    Column("audience", types.ascii_text(8), nullable=False),
+    Column("tenant_id", types.Id, nullable=False),
+    Column("principal_id", types.Id, nullable=False),
     Column("granted_scopes", Text, nullable=False),
     # An operator's id.
-    Column("approved_by", Id, nullable=False),
+    Column("approved_by", types.Id, nullable=False),
     # The login that the code started. NULL until the code is used.
-    Column("family_id", Id, nullable=True),
-    Column("expires_at", Instant, nullable=False),
+    Column("family_id", types.Id, nullable=True),
+    Column("expires_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # The jti of a client assertion (RFC 7523) that has been used. It prevents a replay.
 used_assertion = Table(
     "restante_used_assertion",
-    metadata,
-    Column("principal_id", Id, primary_key=True),
-    Column("jti_hash", Hash, primary_key=True),
-    Column("expires_at", Instant, nullable=False),
+    types.metadata,
+    Column("principal_id", types.Id, primary_key=True),
+    Column("jti_hash", types.Hash, primary_key=True),
+    Column("expires_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One revoked access token (RFC 7009). The row is kept until the token expires.
 revoked_token = Table(
     "restante_revoked_token",
-    metadata,
-    Column("principal_id", Id, primary_key=True),
+    types.metadata,
+    Column("principal_id", types.Id, primary_key=True),
     # The token's jti.
-    Column("token_id", ascii_text(32), primary_key=True),
-    Column("expires_at", Instant, nullable=False),
+    Column("token_id", types.ascii_text(32), primary_key=True),
+    Column("expires_at", types.Instant, nullable=False),
     # Checks many tokens at once.
     Index(None, "token_id"),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 
 # One key that a client signs requests with.
 signing_key = Table(
     "restante_signing_key",
-    metadata,
-    Column("key_id", Id, primary_key=True),
-    Column("principal_id", Id, nullable=False),
+    types.metadata,
+    Column("key_id", types.Id, primary_key=True),
+    Column("principal_id", types.Id, nullable=False),
     # The key stops working when this credential does.
-    Column("credential_id", Id, nullable=False),
-    Column("algorithm", ascii_text(24), nullable=False),
+    Column("credential_id", types.Id, nullable=False),
+    Column("algorithm", types.ascii_text(24), nullable=False),
     # Set for hmac-sha256.
-    Column("secret_encrypted", Blob, nullable=True),
+    Column("secret_encrypted", types.Blob, nullable=True),
     # Set for every other algorithm.
     Column("public_jwk", Text, nullable=True),
-    Column("created_at", Instant, nullable=False),
+    Column("created_at", types.Instant, nullable=False),
     # NULL means that the key is valid until it is revoked.
-    Column("expires_at", Instant, nullable=True),
-    Column("revoked_at", Instant, nullable=True),
+    Column("expires_at", types.Instant, nullable=True),
+    Column("revoked_at", types.Instant, nullable=True),
     CheckConstraint(
         "(secret_encrypted IS NULL) <> (public_jwk IS NULL)", name="secret_or_public_key"
     ),
@@ -189,18 +189,18 @@ signing_key = Table(
     # These two find rows to prune.
     Index(None, "expires_at"),
     Index(None, "revoked_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One nonce that has been used. It prevents a replay.
 signature_nonce = Table(
     "restante_signature_nonce",
-    metadata,
-    Column("key_id", Id, primary_key=True),
-    Column("nonce_hash", Hash, primary_key=True),
+    types.metadata,
+    Column("key_id", types.Id, primary_key=True),
+    Column("nonce_hash", types.Hash, primary_key=True),
     # The signature's expiry plus the allowed clock skew.
-    Column("expires_at", Instant, nullable=False),
+    Column("expires_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )

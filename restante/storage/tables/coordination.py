@@ -8,56 +8,47 @@ from __future__ import annotations
 
 from sqlalchemy import Boolean, CheckConstraint, Column, Index, Integer, String, Table, Text
 
-from restante.storage.types import (
-    TABLE_OPTIONS,
-    Blob,
-    Hash,
-    Id,
-    Instant,
-    Number,
-    ascii_text,
-    metadata,
-)
+from restante.storage import types
 
 # One assignment and its current routing state.
 assignment = Table(
     "restante_assignment",
-    metadata,
-    Column("assignment_id", Id, primary_key=True),
-    Column("tenant_id", Id, nullable=False),
-    Column("project_id", Id, nullable=False),
-    Column("state", ascii_text(16), nullable=False),
-    Column("policy", ascii_text(16), nullable=False),
-    Column("capability", ascii_text(128), nullable=True),
+    types.metadata,
+    Column("assignment_id", types.Id, primary_key=True),
+    Column("tenant_id", types.Id, nullable=False),
+    Column("project_id", types.Id, nullable=False),
+    Column("state", types.ascii_text(16), nullable=False),
+    Column("policy", types.ascii_text(16), nullable=False),
+    Column("capability", types.ascii_text(128), nullable=True),
     # A JSON list of agent ids in order of preference. NULL means any suitable agent.
     Column("candidates", Text, nullable=True),
     # The hash of the key that sends related work to the same agent.
-    Column("sticky_hash", Hash, nullable=True),
+    Column("sticky_hash", types.Hash, nullable=True),
     Column("max_candidates", Integer, nullable=False),
     # How long an event may stay unread before the next candidate is tried.
     Column("unread_ms", Integer, nullable=True),
-    Column("created_by", ascii_text(64), nullable=False),
+    Column("created_by", types.ascii_text(64), nullable=False),
     # The envelope of the assignment's events, without their creation time.
-    Column("envelope", Blob, nullable=False),
+    Column("envelope", types.Blob, nullable=False),
     # Dropped when the assignment ends. It is kept while no agent has the work, for a reassignment.
-    Column("payload", Blob, nullable=False),
+    Column("payload", types.Blob, nullable=False),
     # The current or last agent, and the event that it received.
-    Column("agent_id", Id, nullable=True),
-    Column("event_id", Id, nullable=True),
+    Column("agent_id", types.Id, nullable=True),
+    Column("event_id", types.Id, nullable=True),
     # The number of candidates whose event was quarantined.
     Column("failed", Integer, nullable=False, server_default="0"),
-    Column("result", Blob, nullable=True),
+    Column("result", types.Blob, nullable=True),
     Column("reason", Text, nullable=True),
-    Column("created_at", Instant, nullable=False),
-    Column("deadline_at", Instant, nullable=True),
-    Column("ended_at", Instant, nullable=True),
+    Column("created_at", types.Instant, nullable=False),
+    Column("deadline_at", types.Instant, nullable=True),
+    Column("ended_at", types.Instant, nullable=True),
     # When the current event will have been unread for too long. The event's expiry enforces the
     # deadline.
-    Column("due_at", Instant, nullable=True),
+    Column("due_at", types.Instant, nullable=True),
     # Set once a request has waited for the assignment. Its end then writes a notification.
     Column("awaited", Boolean, nullable=False, server_default="0"),
     # The states, separated by spaces, for which the creator gets a delivery report.
-    Column("report", ascii_text(64), nullable=True),
+    Column("report", types.ascii_text(64), nullable=True),
     CheckConstraint("state = 'assigned' OR due_at IS NULL", name="ended_has_no_timer"),
     # Finds assignments to reroute.
     Index(None, "due_at"),
@@ -67,80 +58,80 @@ assignment = Table(
     Index(None, "tenant_id", "state", "assignment_id"),
     # Finds an agent's open assignments.
     Index(None, "agent_id", "state"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One event that an assignment has published. It leads from a finished event to its assignment.
 assignment_event = Table(
     "restante_assignment_event",
-    metadata,
-    Column("event_id", Id, primary_key=True),
-    Column("assignment_id", Id, nullable=False),
-    Column("agent_id", Id, nullable=False),
+    types.metadata,
+    Column("event_id", types.Id, primary_key=True),
+    Column("assignment_id", types.Id, nullable=False),
+    Column("agent_id", types.Id, nullable=False),
     # Finds the events of an assignment.
     Index(None, "assignment_id"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One routing decision, numbered within its assignment.
 assignment_routing = Table(
     "restante_assignment_routing",
-    metadata,
-    Column("assignment_id", Id, primary_key=True),
+    types.metadata,
+    Column("assignment_id", types.Id, primary_key=True),
     Column("number", Integer, primary_key=True, autoincrement=False),
-    Column("at", Instant, nullable=False),
+    Column("at", types.Instant, nullable=False),
     # The chosen agent, or NULL if none was suitable.
-    Column("chosen", Id, nullable=True),
+    Column("chosen", types.Id, nullable=True),
     Column("reason", String(190), nullable=False),
     # The candidates that were considered, as JSON in the format of the API.
     Column("candidates", Text, nullable=False),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # The agent that last received the work for a sticky key.
 assignment_sticky = Table(
     "restante_assignment_sticky",
-    metadata,
-    Column("project_id", Id, primary_key=True),
-    Column("sticky_hash", Hash, primary_key=True),
-    Column("agent_id", Id, nullable=False),
+    types.metadata,
+    Column("project_id", types.Id, primary_key=True),
+    Column("sticky_hash", types.Hash, primary_key=True),
+    Column("agent_id", types.Id, nullable=False),
     # Indexed for pruning.
-    Column("last_used_at", Instant, nullable=True, index=True),
-    **TABLE_OPTIONS,
+    Column("last_used_at", types.Instant, nullable=True, index=True),
+    **types.TABLE_OPTIONS,
 )
 
 
 # One agent that has memory. Writers lock this row to assign revisions.
 agent_memory = Table(
     "restante_agent_memory",
-    metadata,
-    Column("agent_id", Id, primary_key=True),
-    Column("tenant_id", Id, nullable=False),
+    types.metadata,
+    Column("agent_id", types.Id, primary_key=True),
+    Column("tenant_id", types.Id, nullable=False),
     # The last revision that was assigned.
-    Column("memory_revision", Number, nullable=False),
+    Column("memory_revision", types.Number, nullable=False),
     # Smaller revisions get a 410 response. Pruning commits a new value before it deletes
     # tombstones.
-    Column("oldest_revision", Number, nullable=False, server_default="0"),
+    Column("oldest_revision", types.Number, nullable=False, server_default="0"),
     CheckConstraint("oldest_revision <= memory_revision", name="oldest_revision_in_range"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One key and its value, or a tombstone for a deleted key.
 memory_entry = Table(
     "restante_memory_entry",
-    metadata,
-    Column("agent_id", Id, primary_key=True),
-    Column("project_id", Id, primary_key=True),
-    Column("key_hash", Hash, primary_key=True),
+    types.metadata,
+    Column("agent_id", types.Id, primary_key=True),
+    Column("project_id", types.Id, primary_key=True),
+    Column("key_hash", types.Hash, primary_key=True),
     Column("entry_key", String(200), nullable=False),
     # The revision of the last write, which is also the entry's version. Revisions are never reused.
-    Column("revision", Number, nullable=False),
+    Column("revision", types.Number, nullable=False),
     # The JSON exactly as it was received. SQL NULL marks a tombstone and differs from JSON null.
-    Column("value", Blob, nullable=True),
+    Column("value", types.Blob, nullable=True),
     Column("value_bytes", Integer, nullable=False),
-    Column("updated_at", Instant, nullable=False),
-    Column("deleted_at", Instant, nullable=True),
-    Column("writer", ascii_text(64), nullable=False),
+    Column("updated_at", types.Instant, nullable=False),
+    Column("deleted_at", types.Instant, nullable=True),
+    Column("writer", types.ascii_text(64), nullable=False),
     CheckConstraint("(value IS NULL) = (deleted_at IS NOT NULL)", name="tombstone_has_no_value"),
     # Lists the changes since a revision.
     Index(None, "agent_id", "revision"),
@@ -148,56 +139,56 @@ memory_entry = Table(
     Index(None, "agent_id", "project_id", "deleted_at"),
     # Finds tombstones to prune.
     Index(None, "deleted_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 
 # One room. Writers lock this row to number their posts.
 room = Table(
     "restante_room",
-    metadata,
-    Column("room_id", Id, primary_key=True),
-    Column("tenant_id", Id, nullable=False),
-    Column("project_id", Id, nullable=False),
+    types.metadata,
+    Column("room_id", types.Id, primary_key=True),
+    Column("tenant_id", types.Id, nullable=False),
+    Column("project_id", types.Id, nullable=False),
     Column("name", String(190), nullable=False),
-    Column("created_by", ascii_text(64), nullable=False),
-    Column("created_at", Instant, nullable=False),
+    Column("created_by", types.ascii_text(64), nullable=False),
+    Column("created_at", types.Instant, nullable=False),
     # The number of the latest post.
-    Column("last_number", Number, nullable=False, server_default="0"),
+    Column("last_number", types.Number, nullable=False, server_default="0"),
     # The numbers that restores have skipped. See restante/storage/numbering.py.
     Column("skips", Text, nullable=True),
     # Since when the room has had no members. Indexed for pruning.
-    Column("empty_since", Instant, nullable=True, index=True),
+    Column("empty_since", types.Instant, nullable=True, index=True),
     # Lists a tenant's rooms.
     Index(None, "tenant_id", "room_id"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One agent's membership of a room.
 room_member = Table(
     "restante_room_member",
-    metadata,
-    Column("room_id", Id, primary_key=True),
-    Column("agent_id", Id, primary_key=True),
-    Column("joined_at", Instant, nullable=False),
+    types.metadata,
+    Column("room_id", types.Id, primary_key=True),
+    Column("agent_id", types.Id, primary_key=True),
+    Column("joined_at", types.Instant, nullable=False),
     # The agent has read the posts up to this number.
-    Column("read_number", Number, nullable=False, server_default="0"),
+    Column("read_number", types.Number, nullable=False, server_default="0"),
     # Lists an agent's rooms.
     Index(None, "agent_id", "room_id"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One post in a room.
 room_post = Table(
     "restante_room_post",
-    metadata,
-    Column("room_id", Id, primary_key=True),
-    Column("number", Number, primary_key=True, autoincrement=False),
-    Column("post_id", Id, nullable=False, unique=True),
-    Column("author", ascii_text(64), nullable=False),
+    types.metadata,
+    Column("room_id", types.Id, primary_key=True),
+    Column("number", types.Number, primary_key=True, autoincrement=False),
+    Column("post_id", types.Id, nullable=False, unique=True),
+    Column("author", types.ascii_text(64), nullable=False),
     # The JSON exactly as it was received.
-    Column("content", Blob, nullable=False),
+    Column("content", types.Blob, nullable=False),
     # Indexed for pruning.
-    Column("created_at", Instant, nullable=False, index=True),
-    **TABLE_OPTIONS,
+    Column("created_at", types.Instant, nullable=False, index=True),
+    **types.TABLE_OPTIONS,
 )

@@ -20,26 +20,17 @@ from sqlalchemy import (
     Text,
 )
 
-from restante.storage.types import (
-    TABLE_OPTIONS,
-    Blob,
-    Hash,
-    Id,
-    Instant,
-    Number,
-    ascii_text,
-    metadata,
-)
+from restante.storage import types
 
 # The state of one event in an inbox. The row is updated often, so large values are in
 # event_content.
 agent_inbox = Table(
     "restante_agent_inbox",
-    metadata,
-    Column("recipient_id", Id, primary_key=True),
-    Column("sequence_number", Number, primary_key=True, autoincrement=False),
-    Column("event_id", Id, nullable=False, unique=True),
-    Column("project_id", Id, nullable=False),
+    types.metadata,
+    Column("recipient_id", types.Id, primary_key=True),
+    Column("sequence_number", types.Number, primary_key=True, autoincrement=False),
+    Column("event_id", types.Id, nullable=False, unique=True),
+    Column("project_id", types.Id, nullable=False),
     # A number from the state machine in restante/lifecycle.py.
     Column("state", SmallInteger, nullable=False),
     # The negated priority, so that both columns of the claim order are ascending.
@@ -49,30 +40,30 @@ agent_inbox = Table(
     Column("attempts", SmallInteger, nullable=False, server_default="0"),
     Column("releases", SmallInteger, nullable=False, server_default="0"),
     # Increases with every claim. A settlement must name the current value.
-    Column("claim_generation", Number, nullable=False, server_default="0"),
+    Column("claim_generation", types.Number, nullable=False, server_default="0"),
     # Identifies the claim request, so that a repeated request gets the same events.
-    Column("claim_ref", Id, nullable=True),
+    Column("claim_ref", types.Id, nullable=True),
     Column("consumer", String(128), nullable=True),
-    Column("claimed_at", Instant, nullable=True),
-    Column("first_claimed_at", Instant, nullable=True),
-    Column("claim_expires_at", Instant, nullable=True),
+    Column("claimed_at", types.Instant, nullable=True),
+    Column("first_claimed_at", types.Instant, nullable=True),
+    Column("claim_expires_at", types.Instant, nullable=True),
     # Whether the last claim was released or its lease expired (lifecycle.ClaimEnd).
     Column("claim_ended_by", SmallInteger, nullable=False, server_default="0"),
     # The hash of the ordering key.
-    Column("key_hash", Hash, nullable=True),
+    Column("key_hash", types.Hash, nullable=True),
     # The event's position among the events of its ordering key.
-    Column("ordering_sequence", Number, nullable=True),
+    Column("ordering_sequence", types.Number, nullable=True),
     # Set when the event becomes the head of its key. A claim's fence is fence_base +
     # claim_generation.
     Column("fence_base", BigInteger, nullable=True),
-    Column("available_at", Instant, nullable=False),
+    Column("available_at", types.Instant, nullable=False),
     # The end of the delay after a release or a failed attempt.
-    Column("not_before", Instant, nullable=True),
-    Column("expires_at", Instant, nullable=True),
+    Column("not_before", types.Instant, nullable=True),
+    Column("expires_at", types.Instant, nullable=True),
     # The event's next timer: the end of its lease, the end of its delay, or its expiry.
-    Column("due_at", Instant, nullable=True),
+    Column("due_at", types.Instant, nullable=True),
     # When the event was completed, was cancelled or expired.
-    Column("finished_at", Instant, nullable=True),
+    Column("finished_at", types.Instant, nullable=True),
     Column("cancel_requested", Boolean, nullable=False, server_default="0"),
     # A newer event with the same supersedes_key was published during the lease.
     Column("superseded", Boolean, nullable=False, server_default="0"),
@@ -89,88 +80,88 @@ agent_inbox = Table(
     CheckConstraint("state <> 2 OR key_hash IS NOT NULL", name="waiting_has_key"),
     # No index has a column that changes. The next three tables take the place of such indexes, and
     # restante/inbox/indexes.py writes them.
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # An event of agent_inbox that is neither claimed nor completed. The key is in claim order. Equality
 # on its first three columns ensures that a claim locks only rows that it can take.
 queue_entry = Table(
     "restante_queue_entry",
-    metadata,
-    Column("recipient_id", Id, primary_key=True),
-    Column("project_id", Id, primary_key=True),
+    types.metadata,
+    Column("recipient_id", types.Id, primary_key=True),
+    Column("project_id", types.Id, primary_key=True),
     Column("state", SmallInteger, primary_key=True),
     Column("rank", SmallInteger, primary_key=True),
-    Column("sequence_number", Number, primary_key=True),
-    **TABLE_OPTIONS,
+    Column("sequence_number", types.Number, primary_key=True),
+    **types.TABLE_OPTIONS,
 )
 
 # A claimed event of agent_inbox.
 lease_entry = Table(
     "restante_lease_entry",
-    metadata,
-    Column("recipient_id", Id, primary_key=True),
+    types.metadata,
+    Column("recipient_id", types.Id, primary_key=True),
     # The end of the lease.
-    Column("due_at", Instant, primary_key=True),
-    Column("sequence_number", Number, primary_key=True),
-    Column("project_id", Id, nullable=False),
+    Column("due_at", types.Instant, primary_key=True),
+    Column("sequence_number", types.Number, primary_key=True),
+    Column("project_id", types.Id, nullable=False),
     Column("rank", SmallInteger, nullable=False),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # A pending event of agent_inbox that has a delay or an expiry.
 timer_entry = Table(
     "restante_timer_entry",
-    metadata,
-    Column("recipient_id", Id, primary_key=True),
-    Column("due_at", Instant, primary_key=True),
-    Column("sequence_number", Number, primary_key=True),
+    types.metadata,
+    Column("recipient_id", types.Id, primary_key=True),
+    Column("due_at", types.Instant, primary_key=True),
+    Column("sequence_number", types.Number, primary_key=True),
     # Finds due timers across all inboxes, for maintenance.
     Index(None, "due_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # The large values of one row of agent_inbox.
 event_content = Table(
     "restante_event_content",
-    metadata,
-    Column("recipient_id", Id, primary_key=True),
-    Column("sequence_number", Number, primary_key=True, autoincrement=False),
+    types.metadata,
+    Column("recipient_id", types.Id, primary_key=True),
+    Column("sequence_number", types.Number, primary_key=True, autoincrement=False),
     # The event's immutable fields, as the JSON object that the API returns.
-    Column("envelope", Blob, nullable=False),
+    Column("envelope", types.Blob, nullable=False),
     # Internal options (envelope.Options), or NULL if all have their defaults.
-    Column("options", Blob, nullable=True),
+    Column("options", types.Blob, nullable=True),
     # NULL once the event is completed.
-    Column("payload", Blob, nullable=True),
-    Column("result", Blob, nullable=True),
-    Column("progress", Blob, nullable=True),
-    **TABLE_OPTIONS,
+    Column("payload", types.Blob, nullable=True),
+    Column("result", types.Blob, nullable=True),
+    Column("progress", types.Blob, nullable=True),
+    **types.TABLE_OPTIONS,
 )
 
 # An event that is not available yet. It moves to agent_inbox, and gets its sequence number, when it
 # is due. The columns mean the same as there.
 scheduled_event = Table(
     "restante_scheduled_event",
-    metadata,
-    Column("event_id", Id, primary_key=True),
-    Column("recipient_id", Id, nullable=False),
-    Column("project_id", Id, nullable=False),
+    types.metadata,
+    Column("event_id", types.Id, primary_key=True),
+    Column("recipient_id", types.Id, nullable=False),
+    Column("project_id", types.Id, nullable=False),
     # 0 (scheduled) or 7 (cancelled).
     Column("state", SmallInteger, nullable=False),
     Column("rank", SmallInteger, nullable=False),
     Column("payload_bytes", Integer, nullable=False),
     Column("max_attempts", SmallInteger, nullable=False),
-    Column("key_hash", Hash, nullable=True),
-    Column("available_at", Instant, nullable=False),
-    Column("expires_at", Instant, nullable=True),
-    Column("due_at", Instant, nullable=True),
-    Column("finished_at", Instant, nullable=True),
-    Column("envelope", Blob, nullable=False),
-    Column("options", Blob, nullable=True),
-    Column("payload", Blob, nullable=False),
+    Column("key_hash", types.Hash, nullable=True),
+    Column("available_at", types.Instant, nullable=False),
+    Column("expires_at", types.Instant, nullable=True),
+    Column("due_at", types.Instant, nullable=True),
+    Column("finished_at", types.Instant, nullable=True),
+    Column("envelope", types.Blob, nullable=False),
+    Column("options", types.Blob, nullable=True),
+    Column("payload", types.Blob, nullable=False),
     # Its initial claim_generation. A restore raises it, because the event may have been claimed
     # after the backup.
-    Column("first_generation", Number, nullable=False, server_default="0"),
+    Column("first_generation", types.Number, nullable=False, server_default="0"),
     CheckConstraint("state IN (0, 7)", name="state"),
     CheckConstraint("(state = 0) = (due_at IS NOT NULL)", name="scheduled_has_timer"),
     CheckConstraint("(state = 7) = (finished_at IS NOT NULL)", name="finished_has_time"),
@@ -184,112 +175,112 @@ scheduled_event = Table(
     Index(None, "due_at"),
     # Finds cancelled events to archive.
     Index(None, "finished_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # A finished event that retention has removed from its inbox.
 archived_event = Table(
     "restante_archived_event",
-    metadata,
-    Column("event_id", Id, primary_key=True),
-    Column("recipient_id", Id, nullable=False),
+    types.metadata,
+    Column("event_id", types.Id, primary_key=True),
+    Column("recipient_id", types.Id, nullable=False),
     # NULL if the event was cancelled while it was scheduled.
-    Column("sequence_number", Number, nullable=True),
-    Column("project_id", Id, nullable=False),
+    Column("sequence_number", types.Number, nullable=True),
+    Column("project_id", types.Id, nullable=False),
     Column("state", SmallInteger, nullable=False),
     Column("attempts", SmallInteger, nullable=False),
     Column("max_attempts", SmallInteger, nullable=False),
-    Column("claim_generation", Number, nullable=False),
-    Column("ordering_sequence", Number, nullable=True),
-    Column("available_at", Instant, nullable=False),
-    Column("first_claimed_at", Instant, nullable=True),
-    Column("expires_at", Instant, nullable=True),
-    Column("finished_at", Instant, nullable=False),
-    Column("archived_at", Instant, nullable=False),
+    Column("claim_generation", types.Number, nullable=False),
+    Column("ordering_sequence", types.Number, nullable=True),
+    Column("available_at", types.Instant, nullable=False),
+    Column("first_claimed_at", types.Instant, nullable=True),
+    Column("expires_at", types.Instant, nullable=True),
+    Column("finished_at", types.Instant, nullable=False),
+    Column("archived_at", types.Instant, nullable=False),
     Column("cancel_requested", Boolean, nullable=False, server_default="0"),
     Column("redriven", Boolean, nullable=False, server_default="0"),
     # "retention" if retention expired the event before it was settled.
-    Column("reason", ascii_text(32), nullable=True),
-    Column("envelope", Blob, nullable=False),
-    Column("payload", Blob, nullable=True),
-    Column("result", Blob, nullable=True),
-    Column("progress", Blob, nullable=True),
-    Column("read_at", Instant, nullable=True),
+    Column("reason", types.ascii_text(32), nullable=True),
+    Column("envelope", types.Blob, nullable=False),
+    Column("payload", types.Blob, nullable=True),
+    Column("result", types.Blob, nullable=True),
+    Column("progress", types.Blob, nullable=True),
+    Column("read_at", types.Instant, nullable=True),
     # The id of the new event, if this one was published again.
-    Column("republished_as", Id, nullable=True),
+    Column("republished_as", types.Id, nullable=True),
     CheckConstraint("state BETWEEN 6 AND 8", name="state"),
     # Lists the archive of one inbox.
     Index(None, "recipient_id", "sequence_number"),
     # Finds the events of one inbox to prune.
     Index(None, "recipient_id", "archived_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # The payload of a completed event, in a project with keep_payload_seconds. Only operators read it.
 kept_payload = Table(
     "restante_kept_payload",
-    metadata,
-    Column("event_id", Id, primary_key=True),
-    Column("recipient_id", Id, nullable=False),
-    Column("payload", Blob, nullable=True),
-    Column("expires_at", Instant, nullable=False),
+    types.metadata,
+    Column("event_id", types.Id, primary_key=True),
+    Column("recipient_id", types.Id, nullable=False),
+    Column("payload", types.Blob, nullable=True),
+    Column("expires_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One event that the server built from another: a delivery report, an escalation, or an amended,
 # republished or rerouted copy. Erasing follows these rows. A row stays as long as its event.
 event_copy = Table(
     "restante_event_copy",
-    metadata,
-    Column("event_id", Id, primary_key=True),
-    Column("original_id", Id, nullable=False),
+    types.metadata,
+    Column("event_id", types.Id, primary_key=True),
+    Column("original_id", types.Id, nullable=False),
     # Finds the copies of an event.
     Index(None, "original_id"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One event that has a correlation id, or that follows up on a conversation (see `follow_ups`). It
 # serves the lookup of events by that id.
 event_correlation = Table(
     "restante_event_correlation",
-    metadata,
-    Column("tenant_id", Id, primary_key=True),
-    Column("correlation_hash", Hash, primary_key=True),
-    Column("event_id", Id, primary_key=True),
+    types.metadata,
+    Column("tenant_id", types.Id, primary_key=True),
+    Column("correlation_hash", types.Hash, primary_key=True),
+    Column("event_id", types.Id, primary_key=True),
     # For a follow-up, the ancestor that names its conversation. NULL for the event's own id.
-    Column("root_id", Id, nullable=True),
+    Column("root_id", types.Id, nullable=True),
     # Finds the rows of an event.
     Index(None, "event_id"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 
 # One agent's inbox. Publishers lock this row to assign sequence numbers in commit order.
 inbox = Table(
     "restante_inbox",
-    metadata,
-    Column("recipient_id", Id, primary_key=True),
-    Column("tenant_id", Id, nullable=False),
+    types.metadata,
+    Column("recipient_id", types.Id, primary_key=True),
+    Column("tenant_id", types.Id, nullable=False),
     # Changes after a restore, which invalidates all cursors.
-    Column("epoch", Id, nullable=False),
+    Column("epoch", types.Id, nullable=False),
     # The last sequence number that was assigned.
-    Column("head", Number, nullable=False, server_default="0"),
+    Column("head", types.Number, nullable=False, server_default="0"),
     # The numbers that restores have skipped. See restante/storage/numbering.py.
     Column("skips", Text, nullable=True),
     # Smaller cursors get a 410 response. Retention commits a new value before it removes rows.
-    Column("oldest_cursor", Number, nullable=False, server_default="0"),
+    Column("oldest_cursor", types.Number, nullable=False, server_default="0"),
     # An upper bound of the pending and claimed events. It is recounted when it reaches max_pending.
-    Column("unsettled_bound", Number, nullable=False, server_default="0"),
+    Column("unsettled_bound", types.Number, nullable=False, server_default="0"),
     # The number of events that were ever scheduled for this inbox. It only grows.
-    Column("scheduled_total", Number, nullable=False, server_default="0"),
+    Column("scheduled_total", types.Number, nullable=False, server_default="0"),
     # When the inbox last received an event.
-    Column("changed_at", Instant, nullable=True),
+    Column("changed_at", types.Instant, nullable=True),
     # The highest fence of the ordering keys that were pruned. New keys start above it.
-    Column("fence_floor", Number, nullable=False, server_default="0"),
+    Column("fence_floor", types.Number, nullable=False, server_default="0"),
     # Increases when events are erased, so that the inbox's size is measured again.
-    Column("erasures", Number, nullable=False, server_default="0"),
+    Column("erasures", types.Number, nullable=False, server_default="0"),
     # Set when the agent is removed. Publishers see it under their lock, so no event arrives later.
     Column("closed", Boolean, nullable=False, server_default="0"),
     CheckConstraint("oldest_cursor <= head", name="oldest_cursor_in_range"),
@@ -297,99 +288,99 @@ inbox = Table(
     Index(None, "tenant_id"),
     # Finds the inboxes that received events most recently.
     Index(None, "tenant_id", "changed_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One ordering key in one project of an inbox. Only the key's head event can be claimed.
 ordering_key = Table(
     "restante_ordering_key",
-    metadata,
-    Column("recipient_id", Id, primary_key=True),
-    Column("project_id", Id, primary_key=True),
-    Column("key_hash", Hash, primary_key=True),
+    types.metadata,
+    Column("recipient_id", types.Id, primary_key=True),
+    Column("project_id", types.Id, primary_key=True),
+    Column("key_hash", types.Hash, primary_key=True),
     # The sequence number of the head event, or NULL if the key has none.
-    Column("head_sequence", Number, nullable=True),
+    Column("head_sequence", types.Number, nullable=True),
     # The highest fence that earlier heads were given.
-    Column("fence", Number, nullable=False, server_default="0"),
+    Column("fence", types.Number, nullable=False, server_default="0"),
     # The last position that was assigned within this key.
-    Column("ordering_sequence", Number, nullable=False, server_default="0"),
+    Column("ordering_sequence", types.Number, nullable=False, server_default="0"),
     # When the key's last event was archived, and that event's position. Publishing leaves both
     # unchanged, so the key is idle only while idle_sequence equals ordering_sequence.
-    Column("idle_since", Instant, nullable=True),
-    Column("idle_sequence", Number, nullable=True),
+    Column("idle_since", types.Instant, nullable=True),
+    Column("idle_sequence", types.Number, nullable=True),
     # Finds the keys of one inbox to prune.
     Index(None, "recipient_id", "idle_since"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # An event that waits behind the head of its ordering key. Lock the key's row to change these rows.
 blocked_event = Table(
     "restante_blocked_event",
-    metadata,
-    Column("recipient_id", Id, primary_key=True),
-    Column("project_id", Id, primary_key=True),
-    Column("key_hash", Hash, primary_key=True),
-    Column("ordering_sequence", Number, primary_key=True),
-    Column("sequence_number", Number, nullable=False),
-    **TABLE_OPTIONS,
+    types.metadata,
+    Column("recipient_id", types.Id, primary_key=True),
+    Column("project_id", types.Id, primary_key=True),
+    Column("key_hash", types.Hash, primary_key=True),
+    Column("ordering_sequence", types.Number, primary_key=True),
+    Column("sequence_number", types.Number, nullable=False),
+    **types.TABLE_OPTIONS,
 )
 
 # When an agent was last seen. This is best effort, and a background job writes it.
 presence = Table(
     "restante_presence",
-    metadata,
-    Column("recipient_id", Id, primary_key=True),
-    Column("last_seen_at", Instant, nullable=False),
-    Column("tenant_id", Id, nullable=False),
+    types.metadata,
+    Column("recipient_id", types.Id, primary_key=True),
+    Column("last_seen_at", types.Instant, nullable=False),
+    Column("tenant_id", types.Id, nullable=False),
     # Sorts a tenant's inboxes by that time.
     Index(None, "tenant_id", "last_seen_at", "recipient_id"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 
 # The Idempotency-Key header of one request that committed.
 idempotency_key = Table(
     "restante_idempotency_key",
-    metadata,
-    Column("principal_id", Id, primary_key=True),
-    Column("key_hash", Hash, primary_key=True),
+    types.metadata,
+    Column("principal_id", types.Id, primary_key=True),
+    Column("key_hash", types.Hash, primary_key=True),
     # Detects a key that is reused for a different request.
-    Column("request_hash", Hash, nullable=False),
+    Column("request_hash", types.Hash, nullable=False),
     # JSON: the ids that the request created, from which the response is rebuilt.
-    Column("result_ids", Blob, nullable=False),
-    Column("created_at", Instant, nullable=False),
-    Column("expires_at", Instant, nullable=False),
+    Column("result_ids", types.Blob, nullable=False),
+    Column("created_at", types.Instant, nullable=False),
+    Column("expires_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # The idempotency_key of one publication, per producer and recipient.
 publication_key = Table(
     "restante_publication_key",
-    metadata,
-    Column("producer_id", Id, primary_key=True),
-    Column("recipient_id", Id, primary_key=True),
-    Column("key_hash", Hash, primary_key=True),
+    types.metadata,
+    Column("producer_id", types.Id, primary_key=True),
+    Column("recipient_id", types.Id, primary_key=True),
+    Column("key_hash", types.Hash, primary_key=True),
     # Detects a key that is reused for a different publication.
-    Column("body_hash", Hash, nullable=False),
-    Column("event_id", Id, nullable=False),
-    Column("expires_at", Instant, nullable=False),
+    Column("body_hash", types.Hash, nullable=False),
+    Column("event_id", types.Id, nullable=False),
+    Column("expires_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # The claim_id of one claim that returned events. Those events have the same claim_ref.
 claim_record = Table(
     "restante_claim_record",
-    metadata,
-    Column("recipient_id", Id, primary_key=True),
-    Column("claim_ref", Id, primary_key=True),
-    Column("created_at", Instant, nullable=False),
+    types.metadata,
+    Column("recipient_id", types.Id, primary_key=True),
+    Column("claim_ref", types.Id, primary_key=True),
+    Column("created_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "created_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 
@@ -397,17 +388,17 @@ claim_record = Table(
 # may outlive its event.
 supersede_key = Table(
     "restante_supersede_key",
-    metadata,
-    Column("recipient_id", Id, primary_key=True),
-    Column("project_id", Id, primary_key=True),
-    Column("key_hash", Hash, primary_key=True),
-    Column("event_id", Id, primary_key=True),
+    types.metadata,
+    Column("recipient_id", types.Id, primary_key=True),
+    Column("project_id", types.Id, primary_key=True),
+    Column("key_hash", types.Hash, primary_key=True),
+    Column("event_id", types.Id, primary_key=True),
     # The hash of the event's ordering key, whose row must be locked before the event's.
-    Column("ordering_hash", Hash, nullable=True),
-    Column("created_at", Instant, nullable=False),
+    Column("ordering_hash", types.Hash, nullable=True),
+    Column("created_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "created_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 
@@ -415,45 +406,45 @@ supersede_key = Table(
 # including through_sequence.
 read_mark = Table(
     "restante_read_mark",
-    metadata,
-    Column("recipient_id", Id, primary_key=True),
-    Column("project_id", Id, primary_key=True),
+    types.metadata,
+    Column("recipient_id", types.Id, primary_key=True),
+    Column("project_id", types.Id, primary_key=True),
     # The page left out finished events (status=open).
     Column("open_only", Boolean, primary_key=True),
-    Column("through_sequence", Number, primary_key=True, autoincrement=False),
-    Column("after_sequence", Number, nullable=False),
-    Column("read_at", Instant, nullable=False),
-    Column("prune_at", Instant, nullable=False),
+    Column("through_sequence", types.Number, primary_key=True, autoincrement=False),
+    Column("after_sequence", types.Number, nullable=False),
+    Column("read_at", types.Instant, nullable=False),
+    Column("prune_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "prune_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # How far the escalation job has scanned one project of an inbox, so that it checks each event once.
 unread_mark = Table(
     "restante_unread_mark",
-    metadata,
-    Column("recipient_id", Id, primary_key=True),
-    Column("project_id", Id, primary_key=True),
-    Column("sequence_number", Number, nullable=False),
-    **TABLE_OPTIONS,
+    types.metadata,
+    Column("recipient_id", types.Id, primary_key=True),
+    Column("project_id", types.Id, primary_key=True),
+    Column("sequence_number", types.Number, nullable=False),
+    **types.TABLE_OPTIONS,
 )
 
 # One event that was escalated because it stayed unread.
 unread_escalation = Table(
     "restante_unread_escalation",
-    metadata,
-    Column("event_id", Id, primary_key=True),
-    Column("tenant_id", Id, nullable=False),
-    Column("project_id", Id, nullable=False),
-    Column("recipient_id", Id, nullable=False),
-    Column("created_at", Instant, nullable=False),
+    types.metadata,
+    Column("event_id", types.Id, primary_key=True),
+    Column("tenant_id", types.Id, nullable=False),
+    Column("project_id", types.Id, nullable=False),
+    Column("recipient_id", types.Id, nullable=False),
+    Column("created_at", types.Instant, nullable=False),
     # The agent that was notified, or NULL for the operators.
-    Column("escalated_to", Id, nullable=True),
-    Column("escalation_event_id", Id, nullable=True),
+    Column("escalated_to", types.Id, nullable=True),
+    Column("escalation_event_id", types.Id, nullable=True),
     # Lists a tenant's escalations.
     Index(None, "tenant_id", "event_id"),
     # Finds rows to prune.
     Index(None, "created_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )

@@ -17,29 +17,29 @@ from sqlalchemy import (
     Text,
 )
 
-from restante.storage.types import TABLE_OPTIONS, Blob, Id, Instant, Number, ascii_text, metadata
+from restante.storage import types
 
 # The latest failure of one event.
 event_failure = Table(
     "restante_event_failure",
-    metadata,
-    Column("event_id", Id, primary_key=True),
-    Column("tenant_id", Id, nullable=False),
-    Column("recipient_id", Id, nullable=False),
-    Column("project_id", Id, nullable=False),
+    types.metadata,
+    Column("event_id", types.Id, primary_key=True),
+    Column("tenant_id", types.Id, nullable=False),
+    Column("recipient_id", types.Id, nullable=False),
+    Column("project_id", types.Id, nullable=False),
     Column("code", String(128), nullable=False),
     Column("message", String(2000), nullable=False),
     # The status of the attempt's side effect: none, unknown or failed.
-    Column("outcome", ascii_text(8), nullable=False),
-    Column("failed_at", Instant, nullable=False),
+    Column("outcome", types.ascii_text(8), nullable=False),
+    Column("failed_at", types.Instant, nullable=False),
     Column("attempt", SmallInteger, nullable=False),
     # Groups failures that have the same cause.
-    Column("failure_signature", ascii_text(64), nullable=False),
+    Column("failure_signature", types.ascii_text(64), nullable=False),
     # This column and the next are set only while the event is in quarantine.
-    Column("quarantined_at", Instant, nullable=True),
-    Column("quarantine_reason", ascii_text(32), nullable=True),
+    Column("quarantined_at", types.Instant, nullable=True),
+    Column("quarantine_reason", types.ascii_text(32), nullable=True),
     # The event that took over the work. A superseded event cannot be redriven.
-    Column("superseded_by", Id, nullable=True),
+    Column("superseded_by", types.Id, nullable=True),
     # Each index lists the quarantine in order of arrival: unfiltered, by cause, inbox, project or
     # reason.
     Index("ix_restante_event_failure_by_time", "tenant_id", "quarantined_at", "failure_signature"),
@@ -60,47 +60,47 @@ event_failure = Table(
             ("reason", "quarantine_reason"),
         )
     ),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One entry in an event's timeline, such as a release, an expired lease or a redrive.
 event_history = Table(
     "restante_event_history",
-    metadata,
-    Column("event_id", Id, primary_key=True),
-    Column("entry_id", Id, primary_key=True),
-    Column("at", Instant, nullable=False),
-    Column("kind", ascii_text(24), nullable=False),
+    types.metadata,
+    Column("event_id", types.Id, primary_key=True),
+    Column("entry_id", types.Id, primary_key=True),
+    Column("at", types.Instant, nullable=False),
+    Column("kind", types.ascii_text(24), nullable=False),
     # The event's claim_generation at that time.
-    Column("generation", Number, nullable=False),
+    Column("generation", types.Number, nullable=False),
     Column("consumer", String(128), nullable=True),
-    Column("actor", ascii_text(64), nullable=True),
+    Column("actor", types.ascii_text(64), nullable=True),
     Column("reason", Text, nullable=True),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 
 # One bulk job and its progress.
 triage_job = Table(
     "restante_triage_job",
-    metadata,
-    Column("job_id", Id, primary_key=True),
-    Column("tenant_id", Id, nullable=False),
+    types.metadata,
+    Column("job_id", types.Id, primary_key=True),
+    Column("tenant_id", types.Id, nullable=False),
     # redrive, discard, amend, patch, cancel or erase.
-    Column("action", ascii_text(16), nullable=False),
+    Column("action", types.ascii_text(16), nullable=False),
     # running, completed or cancelled.
-    Column("state", ascii_text(16), nullable=False),
+    Column("state", types.ascii_text(16), nullable=False),
     Column("reason", Text, nullable=False),
-    Column("actor_kind", ascii_text(16), nullable=False),
+    Column("actor_kind", types.ascii_text(16), nullable=False),
     Column("actor_id", String(190), nullable=True),
     # Also include the events counted in later_settled and beyond_dedup_horizon.
     Column("forced", Boolean, nullable=False, default=0),
     # The pause between two events.
-    Column("stagger_ms", Number, nullable=False, default=0),
+    Column("stagger_ms", types.Number, nullable=False, default=0),
     # For amend: the payload of the corrected event.
-    Column("amended_payload", Blob, nullable=True),
+    Column("amended_payload", types.Blob, nullable=True),
     # For patch: the JSON merge patch (RFC 7396) to apply to each payload.
-    Column("merge_patch", Blob, nullable=True),
+    Column("merge_patch", types.Blob, nullable=True),
     # The next four columns describe the selection when the job was created.
     Column("matched", Integer, nullable=False, default=0),
     # Events whose ordering key has later events that are already settled.
@@ -115,28 +115,28 @@ triage_job = Table(
     Column("skipped", Integer, nullable=False, default=0),
     # The skipped events that the patch did not fit or would not have changed.
     Column("unpatched", Integer, nullable=False, server_default="0"),
-    Column("created_at", Instant, nullable=False),
+    Column("created_at", types.Instant, nullable=False),
     # Indexed for pruning.
-    Column("finished_at", Instant, nullable=True, index=True),
+    Column("finished_at", types.Instant, nullable=True, index=True),
     # When a worker should next take the job: the next event's time, or the end of a worker's lease.
-    Column("due_at", Instant, nullable=True),
+    Column("due_at", types.Instant, nullable=True),
     # A canary job tries one event (canary_id) first, and waits until it is completed.
     Column("canary", Boolean, nullable=False, server_default="0"),
-    Column("canary_id", Id, nullable=True),
-    Column("canary_sent_at", Instant, nullable=True),
+    Column("canary_id", types.Id, nullable=True),
+    Column("canary_sent_at", types.Instant, nullable=True),
     # The canary's deadline. It is set only while an agent has claimed the canary.
-    Column("canary_until", Instant, nullable=True),
+    Column("canary_until", types.Instant, nullable=True),
     # When the job stopped waiting for the canary and went on with the other events.
-    Column("resumed_at", Instant, nullable=True),
+    Column("resumed_at", types.Instant, nullable=True),
     # Why the canary stopped the job (runner.StopReason).
-    Column("stop_reason", ascii_text(16), nullable=True),
+    Column("stop_reason", types.ascii_text(16), nullable=True),
     # The canary stopped the job, and nobody has continued or dismissed it.
     Column("needs_attention", Boolean, nullable=False, server_default="0"),
     # The job that took over the remaining events.
-    Column("continued_as", Id, nullable=True),
+    Column("continued_as", types.Id, nullable=True),
     # For a job on a removed agent, which has no rows in triage_item: the agent, and its progress.
-    Column("agent_id", Id, nullable=True),
-    Column("position", ascii_text(128), nullable=True),
+    Column("agent_id", types.Id, nullable=True),
+    Column("position", types.ascii_text(128), nullable=True),
     CheckConstraint("(state = 'running') = (finished_at IS NULL)", name="finished_has_time"),
     CheckConstraint("(state = 'running') = (due_at IS NOT NULL)", name="running_has_timer"),
     # Finds jobs to run.
@@ -145,15 +145,15 @@ triage_job = Table(
     Index(None, "tenant_id", "job_id"),
     # Finds a tenant's stopped jobs.
     Index(None, "tenant_id", "needs_attention", "job_id"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # One event that a job still has to process, or that a stopped redrive did not reach.
 triage_item = Table(
     "restante_triage_item",
-    metadata,
-    Column("job_id", Id, primary_key=True),
+    types.metadata,
+    Column("job_id", types.Id, primary_key=True),
     Column("ordinal", Integer, primary_key=True, autoincrement=False),
-    Column("event_id", Id, nullable=False),
-    **TABLE_OPTIONS,
+    Column("event_id", types.Id, nullable=False),
+    **types.TABLE_OPTIONS,
 )

@@ -4,35 +4,35 @@ from __future__ import annotations
 
 from sqlalchemy import Column, Index, String, Table
 
-from restante.storage.types import TABLE_OPTIONS, Hash, Id, Instant, ascii_text, metadata
+from restante.storage import types
 
 # One operator who may answer the questions in an agent's inbox.
 answerer = Table(
     "restante_answerer",
-    metadata,
-    Column("agent_id", Id, primary_key=True),
-    Column("operator_id", Id, primary_key=True),
+    types.metadata,
+    Column("agent_id", types.Id, primary_key=True),
+    Column("operator_id", types.Id, primary_key=True),
     # Finds the inboxes that an operator answers.
     Index(None, "operator_id"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # The proof that an operator completed an event. The answer's value is in the event's result. A row
 # stays until its event is erased or leaves the archive.
 answer = Table(
     "restante_answer",
-    metadata,
-    Column("event_id", Id, primary_key=True),
-    Column("recipient_id", Id, nullable=False),
-    Column("operator_id", Id, nullable=False),
+    types.metadata,
+    Column("event_id", types.Id, primary_key=True),
+    Column("recipient_id", types.Id, nullable=False),
+    Column("operator_id", types.Id, nullable=False),
     Column("email", String(254), nullable=False),
-    Column("decision", ascii_text(8), nullable=False),
+    Column("decision", types.ascii_text(8), nullable=False),
     # The start of the question, because the payload is deleted when the event is completed.
     Column("summary", String(200), nullable=False),
-    Column("answered_at", Instant, nullable=False),
+    Column("answered_at", types.Instant, nullable=False),
     # Recognises a form that is submitted twice.
-    Column("reply_hash", Hash, nullable=False),
+    Column("reply_hash", types.Hash, nullable=False),
     # Lists the answers of one inbox.
     Index(None, "recipient_id", "answered_at", "event_id"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )

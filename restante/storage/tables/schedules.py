@@ -4,36 +4,36 @@ from __future__ import annotations
 
 from sqlalchemy import Boolean, CheckConstraint, Column, Index, Integer, String, Table
 
-from restante.storage.types import TABLE_OPTIONS, Blob, Id, Instant, ascii_text, metadata
+from restante.storage import types
 
 # One schedule. The table does not grow with time: an occurrence only updates its schedule's row,
 # and deleting a schedule deletes the row.
 schedule = Table(
     "restante_schedule",
-    metadata,
-    Column("schedule_id", Id, primary_key=True),
-    Column("tenant_id", Id, nullable=False),
-    Column("project_id", Id, nullable=False),
+    types.metadata,
+    Column("schedule_id", types.Id, primary_key=True),
+    Column("tenant_id", types.Id, nullable=False),
+    Column("project_id", types.Id, nullable=False),
     # The public id of the agent or service that is the producer of the events.
-    Column("created_by", ascii_text(64), nullable=False),
-    Column("created_at", Instant, nullable=False),
+    Column("created_by", types.ascii_text(64), nullable=False),
+    Column("created_at", types.Instant, nullable=False),
     Column("name", String(190), nullable=False),
-    Column("cron", ascii_text(255), nullable=False),
-    Column("timezone", ascii_text(64), nullable=False),
+    Column("cron", types.ascii_text(255), nullable=False),
+    Column("timezone", types.ascii_text(64), nullable=False),
     # Whether an occurrence supersedes the earlier ones.
     Column("coalesces", Boolean, nullable=False),
     Column("event_type", String(128), nullable=False),
     # JSON: the recipients and the other fields of the publication (see schedules/template.py).
-    Column("event_fields", Blob, nullable=False),
+    Column("event_fields", types.Blob, nullable=False),
     # The JSON exactly as it was received.
-    Column("payload", Blob, nullable=False),
+    Column("payload", types.Blob, nullable=False),
     # About how many bytes an occurrence writes. It limits the occurrences per transaction.
     Column("occurrence_bytes", Integer, nullable=False),
     # The earliest occurrence that is not published yet. NULL means that the schedule is paused.
-    Column("next_at", Instant, nullable=True),
+    Column("next_at", types.Instant, nullable=True),
     # When to try to publish it. This is later than next_at after a failed attempt.
-    Column("due_at", Instant, nullable=True),
-    Column("last_published_at", Instant, nullable=True),
+    Column("due_at", types.Instant, nullable=True),
+    Column("last_published_at", types.Instant, nullable=True),
     # Set if the schedule paused itself.
     Column("paused_reason", String(500), nullable=True),
     # Set after a failed attempt, until the occurrence is published.
@@ -47,5 +47,5 @@ schedule = Table(
     Index(None, "tenant_id", "next_at"),
     # Lists a creator's schedules.
     Index(None, "created_by", "schedule_id"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from sqlalchemy import Column, Index, LargeBinary, SmallInteger, String, Table
 from sqlalchemy.types import BINARY, VARBINARY
 
-from restante.storage.types import TABLE_OPTIONS, Id, Instant, Number, ascii_text, metadata
+from restante.storage import types
 
 KEY_BYTES = 128
 _Key = VARBINARY(KEY_BYTES).with_variant(LargeBinary(), "sqlite")
@@ -13,13 +13,13 @@ _Key = VARBINARY(KEY_BYTES).with_variant(LargeBinary(), "sqlite")
 # One event of agent_inbox. The row only leads to the event: every search checks the event itself.
 search_entry = Table(
     "restante_search_entry",
-    metadata,
-    Column("event_id", Id, primary_key=True),
-    Column("tenant_id", Id, nullable=False),
-    Column("recipient_id", Id, nullable=False),
-    Column("sequence_number", Number, nullable=False),
-    Column("project_id", Id, nullable=False),
-    Column("available_at", Instant, nullable=False),
+    types.metadata,
+    Column("event_id", types.Id, primary_key=True),
+    Column("tenant_id", types.Id, nullable=False),
+    Column("recipient_id", types.Id, nullable=False),
+    Column("sequence_number", types.Number, nullable=False),
+    Column("project_id", types.Id, nullable=False),
+    Column("available_at", types.Instant, nullable=False),
     # The last known state. All pending states are stored as claimable.
     Column("state", SmallInteger, nullable=False),
     # The keys of the event's rows in search_term.
@@ -42,26 +42,26 @@ search_entry = Table(
             ("ordering_key", ["tenant_id", "ordering_key"]),
         )
     ),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # An event type or a sender's name that at least one row of search_entry has.
 search_term = Table(
     "restante_search_term",
-    metadata,
-    Column("tenant_id", Id, primary_key=True),
+    types.metadata,
+    Column("tenant_id", types.Id, primary_key=True),
     # "type" or "sender".
-    Column("kind", ascii_text(8), primary_key=True),
+    Column("kind", types.ascii_text(8), primary_key=True),
     Column("term_hash", BINARY(8), primary_key=True),
     Column("value", String(320), nullable=False),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # How far one inbox has been indexed. Lock this row to add, erase or delete the inbox's entries.
 search_mark = Table(
     "restante_search_mark",
-    metadata,
-    Column("recipient_id", Id, primary_key=True),
-    Column("sequence_number", Number, nullable=False),
-    **TABLE_OPTIONS,
+    types.metadata,
+    Column("recipient_id", types.Id, primary_key=True),
+    Column("sequence_number", types.Number, nullable=False),
+    **types.TABLE_OPTIONS,
 )

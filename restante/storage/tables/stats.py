@@ -6,18 +6,18 @@ from typing import Any
 
 from sqlalchemy import Column, Float, Index, Integer, Table
 
-from restante.storage.types import TABLE_OPTIONS, Id, Instant, Number, ascii_text, metadata
+from restante.storage import types
 
 # One sampled value for the metrics.
 sample = Table(
     "restante_sample",
-    metadata,
-    Column("sampled_at", Instant, primary_key=True),
+    types.metadata,
+    Column("sampled_at", types.Instant, primary_key=True),
     # "all", a tenant id or an agent id.
-    Column("scope", ascii_text(40), primary_key=True),
-    Column("measure", ascii_text(48), primary_key=True),
+    Column("scope", types.ascii_text(40), primary_key=True),
+    Column("measure", types.ascii_text(48), primary_key=True),
     Column("amount", Float(53), nullable=False),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 ALL_PROJECTS_ID = bytes(16)
@@ -38,12 +38,12 @@ LATENCY_COLUMNS = tuple(f"latency_{number}" for number in range(17))
 def _history_columns(*counters: str) -> list[Column[Any]]:
     numbers = ("pending", "scheduled", "claimed", "quarantined", *counters)
     return [
-        Column("expires_at", Instant, nullable=False),
+        Column("expires_at", types.Instant, nullable=False),
         # When the depth in this row was measured. NULL if the row holds only counters.
-        Column("sampled_at", Instant, nullable=True),
+        Column("sampled_at", types.Instant, nullable=True),
         # When the oldest pending event became available.
-        Column("oldest_at", Instant, nullable=True),
-        *(Column(name, Number, nullable=False, server_default="0") for name in numbers),
+        Column("oldest_at", types.Instant, nullable=True),
+        *(Column(name, types.Number, nullable=False, server_default="0") for name in numbers),
     ]
 
 
@@ -51,83 +51,83 @@ def _history_columns(*counters: str) -> list[Column[Any]]:
 # the slots' lengths and how long they are kept.
 tenant_history = Table(
     "restante_tenant_history",
-    metadata,
-    Column("tenant_id", Id, primary_key=True),
-    Column("project_id", Id, primary_key=True),
+    types.metadata,
+    Column("tenant_id", types.Id, primary_key=True),
+    Column("project_id", types.Id, primary_key=True),
     Column("span_seconds", Integer, primary_key=True, autoincrement=False),
-    Column("slot_at", Instant, primary_key=True),
+    Column("slot_at", types.Instant, primary_key=True),
     *_history_columns(*COUNTER_COLUMNS, *LATENCY_COLUMNS),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # The same for one project of an inbox. An inbox that is empty and idle has no rows.
 inbox_history = Table(
     "restante_inbox_history",
-    metadata,
-    Column("recipient_id", Id, primary_key=True),
+    types.metadata,
+    Column("recipient_id", types.Id, primary_key=True),
     Column("span_seconds", Integer, primary_key=True, autoincrement=False),
-    Column("slot_at", Instant, primary_key=True),
-    Column("project_id", Id, primary_key=True),
+    Column("slot_at", types.Instant, primary_key=True),
+    Column("project_id", types.Id, primary_key=True),
     *_history_columns(*COUNTER_COLUMNS),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # The last event of an inbox that the history counts as arrived.
 arrival_mark = Table(
     "restante_arrival_mark",
-    metadata,
-    Column("recipient_id", Id, primary_key=True),
-    Column("sequence_number", Number, nullable=False),
-    **TABLE_OPTIONS,
+    types.metadata,
+    Column("recipient_id", types.Id, primary_key=True),
+    Column("sequence_number", types.Number, nullable=False),
+    **types.TABLE_OPTIONS,
 )
 
 # An inbox's depth at the latest sample. An empty inbox has no row.
 inbox_depth = Table(
     "restante_inbox_depth",
-    metadata,
-    Column("recipient_id", Id, primary_key=True),
-    Column("tenant_id", Id, nullable=False),
-    Column("pending", Number, nullable=False),
-    Column("scheduled", Number, nullable=False),
-    Column("claimed", Number, nullable=False),
-    Column("quarantined", Number, nullable=False),
+    types.metadata,
+    Column("recipient_id", types.Id, primary_key=True),
+    Column("tenant_id", types.Id, nullable=False),
+    Column("pending", types.Number, nullable=False),
+    Column("scheduled", types.Number, nullable=False),
+    Column("claimed", types.Number, nullable=False),
+    Column("quarantined", types.Number, nullable=False),
     # The most pending or scheduled events in one project, which says how full the inbox is.
-    Column("unsettled", Number, nullable=False),
+    Column("unsettled", types.Number, nullable=False),
     # When the oldest pending event became available.
-    Column("oldest_at", Instant, nullable=True),
+    Column("oldest_at", types.Instant, nullable=True),
     # Each index serves one sort order of the console's inbox list.
     *(
         Index(None, "tenant_id", name, "recipient_id")
         for name in ("pending", "claimed", "quarantined", "unsettled", "oldest_at")
     ),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
 
 # The only row identifies this database's history. `restante db restored` starts a new one.
 incarnation = Table(
     "restante_incarnation",
-    metadata,
-    Column("incarnation_id", ascii_text(40), primary_key=True),
-    Column("started_at", Instant, nullable=False),
+    types.metadata,
+    Column("incarnation_id", types.ascii_text(40), primary_key=True),
+    Column("started_at", types.Instant, nullable=False),
     # A counter that only grows. A lower value than last time reveals a restored backup.
-    Column("checkpoint", Number, nullable=False, server_default="0"),
+    Column("checkpoint", types.Number, nullable=False, server_default="0"),
     # When commits were found to be missing. No server uses the database while this is set.
-    Column("rewound_at", Instant, nullable=True),
-    **TABLE_OPTIONS,
+    Column("rewound_at", types.Instant, nullable=True),
+    **types.TABLE_OPTIONS,
 )
 
 # The last commit of each connection to MySQL or MariaDB. See `storage.mysql.commit_marks`.
 commit_mark = Table(
     "restante_commit_mark",
-    metadata,
-    Column("connection_id", Id, primary_key=True),
-    Column("commit_number", Number, nullable=False),
-    Column("marked_at", Instant, nullable=False),
+    types.metadata,
+    Column("connection_id", types.Id, primary_key=True),
+    Column("commit_number", types.Number, nullable=False),
+    Column("marked_at", types.Instant, nullable=False),
     # Finds the newest mark, and rows to prune.
     Index(None, "marked_at"),
-    **TABLE_OPTIONS,
+    **types.TABLE_OPTIONS,
 )
