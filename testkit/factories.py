@@ -101,10 +101,10 @@ class Tenant:
         self,
         *slugs: str,
         verbs: Iterable[ScopeAction] = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH),
-    ) -> Mailbox:
+    ) -> AgentInbox:
         """Create an agent that may perform `verbs` in the given projects (default: all)."""
         scopes = [ProjectScope(s, verb) for s in slugs or self.projects for verb in verbs]
-        return Mailbox(self.database, self, self.principal(PrincipalKind.AGENT, scopes))
+        return AgentInbox(self.database, self, self.principal(PrincipalKind.AGENT, scopes))
 
 
 def make_tenant(database: Database, *slugs: str, on_quarantine: str = "skip") -> Tenant:
@@ -167,7 +167,7 @@ def _write_principal(session: Session, new_principal: Principal) -> None:
 
 
 @dataclass
-class Mailbox:
+class AgentInbox:
     """One agent's inbox; each method is one committed unit of work on `database`."""
 
     database: Database
@@ -181,14 +181,14 @@ class Mailbox:
     def run(self, work: Callable[[Session], T]) -> T:
         return self.database.run(work)
 
-    def only(self, *slugs: str) -> Mailbox:
+    def only(self, *slugs: str) -> AgentInbox:
         """Return the same agent with a token limited to the given projects."""
         scopes = {
             s for s in self.agent.scopes if isinstance(s, ProjectScope) and s.project in slugs
         }
         return replace(self, agent=replace(self.agent, scopes=frozenset(scopes)))
 
-    def on(self, database: Database) -> Mailbox:
+    def on(self, database: Database) -> AgentInbox:
         """Return the same inbox on another `Database` instance."""
         return replace(self, database=database)
 

@@ -12,9 +12,10 @@ from typing import Any
 from sqlalchemy import Connection, select, text
 
 from restante.lifecycle import State
-from restante.storage.tables.inbox import agent_inbox, event_content, inbox
+from restante.storage.tables.inbox import agent_inbox, event_content
+from restante.storage.tables.inbox import inbox as inbox_table
 from testkit.entries import insert_missing_entries
-from testkit.factories import Mailbox
+from testkit.factories import AgentInbox
 
 KEYS = 1_000
 DIGITS = 1_000
@@ -41,7 +42,7 @@ class Amounts:
 class Large:
     """A filled inbox, its event count and its main project."""
 
-    mail: Mailbox
+    inbox: AgentInbox
     amounts: Amounts
     slug: str
 
@@ -59,7 +60,7 @@ def fill(
     All but `elsewhere` belong to `project_id`, those to `elsewhere_id`.
     """
     head = connection.execute(
-        select(inbox.c.head).where(inbox.c.recipient_id == recipient_id)
+        select(inbox_table.c.head).where(inbox_table.c.recipient_id == recipient_id)
     ).scalar_one()
     envelope, payload = connection.execute(
         select(event_content.c.envelope, event_content.c.payload).where(

@@ -37,7 +37,7 @@ from restante.reporting.inbox_events import (
 )
 from restante.reporting.inboxes import InboxSort, list_inboxes, read_inbox
 from restante.session import Session
-from testkit.factories import Mailbox, pass_time
+from testkit.factories import AgentInbox, pass_time
 from testkit.large_inbox import Large
 
 LOOK = 500
@@ -60,120 +60,120 @@ Guards = Callable[[Large], Iterator[Guard]]
 
 def claims(large: Large) -> Iterator[Guard]:
     """Return budgets for claims of one project and of all projects."""
-    mail, projects = large.mail, tuple(large.mail.tenant.projects.values())
+    inbox, projects = large.inbox, tuple(large.inbox.tenant.projects.values())
     for chosen in {projects, *((project,) for project in projects)}:
         for limit in (1, 10, 100):
             request = ClaimOptions(projects=chosen, limit=limit, claim_id="n" * 16)
             slugs = ", ".join(project.slug for project in chosen)
             yield Guard(
                 f"claim {limit} of {slugs}",
-                partial(tried, mail=mail, request=request),
+                partial(tried, inbox=inbox, request=request),
                 LOOK + 10 * limit,
             )
 
 
 def reads(large: Large) -> Iterator[Guard]:
     """Return budgets for pages at the start, middle and end, and for open events."""
-    mail, projects = large.mail, tuple(large.mail.tenant.projects.values())
-    row = mail.inbox_row()  # retention may have moved the oldest cursor
+    inbox, projects = large.inbox, tuple(large.inbox.tenant.projects.values())
+    row = inbox.inbox_row()  # retention may have moved the oldest cursor
     for after in (None, row.oldest_cursor, large.amounts.completed // 2, row.head - 50, row.head):
         for limit in (1, 100):
             request = ReadRequest(projects=projects, after_cursor=after, limit=limit)
             yield Guard(
                 f"read {limit} after {after}",
-                partial(read_page, agent=mail.agent, request=request),
+                partial(read_page, agent=inbox.agent, request=request),
                 LOOK + 4 * limit,
             )
     some = ReadRequest(projects=projects, after_cursor=row.oldest_cursor, open_only=True)
     # such a page ends after two thousand events examined
-    yield Guard("read open events", lambda s: read_page(s, mail.agent, some), LOOK + 2_100)
+    yield Guard("read open events", lambda s: read_page(s, inbox.agent, some), LOOK + 2_100)
 
 
 def scavenging(large: Large) -> Iterator[Guard]:
     """Return budgets for timers, with nothing due and with six due events."""
-    mail = large.mail
-    yield Guard("timers of an inbox, nothing due", lambda s: timers.run_due(s, mail.id), 10)
+    inbox = large.inbox
+    yield Guard("timers of an inbox, nothing due", lambda s: timers.run_due(s, inbox.id), 10)
     yield Guard("inboxes due, none", lambda s: timers.due_inboxes(s, limit=100), 10)
     yield Guard("the oldest due, none", timers.oldest_due, 10)
-    taken = mail.take(limit=5, lease_seconds=5)
-    mail.publish(project=large.slug, delay_seconds=3)
-    pass_time(mail.database, 6)
+    taken = inbox.take(limit=5, lease_seconds=5)
+    inbox.publish(project=large.slug, delay_seconds=3)
+    pass_time(inbox.database, 6)
     if len(taken) != 5:
         raise RuntimeError(f"{len(taken)} of 5 events were there to be taken")
     yield Guard("inboxes due, a few", lambda s: timers.due_inboxes(s, limit=100), 30)
     # The server may scan a tiny table of leases whole.
     yield Guard("the oldest due, a few", timers.oldest_due, 10 + len(taken))
-    yield Guard("timers of an inbox, a few", lambda s: timers.run_due(s, mail.id), 300, sorts=True)
+    yield Guard("timers of an inbox, a few", lambda s: timers.run_due(s, inbox.id), 300, sorts=True)
     # Remove events in backoff, so that none becomes due during later checks.
-    pass_time(mail.database, 6)
-    mail.run_due()
+    pass_time(inbox.database, 6)
+    inbox.run_due()
 
 
 def settles(large: Large) -> Iterator[Guard]:
     """Return budgets for ten acks and ten releases in one call."""
-    mail = large.mail
-    events = mail.take(large.slug, limit=20)
+    inbox = large.inbox
+    events = inbox.take(large.slug, limit=20)
     orders: list[Settlement] = [Ack(e.id, e.generation) for e in events[:10]]
     orders += [Release(e.id, e.generation) for e in events[10:]]
-    yield Guard("settle 20", lambda s: settle_many(s, mail.agent, orders), 400, sorts=True)
+    yield Guard("settle 20", lambda s: settle_many(s, inbox.agent, orders), 400, sorts=True)
 
 
 def removals(large: Large) -> Iterator[Guard]:
     """Return the budget for one batch of the job that cancels a removed agent's events."""
-    work = partial(cancel_for_removal, recipient_id=large.mail.id, actor="opr_x", limit=20)
+    work = partial(cancel_for_removal, recipient_id=large.inbox.id, actor="opr_x", limit=20)
     yield Guard("cancel 20 after a removal", work, 500, sorts=True)
 
 
 def publishes(large: Large) -> Iterator[Guard]:
     """Return budgets for publishing three events, one with an ordering key."""
-    mail = large.mail
-    many = [mail.publication(project=large.slug, ordering_key=k) for k in ("new", None, None)]
-    yield Guard("publish 3", lambda s: _published(s, mail, many), 80, sorts=True)
+    inbox = large.inbox
+    many = [inbox.publication(project=large.slug, ordering_key=k) for k in ("new", None, None)]
+    yield Guard("publish 3", lambda s: _published(s, inbox, many), 80, sorts=True)
 
 
 def commits(large: Large) -> Iterator[Guard]:
     """Return budgets for committing a cursor just past the completed events, and for reports."""
-    mail, through = large.mail, large.amounts.completed + 5
+    inbox, through = large.inbox, large.amounts.completed + 5
     yield Guard(
-        "commit", lambda s: commit_through(s, mail.agent, through, None), LOOK + 200, sorts=True
+        "commit", lambda s: commit_through(s, inbox.agent, through, None), LOOK + 200, sorts=True
     )
     missing = partial(dismiss_report, project=large.slug, event_id="evt_", status="completed")
-    yield Guard("dismiss a report", lambda s: missing(s, mail.agent), 4 * sum(SEARCH_LIMITS))
+    yield Guard("dismiss a report", lambda s: missing(s, inbox.agent), 4 * sum(SEARCH_LIMITS))
 
 
 def counts(large: Large) -> Iterator[Guard]:
     """Return budgets for counts, which stop at 10,000 per state and read each row twice."""
-    mail = large.mail
-    yield Guard("stats", lambda s: load_stats(s, mail.agent), LOOK + 12 * 10_001, sorts=True)
-    projects = mail.agent.require_any(ScopeAction.READ)
-    last_claim = partial(load_last_claim, recipient_id=mail.agent.id, projects=projects)
+    inbox = large.inbox
+    yield Guard("stats", lambda s: load_stats(s, inbox.agent), LOOK + 12 * 10_001, sorts=True)
+    projects = inbox.agent.require_any(ScopeAction.READ)
+    last_claim = partial(load_last_claim, recipient_id=inbox.agent.id, projects=projects)
     yield Guard("last claim", last_claim, LOOK + 10_001)
 
 
 def retentions(large: Large) -> Iterator[Guard]:
     """Return budgets for retention with no old events and with twenty."""
-    mail = large.mail
-    due = partial(retention.inboxes_due_for_retention, recipient_ids=[mail.id, mail.id[::-1]])
+    inbox = large.inbox
+    due = partial(retention.inboxes_due_for_retention, recipient_ids=[inbox.id, inbox.id[::-1]])
     yield Guard("inboxes due for retention, none", due, 10)
     yield Guard(
-        "raise the floor, nothing old", lambda s: retention.advance_oldest_cursor(s, mail.id), 510
+        "raise the floor, nothing old", lambda s: retention.advance_oldest_cursor(s, inbox.id), 510
     )
-    yield Guard("archive, nothing old", lambda s: retention.archive(s, mail.id), 10)
+    yield Guard("archive, nothing old", lambda s: retention.archive(s, inbox.id), 10)
     old = text(
         "UPDATE restante_agent_inbox SET available_at = available_at - INTERVAL 40 DAY"
         " WHERE recipient_id = :r AND sequence_number <= 20"
     )
-    mail.run(lambda s: s.execute(old, {"r": mail.id}))
-    yield Guard("raise the floor", lambda s: retention.advance_oldest_cursor(s, mail.id), 510)
-    yield Guard("archive 20", lambda s: retention.archive(s, mail.id), 20 * 12 + 50)
+    inbox.run(lambda s: s.execute(old, {"r": inbox.id}))
+    yield Guard("raise the floor", lambda s: retention.advance_oldest_cursor(s, inbox.id), 510)
+    yield Guard("archive 20", lambda s: retention.archive(s, inbox.id), 20 * 12 + 50)
     yield Guard("inboxes due for retention, after archiving", due, 10)
 
 
 def states(large: Large) -> Iterator[Guard]:
     """Return budgets for the console's list of one inbox's events, for each status."""
-    mail = large.mail
-    who = Administrator(mail.tenant.id, IN_PROCESS, role=Role.OPERATOR)
-    overview = mail.run(lambda s: read_inbox(s, who, mail.agent.public_id))
+    inbox = large.inbox
+    who = Administrator(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    overview = inbox.run(lambda s: read_inbox(s, who, inbox.agent.public_id))
     counts = partial(count_finished, overview=overview)
     yield Guard("finished events", counts, 12 * FINAL_COUNT_CAP, sorts=True)
     for status in (None, *Status):
@@ -186,13 +186,13 @@ def states(large: Large) -> Iterator[Guard]:
 
 def tables(large: Large) -> Iterator[Guard]:
     """Return budgets for the console's table of inboxes."""
-    mail = large.mail
-    who = Administrator(mail.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    inbox = large.inbox
+    who = Administrator(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
     for by in InboxSort:
         work = partial(list_inboxes, administrator=who, limit=25, sort_by=by)
         # Counts stop at 100 first, and continue only if there is no recent sample.
         yield Guard(f"inboxes by {by}", work, LOOK + 6 * (101 + 10_001), sorts=True)
-    lines = mail.run(lambda s: list_inboxes(s, who, limit=25)).lines
+    lines = inbox.run(lambda s: list_inboxes(s, who, limit=25)).lines
     heads = partial(list_stalled_events, administrator=who, overviews=lines)
     yield Guard("leases that nobody took up", heads, 8 * SCAN_LIMIT, sorts=True)
 
@@ -212,12 +212,12 @@ GUARDS: dict[str, Guards] = {
 }
 
 
-def tried(session: Session, mail: Mailbox, request: ClaimOptions) -> None:
+def tried(session: Session, inbox: AgentInbox, request: ClaimOptions) -> None:
     """Run a claim without changing the inbox."""
-    claim(session, mail.agent, request)
+    claim(session, inbox.agent, request)
     session.rollback()
 
 
-def _published(session: Session, mail: Mailbox, many: list[Publication]) -> None:
-    publish(session, mail.tenant.service, many)
+def _published(session: Session, inbox: AgentInbox, many: list[Publication]) -> None:
+    publish(session, inbox.tenant.service, many)
     write_events(session)

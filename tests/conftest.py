@@ -21,6 +21,7 @@ from xdist.scheduler import LoadFileScheduling
 from restante.storage.engine import make_engine
 from restante_server.logs import make_formatter
 from testkit import postgres
+from testkit.factories import AgentInbox, Tenant, make_tenant
 from testkit.servers import Server, start
 from testkit.serving import RestanteCommand, Served
 from testkit.unavailable import had
@@ -372,3 +373,13 @@ def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
     """Include the fields of each record in `caplog.text`."""
     caplog.handler.setFormatter(_CaptureFormatter())
     return caplog
+
+
+@pytest.fixture
+def tenant(database: TestDatabase) -> Tenant:
+    return make_tenant(database)
+
+
+@pytest.fixture
+def inbox(tenant: Tenant) -> AgentInbox:
+    return tenant.agent()

@@ -35,7 +35,7 @@ from restante.storage.engine import make_engine
 from restante.storage.ids import new_id
 from restante.storage.tables import inbox as inbox_tables
 from restante.storage.transaction import Database
-from testkit.factories import Mailbox, Tenant
+from testkit.factories import AgentInbox, Tenant
 from testkit.large_inbox import Amounts, Large, fill
 from testkit.plans import cost_of, faults
 from testkit.row_budgets import GUARDS
@@ -215,7 +215,7 @@ def _compare(
 def _run_guards(kind: str, inbox: Inbox) -> Iterator[Result]:
     client, database = inbox.client, inbox.database
     tenant = Tenant(database, client.agent.tenant_id, {PROJECT: client.project}, client.producer)
-    large = Large(Mailbox(database, tenant, client.agent), inbox.amounts, PROJECT)
+    large = Large(AgentInbox(database, tenant, client.agent), inbox.amounts, PROJECT)
     for operation, build_guards in GUARDS.items():
         for guard in build_guards(large):
             cost = cost_of(database, guard.work)

@@ -46,7 +46,7 @@ def command(
 
 
 @pytest.fixture
-def here(tmp_path: Path) -> RestanteCommand:
+def sqlite_command(tmp_path: Path) -> RestanteCommand:
     """Return a command on SQLite, for tests that do not depend on the database."""
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
     return RestanteCommand(f"sqlite:///{tmp_path / 'mail.db'}", settings=settings)
@@ -73,13 +73,13 @@ def test_created_agent_and_service_can_authenticate(
     engine.dispose()
 
 
-def test_errors_go_to_stderr_without_traceback(here: RestanteCommand) -> None:
-    result = here.run("tenant", "create", "acme", "--json")
+def test_errors_go_to_stderr_without_traceback(sqlite_command: RestanteCommand) -> None:
+    result = sqlite_command.run("tenant", "create", "acme", "--json")
     assert (result.returncode, result.stdout) == (1, "")
     assert "restante db upgrade" in result.stderr
     assert "Traceback" not in result.stderr
-    here.upgrade()
-    here.create_tenant("acme")
+    sqlite_command.upgrade()
+    sqlite_command.create_tenant("acme")
     for words, expected in (
         (("tenant", "create", "acme"), "already"),
         (("project", "create", "--tenant", "nobody", "p"), "No tenant"),
@@ -96,46 +96,46 @@ def test_errors_go_to_stderr_without_traceback(here: RestanteCommand) -> None:
             "is not a valid scope",
         ),
     ):
-        result = here.run(*words, "--json")
+        result = sqlite_command.run(*words, "--json")
         assert (result.returncode, result.stdout) == (1, ""), words
         assert expected in result.stderr
         assert "Traceback" not in result.stderr
 
 
-def test_agent_create_prints_secret_in_text_output(here: RestanteCommand) -> None:
-    here.upgrade()
-    here.create_tenant("acme")
-    output = here.run("agent", "create", "--tenant", "acme", "--name", "bob")
+def test_agent_create_prints_secret_in_text_output(sqlite_command: RestanteCommand) -> None:
+    sqlite_command.upgrade()
+    sqlite_command.create_tenant("acme")
+    output = sqlite_command.run("agent", "create", "--tenant", "acme", "--name", "bob")
     assert "client_secret: rst_" in output.stdout
     assert "no scopes" in output.stderr
 
 
-def test_agent_update_changes_only_the_given_settings(here: RestanteCommand) -> None:
-    here.upgrade()
-    here.create_tenant("acme")
+def test_agent_update_changes_only_the_given_settings(sqlite_command: RestanteCommand) -> None:
+    sqlite_command.upgrade()
+    sqlite_command.create_tenant("acme")
     create = ("agent", "create", "--tenant", "acme", "--name", "bob", "--capability", "pack")
-    created = here.json(*create, "--a2a")
+    created = sqlite_command.json(*create, "--a2a")
     agent_id = created["agent_id"]
     assert created["card_url"] == f"{created['a2a_url']}/.well-known/agent-card.json"
     update = ("agent", "update", "--tenant", "acme")
-    bob = here.json(*update, "bob", "--description", "Packs.")
+    bob = sqlite_command.json(*update, "bob", "--description", "Packs.")
     assert (bob["a2a"], bob["capabilities"], bob["description"]) == (True, ["pack"], "Packs.")
-    bob = here.json(*update, agent_id, "--no-a2a", "--capability", "ship")
+    bob = sqlite_command.json(*update, agent_id, "--no-a2a", "--capability", "ship")
     assert (bob["a2a"], bob["capabilities"], bob["description"]) == (False, ["ship"], "Packs.")
-    assert created["card_url"] in here.text(*update, "bob", "--a2a")
-    assert here.run(*update, "bob").returncode == 2
+    assert created["card_url"] in sqlite_command.text(*update, "bob", "--a2a")
+    assert sqlite_command.run(*update, "bob").returncode == 2
 
 
 def test_commands_print_the_url_of_the_local_server(
-    here: RestanteCommand, tmp_path: Path, serve: Callable[..., Served]
+    sqlite_command: RestanteCommand, tmp_path: Path, serve: Callable[..., Served]
 ) -> None:
-    here.upgrade()
-    here.create_tenant("acme")
+    sqlite_command.upgrade()
+    sqlite_command.create_tenant("acme")
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
     served = serve(f"sqlite:///{tmp_path / 'mail.db'}", settings=settings)
-    agent = here.json("agent", "create", "--tenant", "acme", "--name", "bob", "--a2a")
+    agent = sqlite_command.json("agent", "create", "--tenant", "acme", "--name", "bob", "--a2a")
     assert agent["a2a_url"] == f"{served.url}/a2a/{agent['agent_id']}"
-    assert here.json(*INVITE)["url"].startswith(f"{served.url}/sign-in/")
+    assert sqlite_command.json(*INVITE)["url"].startswith(f"{served.url}/sign-in/")
 
 
 @pytest.mark.all_databases
@@ -145,19 +145,19 @@ def test_maintain_once_reports_its_jobs(command: RestanteCommand) -> None:
     assert {"timers", "retention"} <= did.keys()
 
 
-def test_doctor_reports_startup_problems_and_warnings(here: RestanteCommand) -> None:
-    result = here.run("doctor", "--json")
+def test_doctor_reports_startup_problems_and_warnings(sqlite_command: RestanteCommand) -> None:
+    result = sqlite_command.run("doctor", "--json")
     assert result.returncode == 1
     assert "restante db upgrade" in result.stdout
-    here.upgrade()
-    output = here.json("doctor")
+    sqlite_command.upgrade()
+    output = sqlite_command.json("doctor")
     assert output["ok"] is True
     assert not [f for f in output["findings"] if f["level"] == "refused"]
-    here.environment["RESTANTE_LEASE_SECOND"] = "1"
-    warned = here.json("doctor")["findings"]
+    sqlite_command.environment["RESTANTE_LEASE_SECOND"] = "1"
+    warned = sqlite_command.json("doctor")["findings"]
     assert any("RESTANTE_LEASE_SECONDS" in finding["message"] for finding in warned)
-    here.environment["RESTANTE_LEASE_SECONDS"] = "-1"
-    assert here.run("doctor", "--json").returncode == 1
+    sqlite_command.environment["RESTANTE_LEASE_SECONDS"] = "-1"
+    assert sqlite_command.run("doctor", "--json").returncode == 1
 
 
 @pytest.mark.parametrize(
@@ -170,13 +170,13 @@ def test_doctor_reports_startup_problems_and_warnings(here: RestanteCommand) -> 
     ],
 )
 def test_serve_rejects_invalid_setup_before_listening(
-    here: RestanteCommand,
+    sqlite_command: RestanteCommand,
     settings: dict[str, str],
     words: tuple[str, ...],
     expected: str,
 ) -> None:
-    here.environment |= settings
-    result = here.run("serve", "--port", "1", *words)
+    sqlite_command.environment |= settings
+    result = sqlite_command.run("serve", "--port", "1", *words)
     assert result.returncode == 1
     assert expected in result.stderr
     assert "Traceback" not in result.stderr
@@ -255,7 +255,7 @@ def test_demo_creates_credentials_and_a_pending_event(tmp_path: Path) -> None:
     wait_until(lambda: '"url"' in process.tail(), "what to open", timeout_seconds=60)
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/health/live", timeout=20) as answer:
         assert answer.status == 200, "it is said once it answers"
-    here = f"sqlite:///{folder / 'restante.db'}"
+    sqlite_command = f"sqlite:///{folder / 'restante.db'}"
     with closing(sqlite3.connect(folder / "restante.db")) as open_beside:
         # The WAL file exists only while a connection is open.
         open_beside.execute("SELECT COUNT(*) FROM restante_tenant").fetchone()
@@ -264,56 +264,60 @@ def test_demo_creates_credentials_and_a_pending_event(tmp_path: Path) -> None:
     assert set(modes.values()) == {0o600}
     process.kill_group()
     assert process.tail().count('"url"') == 1
-    assert f"database url={here} " in process.tail()
+    assert f"database url={sqlite_command} " in process.tail()
     output = json.loads(next(line for line in process.tail().splitlines() if line.startswith("{")))
-    assert (output["url"], output["database_url"]) == (f"http://127.0.0.1:{port}", here)
+    assert (output["url"], output["database_url"]) == (f"http://127.0.0.1:{port}", sqlite_command)
     assert output["demo"]["sign_in"].startswith(f"{output['url']}/sign-in/rstl_")
     for name in ("agent", "producer"):
         file = Path(output["demo"][name])
         assert file.stat().st_mode & 0o777 == 0o600
         assert "RESTANTE_CLIENT_SECRET=rst_" in file.read_text()
     with closing(sqlite3.connect(folder / "restante.db")) as connection:
-        (mail,) = connection.execute("SELECT COUNT(*) FROM restante_agent_inbox").fetchone()
+        (inbox,) = connection.execute("SELECT COUNT(*) FROM restante_agent_inbox").fetchone()
         (unsigned,) = connection.execute(
             "SELECT require_signatures FROM restante_tenant"
         ).fetchone()
-    assert (mail, unsigned) == (1, 0)
+    assert (inbox, unsigned) == (1, 0)
 
 
 def test_demo_on_busy_port_fails_without_writing_credentials(tmp_path: Path) -> None:
     """The credential files would point the agent at whatever else listens on that port."""
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance"), "RESTANTE_SECRET_KEY": ""}
-    here = RestanteCommand("", settings=settings)
+    sqlite_command = RestanteCommand("", settings=settings)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
-        result = here.run("serve", "--demo", "--port", str(port))
+        result = sqlite_command.run("serve", "--demo", "--port", str(port))
     assert (result.returncode, result.stdout) == (1, "")
     assert f"Port {port} on" in result.stderr
     assert "--port" in result.stderr
     assert not list(tmp_path.glob("instance/demo-*"))
 
 
-def test_audit_verify_detects_modified_entry(here: RestanteCommand, tmp_path: Path) -> None:
-    here.upgrade()
-    here.create_tenant("acme")
-    here.create_project("acme", "p1")
-    here.create_project("acme", "p2")
-    assert here.json("audit", "verify") == {"ok": True, "chains": 2, "entries": 3}
+def test_audit_verify_detects_modified_entry(
+    sqlite_command: RestanteCommand, tmp_path: Path
+) -> None:
+    sqlite_command.upgrade()
+    sqlite_command.create_tenant("acme")
+    sqlite_command.create_project("acme", "p1")
+    sqlite_command.create_project("acme", "p2")
+    assert sqlite_command.json("audit", "verify") == {"ok": True, "chains": 2, "entries": 3}
     with sqlite3.connect(tmp_path / "mail.db") as connection:
         connection.execute("UPDATE restante_audit_entry SET reason = 'p3' WHERE reason = 'p2'")
-    result = here.run("audit", "verify", "--json")
+    result = sqlite_command.run("audit", "verify", "--json")
     assert result.returncode == 1
     broken = json.loads(result.stdout)["broken"]
     assert (broken["number"], broken["fault"]) == (2, "the entry was modified")
     assert broken["entry_id"].startswith("aud_")
-    text = here.run("audit", "verify").stdout
+    text = sqlite_command.run("audit", "verify").stdout
     assert text.startswith(f"The audit log of {broken['tenant_id']} is broken at entry 2: ")
 
 
-def test_serve_prints_no_banner_when_bind_fails(here: RestanteCommand) -> None:
-    here.upgrade()
-    here.environment["RESTANTE_PUBLIC_URL"] = "https://mail.example"
-    result = here.run("serve", "--host", "192.0.2.1")  # A documentation address (RFC 5737).
+def test_serve_prints_no_banner_when_bind_fails(sqlite_command: RestanteCommand) -> None:
+    sqlite_command.upgrade()
+    sqlite_command.environment["RESTANTE_PUBLIC_URL"] = "https://mail.example"
+    result = sqlite_command.run(
+        "serve", "--host", "192.0.2.1"
+    )  # A documentation address (RFC 5737).
     assert (result.returncode, result.stdout) == (1, "")
     assert "192.0.2.1" in result.stderr
 
@@ -321,17 +325,17 @@ def test_serve_prints_no_banner_when_bind_fails(here: RestanteCommand) -> None:
 def test_commands_report_the_default_database(tmp_path: Path) -> None:
     folder = tmp_path / "instance"
     there = f"sqlite:///{folder / 'restante.db'}"
-    here = RestanteCommand("", settings={"RESTANTE_INSTANCE": str(folder)})
+    sqlite_command = RestanteCommand("", settings={"RESTANTE_INSTANCE": str(folder)})
     for note in (" The file does not exist yet and will be created.", ""):
-        result = here.run("db", "upgrade", "--json")
+        result = sqlite_command.run("db", "upgrade", "--json")
         assert json.loads(result.stdout)["database"] == there
         assert (
             f"Using the default database, {there}.{note} "
             "Set RESTANTE_DATABASE_URL to use a different one." in result.stderr.splitlines()
         )
-    assert f"The database {there} is up to date" in here.run("db", "upgrade").stdout
-    assert here.run("db", "restored").stdout.startswith(
+    assert f"The database {there} is up to date" in sqlite_command.run("db", "upgrade").stdout
+    assert sqlite_command.run("db", "restored").stdout.startswith(
         f"Recovered {there}.\nInboxes with a new epoch: 0."
     )
-    assert here.run("doctor").stdout.startswith("Database: SQLite")
-    assert here.json("doctor")["database"] == there
+    assert sqlite_command.run("doctor").stdout.startswith("Database: SQLite")
+    assert sqlite_command.json("doctor")["database"] == there

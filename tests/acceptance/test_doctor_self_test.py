@@ -44,7 +44,7 @@ def command(migrated_database_url: str, tmp_path: Path) -> RestanteCommand:
 
 
 @pytest.fixture
-def doctor_here(command: RestanteCommand) -> Callable[[], Any]:
+def doctor_in_process(command: RestanteCommand) -> Callable[[], Any]:
     """Run doctor in this process, where a test can break the code."""
     return lambda: CliRunner(env=command.environment).invoke(main.main, ["doctor"])
 
@@ -118,7 +118,7 @@ def test_next_doctor_deletes_the_rows_of_a_killed_one(
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_interrupted_doctor_deletes_its_rows(
-    doctor_here: Callable[[], Any],
+    doctor_in_process: Callable[[], Any],
     installation: Database,
     monkeypatch: pytest.MonkeyPatch,
     number: int,
@@ -126,7 +126,7 @@ def test_interrupted_doctor_deletes_its_rows(
     monkeypatch.setattr(
         "restante_server.cli.self_test.RoundTrip._exercise", lambda *_: os.kill(os.getpid(), number)
     )
-    assert doctor_here().exit_code == 1
+    assert doctor_in_process().exit_code == 1
     assert filled_tables(installation) == set()
 
 
@@ -141,7 +141,7 @@ def test_interrupted_doctor_deletes_its_rows(
     ],
 )
 def test_failing_step_is_named_with_its_cause(
-    doctor_here: Callable[[], Any],
+    doctor_in_process: Callable[[], Any],
     installation: Database,
     monkeypatch: pytest.MonkeyPatch,
     step: str,
@@ -151,7 +151,7 @@ def test_failing_step_is_named_with_its_cause(
         raise NotImplementedError("an incompatible library")
 
     monkeypatch.setattr(broken, fail)
-    result = doctor_here()
+    result = doctor_in_process()
     assert result.exit_code == 1
     assert f"failed at step '{step}'" in result.stdout
     assert "NotImplementedError: an incompatible library. Run `pip check`" in result.stdout

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.timeout(300)
 
 
 @pytest.fixture(scope="module")
-def told(tmp_path_factory: pytest.TempPathFactory) -> Any:
+def results(tmp_path_factory: pytest.TempPathFactory) -> Any:
     """Run the SSRF program and return its results."""
     folder = tmp_path_factory.mktemp("inward")
     program = [sys.executable, "-m", "tests.acceptance.inward.program", folder]
@@ -46,24 +46,24 @@ def told(tmp_path_factory: pytest.TempPathFactory) -> Any:
     return json.loads(done.stdout)
 
 
-def connections_to(told: Any, host: str) -> list[dict[str, Any]]:
+def connections_to(results: Any, host: str) -> list[dict[str, Any]]:
     """Return the connections made to a hostname."""
-    return [one for one in told["dialled"] if one["name"] == host]
+    return [one for one in results["dialled"] if one["name"] == host]
 
 
-def test_ssrf_cases_get_the_expected_verdict(told: Any) -> None:
+def test_ssrf_cases_get_the_expected_verdict(results: Any) -> None:
     wrong = []
     for case in CASES:
-        said = told["cases"][case["id"]]
+        said = results["cases"][case["id"]]
         right = {"reject"} if case in LITERALS else verdicts(case)
         if ("allow" if said == "allow" else "reject") not in right:
             wrong.append((case["id"], case["url"], said, case["reason"]))
     assert not wrong
-    slugs = {said.partition(" ")[0] for said in told["cases"].values()}
+    slugs = {said.partition(" ")[0] for said in results["cases"].values()}
     assert slugs == {"allow", "callback-refused", "challenge-failed"}
 
 
-def test_server_connects_only_to_allowed_addresses(told: Any) -> None:
+def test_server_connects_only_to_allowed_addresses(results: Any) -> None:
     """Loopback, metadata and private addresses were all listening on many ports."""
     allowed: dict[str, set[str]] = {}
     for case in CASES:
@@ -73,32 +73,32 @@ def test_server_connects_only_to_allowed_addresses(told: Any) -> None:
     for kind in (*MALICE, *CERTIFICATES, *REBOUND):
         allowed[f"{kind}.example.net"] = {PUBLIC}
     allowed["crowd.example.net"] = set(MANY)
-    for one in told["dialled"]:
+    for one in results["dialled"]:
         assert one["port"] in (443, 8443), one
         assert one["address"] in allowed.get(one["name"], ()), one
-    assert {one["address"] for one in told["dialled"]} - {PUBLIC, *MANY}
+    assert {one["address"] for one in results["dialled"]} - {PUBLIC, *MANY}
 
 
-def test_hostname_is_resolved_once_per_request(told: Any) -> None:
-    assert (told["cases"]["SSRF-151"], told["once"]) == ("allow", 1)
+def test_hostname_is_resolved_once_per_request(results: Any) -> None:
+    assert (results["cases"]["SSRF-151"], results["once"]) == ("allow", 1)
 
 
-def test_dns_rebinding_after_approval_is_blocked(told: Any) -> None:
+def test_dns_rebinding_after_approval_is_blocked(results: Any) -> None:
     """Each hostname is resolved and checked again before delivery."""
-    assert told["rebound"]["dialled"] == []
-    assert told["rebound"]["lookups"].keys() == REBOUND.keys()
-    assert all(told["rebound"]["lookups"].values())
+    assert results["rebound"]["dialled"] == []
+    assert results["rebound"]["lookups"].keys() == REBOUND.keys()
+    assert all(results["rebound"]["lookups"].values())
 
 
-def test_cnames_and_large_dns_responses_are_checked_by_address(told: Any) -> None:
-    assert told["malice"]["inward"] == UNREACHABLE
-    assert told["malice"]["crowd"] == "allowed"  # by TCP: so many addresses are too long for UDP
+def test_cnames_and_large_dns_responses_are_checked_by_address(results: Any) -> None:
+    assert results["malice"]["inward"] == UNREACHABLE
+    assert results["malice"]["crowd"] == "allowed"  # by TCP: so many addresses are too long for UDP
 
 
 @pytest.mark.parametrize("kind", CERTIFICATES)
-def test_invalid_certificate_receives_no_request(told: Any, kind: str) -> None:
-    assert told["malice"][kind] == UNREACHABLE
-    (one,) = connections_to(told, f"{kind}.example.net")
+def test_invalid_certificate_receives_no_request(results: Any, kind: str) -> None:
+    assert results["malice"][kind] == UNREACHABLE
+    (one,) = connections_to(results, f"{kind}.example.net")
     assert one["requests"] == 0
 
 
@@ -111,27 +111,27 @@ def test_invalid_certificate_receives_no_request(told: Any, kind: str) -> None:
     ],
 )
 def test_slow_and_oversized_responses_fail_the_challenge(
-    told: Any,
+    results: Any,
     kind: str,
     said: str,
     cut: bool,  # noqa: FBT001 - a test parameter
 ) -> None:
-    assert told["malice"][kind] == said
-    (one,) = connections_to(told, f"{kind}.example.net")
+    assert results["malice"][kind] == said
+    (one,) = connections_to(results, f"{kind}.example.net")
     assert (one["requests"], one["cut"]) == (1, cut)
 
 
-def test_redirects_are_not_followed(told: Any) -> None:
+def test_redirects_are_not_followed(results: Any) -> None:
     cases = [case for case in CASES if "responses" in case]
     assert len(cases) == 12
     for case in cases:
-        (one,) = connections_to(told, host_of(case))
+        (one,) = connections_to(results, host_of(case))
         assert one["requests"] == 1
         said = "allow" if case["verdict"] == "allow" else "challenge-failed status"
-        assert told["cases"][case["id"]] == said
+        assert results["cases"][case["id"]] == said
 
 
-def test_callbacks_to_the_server_itself_are_rejected(told: Any) -> None:
+def test_callbacks_to_the_server_itself_are_rejected(results: Any) -> None:
     by_text, by_address = OWN[:4], OWN[4:]
-    assert {told["own"][url] for url in by_text} == {"callback-refused"}
-    assert {told["own"][url] for url in by_address} == {UNREACHABLE}
+    assert {results["own"][url] for url in by_text} == {"callback-refused"}
+    assert {results["own"][url] for url in by_address} == {UNREACHABLE}

@@ -10,24 +10,24 @@ from testkit.serving import RestanteCommand
 
 
 @pytest.fixture
-def here(tmp_path: Path) -> RestanteCommand:
+def sqlite_command(tmp_path: Path) -> RestanteCommand:
     settings = {"RESTANTE_INSTANCE": str(tmp_path / "instance")}
     command = RestanteCommand(f"sqlite:///{tmp_path / 'mail.db'}", settings=settings)
     command.upgrade()
     return command
 
 
-def test_lists_are_sorted_by_name_and_omit_secrets(here: RestanteCommand) -> None:
-    assert here.json("tenant", "list") == {"tenants": [], "next_page_token": None}
-    tenant_id = here.create_tenant("acme")
-    here.create_tenant("other")
-    project_id = here.create_project("acme", "mail")
-    bob = here.create_agent("acme", "bob", grants=("agent:mail:read",))
+def test_lists_are_sorted_by_name_and_omit_secrets(sqlite_command: RestanteCommand) -> None:
+    assert sqlite_command.json("tenant", "list") == {"tenants": [], "next_page_token": None}
+    tenant_id = sqlite_command.create_tenant("acme")
+    sqlite_command.create_tenant("other")
+    project_id = sqlite_command.create_project("acme", "mail")
+    bob = sqlite_command.create_agent("acme", "bob", grants=("agent:mail:read",))
     options = ("--tenant", tenant_id, "--name", "ann", "--description", "Sorts mail.")
-    ann = here.json("agent", "create", *options)
-    here.create_agent("other", "foreign")
-    ci = here.create_service("acme", "ci", scopes=("tenant:events:publish",))
-    acme, other = here.json("tenant", "list")["tenants"]
+    ann = sqlite_command.json("agent", "create", *options)
+    sqlite_command.create_agent("other", "foreign")
+    ci = sqlite_command.create_service("acme", "ci", scopes=("tenant:events:publish",))
+    acme, other = sqlite_command.json("tenant", "list")["tenants"]
     assert (acme["tenant_id"], acme["name"], acme["require_signatures"]) == (
         tenant_id,
         "acme",
@@ -37,42 +37,46 @@ def test_lists_are_sorted_by_name_and_omit_secrets(here: RestanteCommand) -> Non
         (1, 2, 1),
         (0, 1, 0),
     ]
-    (project,) = here.json("project", "list", "--tenant", "acme")["projects"]
+    (project,) = sqlite_command.json("project", "list", "--tenant", "acme")["projects"]
     assert (project["project_id"], project["slug"]) == (project_id, "mail")
-    agents = here.json("agent", "list", "--tenant", tenant_id)["agents"]
+    agents = sqlite_command.json("agent", "list", "--tenant", tenant_id)["agents"]
     assert [a["agent_id"] for a in agents] == [ann["agent_id"], bob["agent_id"]]
     assert agents[0].keys() == {
         *("agent_id", "name", "status", "created_at"),
         *("description", "paused", "capabilities", "a2a", "last_seen_at"),
     }
     assert [a["description"] for a in agents] == ["Sorts mail.", None]
-    (service,) = here.json("service", "list", "--tenant", "acme")["services"]
+    (service,) = sqlite_command.json("service", "list", "--tenant", "acme")["services"]
     assert (service["service_id"], service["name"]) == (ci["service_id"], "ci")
-    removed = here.json("agent", "list", "--tenant", "acme", "--status", "removed")
+    removed = sqlite_command.json("agent", "list", "--tenant", "acme", "--status", "removed")
     assert removed == {"agents": [], "next_page_token": None}
-    output = here.text("agent", "list", "--tenant", "acme").splitlines()
+    output = sqlite_command.text("agent", "list", "--tenant", "acme").splitlines()
     assert [line.split() for line in output] == [
         ["agent_id", "name", "status", "last_seen_at"],
         [ann["agent_id"], "ann", "active", "-"],
         [bob["agent_id"], "bob", "active", "-"],
     ]
-    assert here.text("project", "list", "--tenant", "other") == "No projects.\n"
+    assert sqlite_command.text("project", "list", "--tenant", "other") == "No projects.\n"
 
 
-def test_operator_list_is_per_tenant_and_omits_sign_in_links(here: RestanteCommand) -> None:
-    here.create_tenant("acme")
-    here.create_tenant("other")
+def test_operator_list_is_per_tenant_and_omits_sign_in_links(
+    sqlite_command: RestanteCommand,
+) -> None:
+    sqlite_command.create_tenant("acme")
+    sqlite_command.create_tenant("other")
 
     def invited(email: str, role: str, *words: str) -> str:
         return str(
-            here.json("operator", "invite", "--email", email, "--role", role, *words)["operator_id"]
+            sqlite_command.json("operator", "invite", "--email", email, "--role", role, *words)[
+                "operator_id"
+            ]
         )
 
     ann = invited("ann@example.com", "tenant_admin", "--tenant", "acme")
     bob = invited("bob@example.com", "operator", "--tenant", "acme")
     above = invited("root@example.com", "platform_admin")
-    here.run("operator", "disable", "--email", "bob@example.com", "--json")
-    found = here.json("operator", "list", "--tenant", "acme")
+    sqlite_command.run("operator", "disable", "--email", "bob@example.com", "--json")
+    found = sqlite_command.json("operator", "list", "--tenant", "acme")
     assert [(o["operator_id"], o["role"], o["status"]) for o in found["operators"]] == [
         (ann, "tenant_admin", "invited"),
         (bob, "operator", "disabled"),
@@ -81,30 +85,30 @@ def test_operator_list_is_per_tenant_and_omits_sign_in_links(here: RestanteComma
         *("operator_id", "email", "role", "status"),
         *("created_at", "signed_in_at", "sessions"),
     }
-    (platform,) = here.json("operator", "list")["operators"]
+    (platform,) = sqlite_command.json("operator", "list")["operators"]
     assert (platform["operator_id"], platform["role"]) == (above, "platform_admin")
-    assert here.text("operator", "list", "--tenant", "other") == "No operators.\n"
-    first = here.json("operator", "list", "--tenant", "acme", "--limit", "1")
-    rest = here.json(
+    assert sqlite_command.text("operator", "list", "--tenant", "other") == "No operators.\n"
+    first = sqlite_command.json("operator", "list", "--tenant", "acme", "--limit", "1")
+    rest = sqlite_command.json(
         *("operator", "list", "--tenant", "acme", "--page-token", first["next_page_token"])
     )
     assert [o["operator_id"] for o in rest["operators"]] == [bob]
     assert (
         "page_token"
-        in here.run("operator", "list", "--page-token", first["next_page_token"]).stderr
+        in sqlite_command.run("operator", "list", "--page-token", first["next_page_token"]).stderr
     )
 
 
-def test_lists_paginate_and_validate_options(here: RestanteCommand) -> None:
+def test_lists_paginate_and_validate_options(sqlite_command: RestanteCommand) -> None:
     for name in ("a", "b", "c"):
-        here.create_tenant(name)
-    first = here.json("tenant", "list", "--limit", "2")
+        sqlite_command.create_tenant(name)
+    first = sqlite_command.json("tenant", "list", "--limit", "2")
     assert [t["name"] for t in first["tenants"]] == ["a", "b"]
     token = first["next_page_token"]
-    rest = here.json("tenant", "list", "--limit", "2", "--page-token", token)
+    rest = sqlite_command.json("tenant", "list", "--limit", "2", "--page-token", token)
     assert [t["name"] for t in rest["tenants"]] == ["c"]
     assert rest["next_page_token"] is None
-    output = here.run("tenant", "list", "--limit", "1")
+    output = sqlite_command.run("tenant", "list", "--limit", "1")
     assert len(output.stdout.splitlines()) == 2  # Includes the header row.
     assert "--page-token" in output.stderr
     for words, code, expected in (
@@ -117,22 +121,22 @@ def test_lists_paginate_and_validate_options(here: RestanteCommand) -> None:
         (("operator", "list", "--tenant", "nobody"), 1, "No tenant"),
         (("service", "list", "--tenant", "a", "--status", "gone"), 2, "--status"),
     ):
-        result = here.run(*words, "--json")
+        result = sqlite_command.run(*words, "--json")
         assert (result.returncode, result.stdout) == (code, ""), words
         assert expected in result.stderr
         assert "Traceback" not in result.stderr
 
 
-def test_oauth_clients_are_created_listed_and_deleted(here: RestanteCommand) -> None:
+def test_oauth_clients_are_created_listed_and_deleted(sqlite_command: RestanteCommand) -> None:
     uris = ["https://app.example.com/callback", "http://[::1]/callback"]
-    client = here.json(
+    client = sqlite_command.json(
         "client", "create", "--name", "A", *(f"--redirect-uri={uri}" for uri in uris)
     )
     assert (client["name"], client["redirect_uris"]) == ("A", uris)
     for uri in ("http://app.example.com/a", "javascript:alert(1)", "https://app.example.com/a#b"):
-        refused = here.run("client", "create", "--name", "B", "--redirect-uri", uri)
+        refused = sqlite_command.run("client", "create", "--name", "B", "--redirect-uri", uri)
         assert (refused.returncode, "--redirect-uri: the URL" in refused.stderr) == (1, True)
-    assert here.json("client", "list") == {"clients": [client], "next_page_token": None}
-    assert " ".join(uris) in here.text("client", "list")
-    assert here.json("client", "delete", client["client_id"])["revoked_logins"] == 0
-    assert here.run("client", "delete", client["client_id"]).returncode == 1
+    assert sqlite_command.json("client", "list") == {"clients": [client], "next_page_token": None}
+    assert " ".join(uris) in sqlite_command.text("client", "list")
+    assert sqlite_command.json("client", "delete", client["client_id"])["revoked_logins"] == 0
+    assert sqlite_command.run("client", "delete", client["client_id"]).returncode == 1

@@ -64,9 +64,9 @@ def test_three_processes_publish_once_when_the_clocks_change(
     start = datetime.fromisoformat(day) - timedelta(minutes=29)
     set_clock(tenant.database, start)
     inboxes, wanted = [tenant.agent() for _ in range(8)], Counter[tuple[str, str]]()
-    for mail in inboxes:
+    for inbox in inboxes:
         for time_fields, times in expected.items():
-            raw_id = add_schedule(mail, f"{time_fields} * * *", timezone="Europe/Berlin")
+            raw_id = add_schedule(inbox, f"{time_fields} * * *", timezone="Europe/Berlin")
             wanted.update(
                 (encode_id(Prefix.SCHEDULE, raw_id), f"{day}T{at}") for at in times.split()
             )
@@ -84,7 +84,7 @@ def test_three_processes_publish_once_when_the_clocks_change(
             for process in processes:
                 print(start + step * timedelta(minutes=30), file=process.stdin, flush=True)
             published += sum(int(process.stdout.readline()) for process in processes)
-    assert Counter(origin for mail in inboxes for origin in list_origins(mail)) == wanted
+    assert Counter(origin for inbox in inboxes for origin in list_origins(inbox)) == wanted
     assert published == wanted.total()
 
 
@@ -94,7 +94,7 @@ def test_three_maintenance_processes_publish_a_backlog_once_although_one_is_kill
 ) -> None:
     inboxes = [tenant.agent() for _ in range(10)]
     set_clock(tenant.database, datetime(2004, 1, 1))
-    ids = [add_schedule(mail, LEAP_DAY_SUNDAY) for _ in range(30) for mail in inboxes]
+    ids = [add_schedule(inbox, LEAP_DAY_SUNDAY) for _ in range(30) for inbox in inboxes]
     tenant.database.clock_offset = timedelta(0)
     env = environment(migrated_database_url, {"RESTANTE_INSTANCE": str(tmp_path / "instance")})
     with ExitStack() as stack:
@@ -106,15 +106,15 @@ def test_three_maintenance_processes_publish_a_backlog_once_although_one_is_kill
         wait_until(lambda: count_due(tenant) < len(ids), "the first occurrences")
         processes[0].kill()
         wait_until(lambda: count_due(tenant) == 0, "the last occurrence")
-    published = sorted(origin for mail in inboxes for origin in list_origins(mail))
+    published = sorted(origin for inbox in inboxes for origin in list_origins(inbox))
     assert published == [(encode_id(Prefix.SCHEDULE, i), "2004-02-29T00:00") for i in ids]
 
 
 def test_running_server_publishes_an_occurrence_that_becomes_due(
     tenant: Tenant, migrated_database_url: str, serve: Serve, tmp_path: Path
 ) -> None:
-    mail = tenant.agent()
+    inbox = tenant.agent()
     serve(migrated_database_url, workers=1, settings={"RESTANTE_INSTANCE": str(tmp_path / "i")})
     set_clock(tenant.database, datetime(2004, 1, 1))
-    add_schedule(mail, LEAP_DAY_SUNDAY)
-    wait_until(lambda: mail.inbox_row().head == 1, "the occurrence")
+    add_schedule(inbox, LEAP_DAY_SUNDAY)
+    wait_until(lambda: inbox.inbox_row().head == 1, "the occurrence")

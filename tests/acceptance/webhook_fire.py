@@ -24,7 +24,7 @@ from restante.storage.tables.webhooks import callback, callback_challenge
 from restante.storage.transaction import Database
 from restante.webhooks import registration
 from restante.webhooks.callbacks import Callback, CallbackTransition, Status
-from testkit.factories import Mailbox, make_tenant
+from testkit.factories import AgentInbox, make_tenant
 from testkit.serving import environment
 from testkit.waiting import wait_until
 from tests.acceptance.strikes import KillSchedule
@@ -83,7 +83,7 @@ class WebhookFire:
     arrivals: list[Arrival] = field(default_factory=list)
     ends: list[Held] = field(default_factory=list)
     relays: Relays = field(init=False)
-    mail: list[tuple[Mailbox, Callback]] = field(default_factory=list)
+    inbox: list[tuple[AgentInbox, Callback]] = field(default_factory=list)
     published: dict[str, Callback] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -110,7 +110,7 @@ class WebhookFire:
             box = tenants[number % 3].agent(verbs=VERBS)
             port = self.receivers[number % self.load.receivers].port
             one = hooks.active(box, url=f"https://{NAME}:{port}/{number}")
-            self.mail.append((box, one))
+            self.inbox.append((box, one))
             self._run(lambda s: s.execute(delete(callback_challenge)))
         self._hooks = hooks
         self.relays.follow()
@@ -118,7 +118,7 @@ class WebhookFire:
     def publish(self, count: int) -> None:
         """Publish `count` events round-robin, retrying with idempotency keys."""
         for _ in range(0, count, BATCH):
-            box, one = self.mail[len(self.published) // BATCH % len(self.mail)]
+            box, one = self.inbox[len(self.published) // BATCH % len(self.inbox)]
             keys = [f"k{len(self.published) + i}" for i in range(BATCH)]
             events = [box.publication(idempotency_key=key, max_attempts=100) for key in keys]
             made = self._patiently(lambda b=box, e=events: b.publish_many(e))  # type: ignore[misc]  # bound now
@@ -127,7 +127,7 @@ class WebhookFire:
     def kill_relay(self) -> str:
         """Kill the next delivering relay between the receiver's 200 and its ack."""
         self.relays.wanted += 1
-        box, one = self.mail[-1]  # so that there is a next one
+        box, one = self.inbox[-1]  # so that there is a next one
         event = self._patiently(lambda: box.publish(max_attempts=100))
         self.published[encode_id(Prefix.EVENT, event.event_id)] = one
         return "a relay (during its next delivery)"
@@ -142,7 +142,7 @@ class WebhookFire:
     def end_callbacks(self) -> str:
         """Remove one, reject the next, and so on; events for their agents still come."""
         for number in range(self.load.ended):
-            box, one = self.mail[number]
+            box, one = self.inbox[number]
             step = CallbackTransition.REMOVE if number % 2 else CallbackTransition.REJECT
             self.ends.append(self._patiently(lambda b=box, o=one, s=step: self._end(b, o, s)))  # type: ignore[misc]  # bound now
         return f"{self.load.ended} webhooks (deleted or rejected)"
@@ -161,7 +161,7 @@ class WebhookFire:
         for receiver in self.receivers:
             receiver.kill()
 
-    def _end(self, box: Mailbox, one: Callback, step: CallbackTransition) -> Held:
+    def _end(self, box: AgentInbox, one: Callback, step: CallbackTransition) -> Held:
         """End it, and look which claims it held as of that commit."""
 
         def work(session: Session) -> set[tuple[str, int]]:
@@ -180,7 +180,7 @@ class WebhookFire:
 
     def _progress(self) -> float:
         """Return the delivered fraction of the events for surviving callbacks."""
-        stays = {path_of(one) for _, one in self.mail[self.load.ended :]}
+        stays = {path_of(one) for _, one in self.inbox[self.load.ended :]}
         come = {one.message_id for one in self.arrivals if one.path in stays}
         share = len(stays) / self.load.agents
         return len(come) / (self.load.events * share)
@@ -188,11 +188,11 @@ class WebhookFire:
     def _suspended(self) -> list[Callback]:
         query = select(callback.c.callback_id).where(callback.c.status == Status.SUSPENDED.value)
         ids = set(self._run(lambda s: list(s.execute(query).scalars())))
-        return [one for _, one in self.mail if one.id in ids]
+        return [one for _, one in self.inbox if one.id in ids]
 
     def _unfinished(self) -> int:
         """Events of callbacks that are there which are not completed yet."""
-        boxes = [box.id for box, _ in self.mail[self.load.ended :]]
+        boxes = [box.id for box, _ in self.inbox[self.load.ended :]]
         query = select(agent_inbox.c.event_id).where(
             agent_inbox.c.recipient_id.in_(boxes), agent_inbox.c.state != State.COMPLETED.value
         )

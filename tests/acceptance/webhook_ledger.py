@@ -16,7 +16,7 @@ from tests.acceptance.webhook_fire import WebhookFire, group_by_event
 def audit(fire: WebhookFire) -> str:
     """Return a summary, or raise AssertionError naming the inconsistent events."""
     deliveries = group_by_event(fire.arrivals)
-    ended = {one.id for _, one in fire.mail[: fire.load.ended]}
+    ended = {one.id for _, one in fire.inbox[: fire.load.ended]}
     live = {event_id for event_id, one in fire.published.items() if one.id not in ended}
     rows = {encode_id(Prefix.EVENT, row.event_id): row for row in _rows(fire)}
     unheard = [event_id for event_id in live if not any(a.answered for a in deliveries[event_id])]

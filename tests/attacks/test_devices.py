@@ -35,7 +35,7 @@ def bob(acme: Tenant) -> Attacker:
 
 
 @pytest.fixture
-def boss(acme: Tenant) -> Operator:
+def manager(acme: Tenant) -> Operator:
     """Return an operator who may approve devices for acme."""
     return new_operator(acme)
 
@@ -71,33 +71,33 @@ def test_jo_075_unapproved_code_is_pending(bob: Attacker) -> None:
         polled_before(bob, begun["device_code"], 6)
 
 
-def test_jo_076_expired_code_is_rejected(bob: Attacker, boss: Operator) -> None:
+def test_jo_076_expired_code_is_rejected(bob: Attacker, manager: Operator) -> None:
     begun = begin(bob)
     over = bob.arena.run(database_now) - timedelta(seconds=1)
     change_device(bob, begun["device_code"], expires_at=over)
     assert poll(bob, begun["device_code"]).error == "400 expired_token"
-    page = boss.approve(begun["user_code"])
+    page = manager.approve(begun["user_code"])
     assert page.status == 404
     assert b"Code not found" in page.body
     assert row_of(bob, begun["device_code"]).status == "pending"
     approved = begin(bob)
-    assert boss.approve(approved["user_code"]).status == 200
+    assert manager.approve(approved["user_code"]).status == 200
     change_device(bob, approved["device_code"], expires_at=over)
     assert poll(bob, approved["device_code"]).error == "400 expired_token"
 
 
-def test_jo_077_denied_code_returns_access_denied(bob: Attacker, boss: Operator) -> None:
+def test_jo_077_denied_code_returns_access_denied(bob: Attacker, manager: Operator) -> None:
     begun = begin(bob)
-    assert boss.refuse(begun["user_code"]).status == 200
+    assert manager.refuse(begun["user_code"]).status == 200
     for _ in range(2):
         assert poll(bob, begun["device_code"]).error == "400 access_denied"
-    boss.approve(begun["user_code"])
+    manager.approve(begun["user_code"])
     assert poll(bob, begun["device_code"]).error == "400 access_denied"
 
 
-def test_jo_078_device_code_works_only_once(bob: Attacker, boss: Operator) -> None:
+def test_jo_078_device_code_works_only_once(bob: Attacker, manager: Operator) -> None:
     begun = begin(bob)
-    assert boss.approve(begun["user_code"]).status == 200
+    assert manager.approve(begun["user_code"]).status == 200
     with ThreadPoolExecutor(6) as pool:
         futures = [pool.submit(poll, bob, begun["device_code"]) for _ in range(6)]
         answers = [one.result() for one in futures]
@@ -108,33 +108,33 @@ def test_jo_078_device_code_works_only_once(bob: Attacker, boss: Operator) -> No
 
 
 def test_jo_079_code_of_another_client_is_rejected(
-    bob: Attacker, acme: Tenant, boss: Operator
+    bob: Attacker, acme: Tenant, manager: Operator
 ) -> None:
     begun, eve = begin(bob), acme.agent()
     for other in (eve.id, "restante-agent", "agt_" + "0" * 32):
         assert poll(bob, begun["device_code"], other).error == "400 invalid_grant"
-    assert boss.approve(begun["user_code"]).status == 200
+    assert manager.approve(begun["user_code"]).status == 200
     assert poll(bob, begun["device_code"], eve.id).error == "400 invalid_grant"
     assert poll(bob, begun["device_code"]).status == 200
 
 
 def test_jo_080_user_code_guessing_is_rate_limited(
-    bob: Attacker, acme: Tenant, boss: Operator
+    bob: Attacker, acme: Tenant, manager: Operator
 ) -> None:
     """The limits per minute are 10 per operator or address, and 200 per tenant."""
     bob.arena.change(failed_attempt.delete())
     code = begin(bob)["user_code"]
-    csrf = csrf_of(boss)
+    csrf = csrf_of(manager)
     for _ in range(MAX_WRONG_CODES):
-        assert boss.post("/device", csrf=csrf, user_code="BCDFG-BCDFG").status == 404
+        assert manager.post("/device", csrf=csrf, user_code="BCDFG-BCDFG").status == 404
     for target in ("/device", "/device/approve", "/device/refuse"):
-        answer = boss.post(target, csrf=csrf, user_code=code, same="yes")
+        answer = manager.post(target, csrf=csrf, user_code=code, same="yes")
         assert answer.status == 429
         assert 1 <= int(answer.headers["Retry-After"]) <= 60
     # The limit follows the operator to another address, and applies to others at the same address.
-    moved = replace(boss, wire=bob.arena.wire(new_address()))
+    moved = replace(manager, wire=bob.arena.wire(new_address()))
     assert moved.post("/device", csrf=csrf, user_code=code).status == 429
-    beside = replace(new_operator(acme), wire=boss.wire)
+    beside = replace(new_operator(acme), wire=manager.wire)
     assert beside.post("/device", user_code=code).status == 429
     # Many operators from many addresses have used all but two of the tenant's attempts.
     subject = f"user_code:{acme.id.hex()}"
@@ -147,36 +147,40 @@ def test_jo_080_user_code_guessing_is_rate_limited(
     # The guesses allowed during a code's lifetime succeed with a probability of at most 2^-32.
     assert len(USER_CODE_ALPHABET) ** USER_CODE_LENGTH / 2**32 >= MAX_WRONG_CODES_PER_TENANT * 10
     bob.arena.change(failed_attempt.delete())
-    assert boss.approve(code).status == 200
+    assert manager.approve(code).status == 200
 
 
-def csrf_of(boss: Operator) -> str:
+def csrf_of(manager: Operator) -> str:
     """Return the CSRF token in the operator's forms."""
-    return boss.get("/device").body.decode().partition('name="csrf" value="')[2].partition('"')[0]
+    return (
+        manager.get("/device").body.decode().partition('name="csrf" value="')[2].partition('"')[0]
+    )
 
 
-def test_jo_081_opening_verification_url_does_not_approve(bob: Attacker, boss: Operator) -> None:
+def test_jo_081_opening_verification_url_does_not_approve(bob: Attacker, manager: Operator) -> None:
     """Approval needs the form, which is bound to the operator's session."""
     begun = begin(bob)
     target = begun["verification_uri_complete"].removeprefix(bob.arena.issuer)
     for _ in range(2):
-        page = boss.get(target)
+        page = manager.get(target)
         assert page.status == 200
         assert begun["user_code"].encode() in page.body
     for csrf in ("", "x", csrf_of(new_operator(bob.tenant))):
-        answer = boss.post("/device/approve", csrf=csrf, user_code=begun["user_code"], same="yes")
+        answer = manager.post(
+            "/device/approve", csrf=csrf, user_code=begun["user_code"], same="yes"
+        )
         assert answer.status == 403
-    assert boss.get(f"/device/approve?user_code={begun['user_code']}").status in (404, 405)
+    assert manager.get(f"/device/approve?user_code={begun['user_code']}").status in (404, 405)
     assert row_of(bob, begun["device_code"]).status == "pending"
     assert poll(bob, begun["device_code"]).error == "400 authorization_pending"
-    shown = boss.post("/device", user_code=begun["user_code"])
+    shown = manager.post("/device", user_code=begun["user_code"])
     assert shown.status == 200
     for told in (b"agent:a:claim", b"agent:a:read", begun["user_code"].encode()):
         assert told in shown.body
     assert row_of(bob, begun["device_code"]).status == "pending"
 
 
-def test_jo_082_operator_of_another_tenant_cannot_approve(bob: Attacker, boss: Operator) -> None:
+def test_jo_082_operator_of_another_tenant_cannot_approve(bob: Attacker, manager: Operator) -> None:
     begun = begin(bob)
     stranger = new_operator(bob.arena.tenant())
     for target in ("/device", "/device/approve", "/device/refuse"):
@@ -193,7 +197,7 @@ def test_jo_082_operator_of_another_tenant_cannot_approve(bob: Attacker, boss: O
         ]
         assert pages[0] == pages[1]
     assert row_of(bob, begun["device_code"]).status == "pending"
-    assert boss.approve(begun["user_code"]).status == 200
+    assert manager.approve(begun["user_code"]).status == 200
 
 
 def test_jo_083_unknown_code_is_rejected(bob: Attacker) -> None:

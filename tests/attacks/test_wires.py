@@ -22,36 +22,36 @@ def publisher(alice: Attacker) -> Attacker:
 
 
 @pytest.fixture
-def line(publisher: Attacker) -> RawClient:
+def raw_client(publisher: Attacker) -> RawClient:
     return RawClient("127.0.0.1", publisher.arena.served.port, publisher.token)
 
 
 @pytest.mark.parametrize("target", [EVENTS, "/oauth/token", "/device"])
-def test_malformed_chunks_are_rejected(line: RawClient, target: str) -> None:
-    for sent in raw_http.bad_chunked_requests(line, target):
-        got = line.send(sent)
+def test_malformed_chunks_are_rejected(raw_client: RawClient, target: str) -> None:
+    for sent in raw_http.bad_chunked_requests(raw_client, target):
+        got = raw_client.send(sent)
         assert set(raw_http.parse_statuses(got) or [0]) <= REJECTED, (sent[-300:], got[:300])
 
 
-def test_header_floods_and_malformed_lines_are_handled(line: RawClient) -> None:
-    for sent in raw_http.bad_request_heads(line, "/health/live"):
-        got = line.send(sent)
+def test_header_floods_and_malformed_lines_are_handled(raw_client: RawClient) -> None:
+    for sent in raw_http.bad_request_heads(raw_client, "/health/live"):
+        got = raw_client.send(sent)
         assert set(raw_http.parse_statuses(got) or [0]) <= REJECTED | {200}, (sent[:300], got[:300])
         assert len(raw_http.parse_statuses(got)) <= 1, (sent[:300], got[:300])
 
 
 @pytest.mark.parametrize("target", [EVENTS, "/oauth/token"])
-def test_requests_cannot_be_smuggled(line: RawClient, target: str) -> None:
-    for sent in raw_http.smuggling_requests(line, target):
-        got = line.send(sent)
+def test_requests_cannot_be_smuggled(raw_client: RawClient, target: str) -> None:
+    for sent in raw_http.smuggling_requests(raw_client, target):
+        got = raw_client.send(sent)
         assert raw_http.SMUGGLED.encode() not in got, (sent[:600], got)
 
 
-def test_pipelined_requests_are_answered_in_order(line: RawClient) -> None:
+def test_pipelined_requests_are_answered_in_order(raw_client: RawClient) -> None:
     draw = random.Random(7)
     for many in (2, 40):
-        sent, ids = raw_http.pipelined_requests(line, draw, many)
-        got = line.send(sent)
+        sent, ids = raw_http.pipelined_requests(raw_client, draw, many)
+        got = raw_client.send(sent)
         echoed = [
             part for part in ids if f"X-Request-Id: {part}\r\n".lower().encode() in got.lower()
         ]
@@ -63,11 +63,11 @@ def test_pipelined_requests_are_answered_in_order(line: RawClient) -> None:
 
 
 def test_slow_bodies_do_not_block_other_requests(
-    line: RawClient, publisher: Attacker, alice: Attacker
+    raw_client: RawClient, publisher: Attacker, alice: Attacker
 ) -> None:
     """Slow requests must not hold database connections either."""
     with ExitStack() as stack:
-        connections = raw_http.open_slow_bodies(line, EVENTS, SLOW, stack)
+        connections = raw_http.open_slow_bodies(raw_client, EVENTS, SLOW, stack)
         for _ in range(3):
             assert publisher.publish(alice).status == 201
             assert alice.stats().status == 200
@@ -77,7 +77,7 @@ def test_slow_bodies_do_not_block_other_requests(
 
 
 def test_bodies_at_and_over_the_size_limit_are_handled(
-    line: RawClient, publisher: Attacker
+    raw_client: RawClient, publisher: Attacker
 ) -> None:
     """An oversized body is rejected before it is read."""
     limit = 8 * MIB
@@ -87,5 +87,5 @@ def test_bodies_at_and_over_the_size_limit_are_handled(
         assert answer.status in (400, 413, 422), (body[:40], answer.body[:300])
         assert len(answer.body) < 64 * 1024
     assert raw_http.parse_statuses(
-        line.send(line.head(EVENTS, f"Content-Length: {limit + 1}"))
+        raw_client.send(raw_client.head(EVENTS, f"Content-Length: {limit + 1}"))
     ) == [413]

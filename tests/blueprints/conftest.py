@@ -25,12 +25,18 @@ def settings() -> dict[str, object]:
 
 @pytest.fixture
 def world(
-    tables_on: Callable[[str], tuple[str, Engine]], settings: dict[str, object]
+    request: pytest.FixtureRequest,
+    tables_on: Callable[[str], tuple[str, Engine]],
+    settings: dict[str, object],
 ) -> Iterator[World]:
-    url, engine = tables_on("sqlite")
-    empty_tables(engine)
-    with open_world(url, settings) as one:
-        yield one
+    """Return the application on SQLite, or on each database if the test uses `database`."""
+    if "database" in request.fixturenames:
+        url = request.getfixturevalue("database").url
+    else:
+        url, engine = tables_on("sqlite")
+        empty_tables(engine)
+    with open_world(url, settings) as opened:
+        yield opened
 
 
 @pytest.fixture

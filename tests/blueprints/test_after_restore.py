@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from functools import partial
 
 import pytest
@@ -17,19 +16,14 @@ from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.a2a import settle
 from tests.blueprints.support.quotas import measure
 from tests.blueprints.support.route_requests import ALL_TENANT
-from tests.blueprints.support.world import Caller, World, open_world
-from tests.support.databases import TestDatabase
+from tests.blueprints.support.world import Caller, World
 from tests.support.jobs import make_job
 
-
-@pytest.fixture
-def world(database: TestDatabase) -> Iterator[World]:
-    with open_world(database.url, {}) as opened:
-        yield opened
+pytestmark = pytest.mark.usefixtures("database")
 
 
 @pytest.fixture
-def boss(world: World) -> Caller:
+def manager(world: World) -> Caller:
     return world.service("acme", "boss", ALL_TENANT)
 
 
@@ -72,9 +66,11 @@ def test_old_cursor_is_not_told_that_retention_removed_events(world: World, alic
     assert (gone["reason"], gone["lost"]) == ("epoch", None)
 
 
-def test_unread_assignment_moves_on(world: World, alice: Caller, bob: Caller, boss: Caller) -> None:
+def test_unread_assignment_moves_on(
+    world: World, alice: Caller, bob: Caller, manager: Caller
+) -> None:
     work = {"project": "main", "payload": {}, "candidates": [alice.id, bob.id]}
-    first = boss.post("assignments", work | {"unread_timeout_seconds": 10}).json
+    first = manager.post("assignments", work | {"unread_timeout_seconds": 10}).json
     restore(world)
     world.pass_time(60)
     make_job("assignments", world.state.database).run_once()
@@ -82,13 +78,13 @@ def test_unread_assignment_moves_on(world: World, alice: Caller, bob: Caller, bo
 
 
 def test_unread_events_are_escalated(
-    world: World, alice: Caller, bob: Caller, boss: Caller
+    world: World, alice: Caller, bob: Caller, manager: Caller
 ) -> None:
     policy = {"unread_after_seconds": 60, "unread_escalate_to": bob.id}
-    assert boss.call("PATCH", "admin/projects/main", json=policy).status_code == 200
+    assert manager.call("PATCH", "admin/projects/main", json=policy).status_code == 200
     job = make_job("escalations", world.state.database)
     for _ in range(2):
-        boss.publish(alice)
+        manager.publish(alice)
         restore(world)
         job.run_once()
         world.pass_time(120)
@@ -97,12 +93,12 @@ def test_unread_events_are_escalated(
         settle(bob, escalation)
 
 
-def test_redrive_needs_no_force(world: World, alice: Caller, boss: Caller) -> None:
-    event_id = boss.publish(alice)[0]["event_id"]
+def test_redrive_needs_no_force(world: World, alice: Caller, manager: Caller) -> None:
+    event_id = manager.publish(alice)[0]["event_id"]
     alice.claim()
     alice.post(f"A/inbox/{event_id}/reject", {"claim_generation": 1, "reason": "no"})
     restore(world)
-    boss.post("admin/quarantine/redrive", {"event_ids": [event_id], "reason": "fixed"})
+    manager.post("admin/quarantine/redrive", {"event_ids": [event_id], "reason": "fixed"})
     run_triage_jobs(world)
     assert len(alice.claim()) == 1
 

@@ -113,7 +113,7 @@ def _counted(original: Callable[..., Any], counter: QueryCounter) -> Callable[..
 
 
 @pytest.fixture
-def desk(world: World) -> Desk:
+def setup(world: World) -> Desk:
     return _desk(world)
 
 
@@ -145,23 +145,23 @@ def _documented_costs() -> dict[str, tuple[int, int]]:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", CALLS)
 def test_request_cost_matches_the_documentation(
-    desk: Desk, counter: QueryCounter, name: str
+    setup: Desk, counter: QueryCounter, name: str
 ) -> None:
     for _ in range(WARMUP_REQUESTS):
-        desk.done(CALLS[name](desk))
-    request = CALLS[name](desk)
+        setup.done(CALLS[name](setup))
+    request = CALLS[name](setup)
     cost = counter.start()
-    desk.done(request)
+    setup.done(request)
     assert (cost.statements, cost.trips) == _documented_costs()[name]
 
 
 def test_long_poll_cost_matches_the_documentation(
-    desk: Desk, counter: QueryCounter, monkeypatch: pytest.MonkeyPatch
+    setup: Desk, counter: QueryCounter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Count only the work after the notification, by subtracting the cost of an empty read."""
     waits, wait = threading.Event(), Subscription.wait
-    desk.claim()
-    cursor = desk.done(desk.as_agent("GET", "A/inbox?limit=100")).json["next_cursor"]
+    setup.claim()
+    cursor = setup.done(setup.as_agent("GET", "A/inbox?limit=100")).json["next_cursor"]
     path = f"A/inbox?after_cursor={cursor}"
 
     def waiting(bell: Subscription, seconds: float | None = None) -> None:
@@ -170,7 +170,7 @@ def test_long_poll_cost_matches_the_documentation(
 
     def measure(path: str) -> Cost:
         cost = counter.start()
-        desk.done(desk.as_agent("GET", path))
+        setup.done(setup.as_agent("GET", path))
         counter.stop()
         return cost
 
@@ -179,7 +179,7 @@ def test_long_poll_cost_matches_the_documentation(
     with ThreadPoolExecutor(1) as pool:
         poll = pool.submit(measure, f"{path}&wait_seconds=20")
         wait_until(lambda: poll.done() or waits.is_set(), "the poll to wait")
-        desk.publish()
+        setup.publish()
         total = poll.result(timeout=PATIENCE_SECONDS)
     extra = total.statements - before.statements, total.trips - before.trips
     assert extra == _documented_costs()[LONG_POLL]

@@ -6,7 +6,7 @@ when another worker, another node or the command line made the change.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
@@ -18,17 +18,12 @@ from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.auth import revoked_token
-from tests.blueprints.support.world import Caller, World, open_world, verbs
-from tests.support.databases import TestDatabase
+from tests.blueprints.support.world import Caller, World, verbs
+
+pytestmark = pytest.mark.usefixtures("database")
 
 EVERYWHERE = verbs("*", "read", "claim", "publish", "memory", "callback")
 SERVICE = ["tenant:events:publish", "tenant:events:read", "tenant:memory:write"]
-
-
-@pytest.fixture
-def world(database: TestDatabase) -> Iterator[World]:
-    with open_world(database.url, {}) as one:
-        yield one
 
 
 @pytest.fixture

@@ -88,7 +88,7 @@ class Home:
     worker: Caller
     second: Caller
     work: dict[str, Any]
-    mail: list[dict[str, Any]]
+    inbox: list[dict[str, Any]]
 
     def cases(self) -> Iterator[Case]:
         walked = [route for route in routes(self.world.app) if _is_covered(route)]
@@ -99,7 +99,7 @@ class Home:
         many = {"events": [told | {"ordering_key": "k"}, told | {"delay_seconds": 60}]}
         yield self.of_call("publish many", self.worker, "POST", "events", many, headers=KEYED)
         ack, release, reject, renew = (
-            {"event_id": taken["event_id"], "claim_generation": 1} for taken in self.mail
+            {"event_id": taken["event_id"], "claim_generation": 1} for taken in self.inbox
         )
         parts = {"ack": [ack], "release": [release], "reject": [reject | {"reason": "no"}]}
         settle = "A/inbox/settle"
@@ -185,7 +185,7 @@ def home(
         resources = create_resources(world, "acme", "one")
         grants = [*verbs("main"), "agent:main:peer_memory"]
         worker, second = (world.agent("acme", name, grants) for name in ("w", "s"))
-        mail = [worker.publish(worker)[0] for _ in range(4)]
+        inbox = [worker.publish(worker)[0] for _ in range(4)]
         worker.claim(limit=4, lease_seconds=43_200)
         wanted = {"project": "main", "policy": "in_order", "payload": {}}
         wanted["candidates"] = [worker.id, second.id]
@@ -202,7 +202,7 @@ def home(
             caller.get("A/inbox/stats").status_code for caller in (resources.agent, worker)
         } == {200}
         assert resources.boss.get("admin/tenant").status_code == 200
-        yield Home(world, resources, worker, second, work, mail)
+        yield Home(world, resources, worker, second, work, inbox)
 
 
 @pytest.mark.timeout(300)

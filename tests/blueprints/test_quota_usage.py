@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -23,18 +22,13 @@ from tests.blueprints.support.a2a import A2AClient, settle, turn_on_a2a
 from tests.blueprints.support.administration import step
 from tests.blueprints.support.quotas import get_refusal, measure, set_quotas
 from tests.blueprints.support.route_requests import ALL_TENANT, LEAP_DAY, PUBLICATION
-from tests.blueprints.support.world import Caller, World, open_world
-from tests.support.databases import TestDatabase
+from tests.blueprints.support.world import Caller, World
 from tests.support.jobs import make_job
+
+pytestmark = pytest.mark.usefixtures("database")
 
 PAYLOAD = {"n": 1}
 SIZE = len('{"n": 1}')
-
-
-@pytest.fixture
-def world(database: TestDatabase) -> Iterator[World]:
-    with open_world(database.url, {}) as opened:
-        yield opened
 
 
 def test_usage_follows_every_kind_of_data(world: World, alice: Caller, bob: Caller) -> None:

@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from tests.blueprints.support.world import Caller, World, open_world
-from tests.support.databases import TestDatabase
+from tests.blueprints.support.world import Caller, World
 
-
-@pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    with open_world(database.url, settings) as one:
-        yield one
+pytestmark = pytest.mark.usefixtures("database")
 
 
 @pytest.mark.parametrize("batch", [1, 20])

@@ -12,7 +12,7 @@ from restante.lifecycle import State
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
 from restante.storage.tables import metadata
 from restante.storage.types import TABLE_PREFIX
-from testkit.factories import Mailbox
+from testkit.factories import AgentInbox
 
 AT = object()
 """Stands for the time of the row."""
@@ -57,12 +57,12 @@ HISTORY: dict[str, dict[str, Any]] = {
 """The tables that grow with use, each with the values that cannot be derived from a column's type."""
 
 
-def add_history(connection: Connection, mail: Mailbox, numbers: range, at: datetime) -> None:
+def add_history(connection: Connection, inbox: AgentInbox, numbers: range, at: datetime) -> None:
     """Insert one row per number into each table, dated just before `at` and expiring a day later."""
     owners = {
-        **dict.fromkeys(("recipient_id", "agent_id", "principal_id"), mail.id),
-        **dict.fromkeys(("tenant_id", "chain_id"), mail.tenant.id),
-        "project_id": mail.tenant.projects["p"].id,
+        **dict.fromkeys(("recipient_id", "agent_id", "principal_id"), inbox.id),
+        **dict.fromkeys(("tenant_id", "chain_id"), inbox.tenant.id),
+        "project_id": inbox.tenant.projects["p"].id,
     }
     for name, given in HISTORY.items():
         table = metadata.tables[TABLE_PREFIX + name]

@@ -39,21 +39,25 @@ def test_searches_read_few_rows(database: TestDatabase, monkeypatch: pytest.Monk
     monkeypatch.setattr(search_terms, "MAX_SCHEDULED", 100)
     monkeypatch.setattr(key_scan, "FIRST_STEP", PAGE)
     set_rules(database, max_pending=1_000_000)
-    mail = make_tenant(database).agent()
-    p, q = (mail.tenant.projects[slug].id for slug in "pq")
+    inbox = make_tenant(database).agent()
+    p, q = (inbox.tenant.projects[slug].id for slug in "pq")
     rare: dict[str, Any] = {"type": "rare", "correlation_id": "Thread", "ordering_key": "Key"}
     for _ in range(PAGE):
-        mail.publish(project="q", **rare)
-    mail.publish()
-    later = mail.run(database_now) + timedelta(microseconds=1)
+        inbox.publish(project="q", **rare)
+    inbox.publish()
+    later = inbox.run(database_now) + timedelta(microseconds=1)
     with database.engine.connect() as connection:
         fill(
-            connection, mail.id, Amounts(4_000, 4_000, 0, 0, 3_000, 0), project_id=p, elsewhere_id=q
+            connection,
+            inbox.id,
+            Amounts(4_000, 4_000, 0, 0, 3_000, 0),
+            project_id=p,
+            elsewhere_id=q,
         )
         index_with_sql(connection)
         connection.invalidate()  # Drop the temporary tables of `fill`.
-    mail.publish()  # This event is not indexed.
-    administrator = Administrator(mail.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    inbox.publish()  # This event is not indexed.
+    administrator = Administrator(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
     for filters, count, budget in (
         ({}, PAGE, PAGE_ROWS),
         *(({name: value}, PAGE, PAGE_ROWS) for name, value in rare.items()),
@@ -62,7 +66,7 @@ def test_searches_read_few_rows(database: TestDatabase, monkeypatch: pytest.Monk
         ({"type": "none"}, 0, 50),
         ({"sender": "none"}, 0, 50),
         ({"project_id": q}, PAGE, PAGE_ROWS),
-        ({"recipient_id": mail.id, "until": later}, PAGE, PAGE_ROWS),
+        ({"recipient_id": inbox.id, "until": later}, PAGE, PAGE_ROWS),
         ({"status": Status.COMPLETED}, PAGE, STATUS_ROWS),
         ({"status": Status.CLAIMED}, 0, STATUS_ROWS),
         ({"status": Status.SCHEDULED}, PAGE, PAGE_ROWS),
@@ -74,9 +78,9 @@ def test_searches_read_few_rows(database: TestDatabase, monkeypatch: pytest.Monk
             filters=EventFilter(**filters),
             limit=PAGE,
         )
-        assert len(mail.run(search).events) == count, filters
+        assert len(inbox.run(search).events) == count, filters
         assert cost_of(database, search).rows <= budget, filters
-    _, cursor = mail.run(lambda s: refresh_states(s, None, limit=3_000))
+    _, cursor = inbox.run(lambda s: refresh_states(s, None, limit=3_000))
     others: dict[str, Callable[[Session], Any]] = {
         "values": lambda s: find_event_values(s, administrator, "t", limit=10),
         "short id": lambda s: complete_event_id(s, administrator, "0" * 12, limit=10),

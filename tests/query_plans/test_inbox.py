@@ -31,25 +31,25 @@ def large(backend: str, worker_folder: Path, worker_name: str) -> Large:
         url, engine = create_with_tables(backend, f"restante_{worker_name}_plans", worker_folder)
         _made[backend] = _make(TestDatabase(backend, url, engine))
     large = _made[backend]
-    large.mail.database.clock_offset *= 0
+    large.inbox.database.clock_offset *= 0
     return large
 
 
 def _make(database: TestDatabase) -> Large:
     set_rules(database, max_pending=100_000_000)
     tenant, amounts = make_tenant(database), Amounts().scaled(SCALE)
-    mail, p, q = tenant.agent(), tenant.projects["p"], tenant.projects["q"]
-    mail.publish()
-    first = mail.take_one()
+    inbox, p, q = tenant.agent(), tenant.projects["p"], tenant.projects["q"]
+    inbox.publish()
+    first = inbox.take_one()
     with database.engine.connect() as connection:
-        fill(connection, mail.id, amounts, project_id=p.id, elsewhere_id=q.id)
-    mail.ack(first)
-    return Large(mail, amounts, "p")
+        fill(connection, inbox.id, amounts, project_id=p.id, elsewhere_id=q.id)
+    inbox.ack(first)
+    return Large(inbox, amounts, "p")
 
 
 @pytest.mark.parametrize("verb", GUARDS)
 def test_operations_stay_within_row_budgets(large: Large, verb: str) -> None:
-    database = large.mail.database
+    database = large.inbox.database
     for guard in GUARDS[verb](large):
         cost = cost_of(database, guard.work)
         assert cost.statements
@@ -59,13 +59,13 @@ def test_operations_stay_within_row_budgets(large: Large, verb: str) -> None:
 
 
 def test_claim_uses_its_index_without_sorting(large: Large) -> None:
-    mail = large.mail
-    request = ClaimOptions(projects=(mail.tenant.projects[large.slug],), limit=10)
-    cost = cost_of(mail.database, lambda s: tried(s, mail, request))
+    inbox = large.inbox
+    request = ClaimOptions(projects=(inbox.tenant.projects[large.slug],), limit=10)
+    cost = cost_of(inbox.database, lambda s: tried(s, inbox, request))
     locks = [s for s in cost.statements if "SKIP LOCKED" in s]
     assert locks
     for statement in locks:
-        entries, events = plan(mail.database.engine, statement)
+        entries, events = plan(inbox.database.engine, statement)
         assert (entries.table, entries.access) == ("restante_queue_entry", "ref")
         assert (events.access, events.key) == ("eq_ref", "PRIMARY")
         assert "filesort" not in entries.extra
@@ -73,21 +73,21 @@ def test_claim_uses_its_index_without_sorting(large: Large) -> None:
 
 
 def test_claim_across_projects_locks_by_whole_primary_keys(large: Large) -> None:
-    mail = large.mail
-    request = ClaimOptions(projects=tuple(mail.tenant.projects.values()), limit=10)
-    cost = cost_of(mail.database, lambda s: tried(s, mail, request))
+    inbox = large.inbox
+    request = ClaimOptions(projects=tuple(inbox.tenant.projects.values()), limit=10)
+    cost = cost_of(inbox.database, lambda s: tried(s, inbox, request))
     (lock,) = [s for s in cost.statements if "SKIP LOCKED" in s]
-    (step,) = plan(mail.database.engine, lock)
+    (step,) = plan(inbox.database.engine, lock)
     assert (step.access, step.key) == ("range", "PRIMARY")
     assert "filesort" not in step.extra
     assert "temporary" not in step.extra
 
 
 def test_read_after_retention_starts_at_the_floor(large: Large) -> None:
-    mail = large.mail
+    inbox = large.inbox
     for guard in GUARDS["retention"](large):
-        cost_of(mail.database, guard.work)
-    floor = mail.inbox_row().oldest_cursor
+        cost_of(inbox.database, guard.work)
+    floor = inbox.inbox_row().oldest_cursor
     assert floor >= 20
-    page = mail.page(limit=1)
+    page = inbox.page(limit=1)
     assert orjson.loads(page.events[0])["sequence_number"] == floor + 1

@@ -50,7 +50,7 @@ def statistics_of_empty_tables(database: TestDatabase) -> Iterator[None]:
 
 
 @pytest.fixture
-def who(database: TestDatabase, statistics_of_empty_tables: None) -> Administrator:
+def administrator(database: TestDatabase, statistics_of_empty_tables: None) -> Administrator:
     """Return an administrator of a tenant with thousands of agents."""
     tenant_id, now = new_id(), database.run(database_now)
     ids = list(enumerate(new_ids(AGENTS)))
@@ -115,25 +115,39 @@ def who(database: TestDatabase, statistics_of_empty_tables: None) -> Administrat
     return Administrator(tenant_id, IN_PROCESS, role=Role.OPERATOR)
 
 
-def test_inbox_pages_read_few_rows(database: TestDatabase, who: Administrator) -> None:
+def test_inbox_pages_read_few_rows(database: TestDatabase, administrator: Administrator) -> None:
     cases: list[tuple[str, Callable[[Session], Any], int]] = [
-        ("attention", lambda s: load_alerts(s, who), 2 * LINES),
-        ("events", lambda s: list_tenant_events(s, who, EventFilter(), limit=PAGE), LINES),
-        ("granted to many", lambda s: list_agent_grants(s, who, limit=PAGE, project="main"), LINES),
-        ("granted to few", lambda s: list_agent_grants(s, who, limit=PAGE, project="rare"), LINES),
-        ("by name", lambda s: find_agent_id_by_name(s, who.tenant_id, "agent-05000"), 5),
-        ("filling", lambda s: list_nearly_full_inboxes(s, who), 5 * LIMITED + 5 * PAGE),
+        ("attention", lambda s: load_alerts(s, administrator), 2 * LINES),
+        (
+            "events",
+            lambda s: list_tenant_events(s, administrator, EventFilter(), limit=PAGE),
+            LINES,
+        ),
+        (
+            "granted to many",
+            lambda s: list_agent_grants(s, administrator, limit=PAGE, project="main"),
+            LINES,
+        ),
+        (
+            "granted to few",
+            lambda s: list_agent_grants(s, administrator, limit=PAGE, project="rare"),
+            LINES,
+        ),
+        ("by name", lambda s: find_agent_id_by_name(s, administrator.tenant_id, "agent-05000"), 5),
+        ("filling", lambda s: list_nearly_full_inboxes(s, administrator), 5 * LIMITED + 5 * PAGE),
         (
             "full",
             lambda s: list_inboxes(
-                s, who, limit=PAGE, category=InboxCategory.FULL, sort_by=InboxSort.PENDING
+                s, administrator, limit=PAGE, category=InboxCategory.FULL, sort_by=InboxSort.PENDING
             ),
             40 * LIMITED,
         ),
     ]
     for few in (InboxCategory.PAUSED, InboxCategory.DISABLED, InboxCategory.REMOVED):
         for by in InboxSort:
-            page = partial(list_inboxes, administrator=who, limit=PAGE, category=few, sort_by=by)
+            page = partial(
+                list_inboxes, administrator=administrator, limit=PAGE, category=few, sort_by=by
+            )
             cases.append((f"{few} {by}", page, LINES))
     for by in InboxSort:
         for backwards in (False, True):
@@ -145,7 +159,7 @@ def test_inbox_pages_read_few_rows(database: TestDatabase, who: Administrator) -
             ):
                 page = partial(
                     list_inboxes,
-                    administrator=who,
+                    administrator=administrator,
                     limit=PAGE,
                     sort_by=by,
                     reverse=backwards,
@@ -165,9 +179,11 @@ def test_inbox_pages_read_few_rows(database: TestDatabase, who: Administrator) -
 
 
 def test_lookup_by_grant_and_by_name_find_the_same_agents(
-    database: TestDatabase, who: Administrator, monkeypatch: pytest.MonkeyPatch
+    database: TestDatabase, administrator: Administrator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for few in (0, AGENTS):
         monkeypatch.setattr("restante.accounts.grants.MAX_ID_LOOKUPS", few)
-        found, _ = database.run(lambda s: list_agent_grants(s, who, limit=PAGE, project="rare"))
+        found, _ = database.run(
+            lambda s: list_agent_grants(s, administrator, limit=PAGE, project="rare")
+        )
         assert [one.name for one in found] == [f"agent-{n:05}" for n in range(0, AGENTS, 1_000)]

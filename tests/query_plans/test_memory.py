@@ -13,22 +13,16 @@ from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.coordination import agent_memory, memory_entry
-from testkit.factories import Mailbox, Tenant, make_tenant
+from testkit.factories import AgentInbox, Tenant
 from testkit.plans import cost_of
 from tests.restante.coordination.memory_helpers import make_memory_agent
-from tests.support.databases import TestDatabase
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 KEYS = 4_000
 
 
 @pytest.fixture
-def tenant(database: TestDatabase) -> Tenant:
-    return make_tenant(database)
-
-
-@pytest.fixture
-def mail(tenant: Tenant) -> Mailbox:
+def inbox(tenant: Tenant) -> AgentInbox:
     """An agent with thousands of keys in `p`, among others with as many; every tenth is a tombstone."""
     one = make_memory_agent(tenant)
     for agent in (one, make_memory_agent(tenant)):
@@ -38,7 +32,7 @@ def mail(tenant: Tenant) -> Mailbox:
     return one
 
 
-def fill(agent: Mailbox) -> None:
+def fill(agent: AgentInbox) -> None:
     now = agent.run(database_now)
     rows = [
         {
@@ -60,13 +54,13 @@ def fill(agent: Mailbox) -> None:
     agent.run(lambda s: s.execute(insert(agent_memory), values))
 
 
-def test_reading_changes_reads_few_rows(mail: Mailbox) -> None:
-    projects = mail.agent.allowed_projects(ScopeAction.READ)
+def test_reading_changes_reads_few_rows(inbox: AgentInbox) -> None:
+    projects = inbox.agent.allowed_projects(ScopeAction.READ)
 
     def read(after: int, limit: int) -> int:
         return cost_of(
-            mail.database,
-            lambda s: read_changes(s, mail.agent, projects, after_revision=after, limit=limit),
+            inbox.database,
+            lambda s: read_changes(s, inbox.agent, projects, after_revision=after, limit=limit),
         ).rows
 
     # Each returned row is read twice, plus a small read-ahead.
@@ -74,15 +68,15 @@ def test_reading_changes_reads_few_rows(mail: Mailbox) -> None:
     assert read(0, 10) <= 300
 
 
-def test_state_page_reads_few_rows(mail: Mailbox) -> None:
-    cost = cost_of(mail.database, lambda s: read_state(s, mail.agent, limit=100, token=None))
+def test_state_page_reads_few_rows(inbox: AgentInbox) -> None:
+    cost = cost_of(inbox.database, lambda s: read_state(s, inbox.agent, limit=100, token=None))
     assert cost.rows <= 1_000
 
 
-def test_write_reads_one_key_and_counts_only_for_new_keys(mail: Mailbox) -> None:
+def test_write_reads_one_key_and_counts_only_for_new_keys(inbox: AgentInbox) -> None:
     def put(key: str) -> int:
-        write = KeyWrite(project=mail.tenant.projects["p"], key=key, change=Put(b"2"))
-        return cost_of(mail.database, lambda s: write_one(s, mail.agent, mail.id, write)).rows
+        write = KeyWrite(project=inbox.tenant.projects["p"], key=key, change=Put(b"2"))
+        return cost_of(inbox.database, lambda s: write_one(s, inbox.agent, inbox.id, write)).rows
 
     first = put("new")
     assert KEYS * 0.9 <= first <= KEYS * 2 + 100  # counted along an index

@@ -34,7 +34,7 @@ from restante_server.jobs import notifications, streams
 from restante_server.jobs.base import Job
 from restante_server.jobs.runtime import Runtime
 from restante_server.jobs.stats import record_arrivals
-from testkit.factories import Mailbox, make_tenant, pass_time
+from testkit.factories import AgentInbox, make_tenant, pass_time
 from testkit.large_inbox import Amounts, fill
 from testkit.plans import Cost, cost_of_transactions
 from tests.blueprints.support.world import World, open_world
@@ -57,15 +57,15 @@ def test_periodic_work_does_not_grow_with_history(
     monkeypatch.setattr(tailer, "MAX_GAPS", 10)  # The first poll reads this many recent rows.
     monkeypatch.setattr(streams, "LIVENESS_UPDATE_PASSES", 1)
     monkeypatch.setattr(usage, "RECHECK_BYTES", 0)  # A fixed budget, but more than this history.
-    mail = make_tenant(database).agent()
-    memory = {"agent_id": mail.id, "tenant_id": mail.tenant.id, "memory_revision": 10**6}
-    mail.run(lambda s: s.execute(insert(agent_memory), memory))
+    inbox = make_tenant(database).agent()
+    memory = {"agent_id": inbox.id, "tenant_id": inbox.tenant.id, "memory_revision": 10**6}
+    inbox.run(lambda s: s.execute(insert(agent_memory), memory))
     costs = []
     for numbers in (SHORT_HISTORY, LONG_HISTORY):
         pass_time(database, SLOT_SECONDS)
-        grow_history(mail, numbers)
+        grow_history(inbox, numbers)
         with open_world(database.url, {"instance": tmp_path}, populate=False) as world:
-            costs.append(measure_periodic_work(world, mail, tmp_path))
+            costs.append(measure_periodic_work(world, inbox, tmp_path))
     short, long = costs
     # The metrics come from memory, and the rewind check runs before the measured work. Any other
     # name here is a job that had nothing to work on.
@@ -79,28 +79,28 @@ def test_periodic_work_does_not_grow_with_history(
     assert grown == []
 
 
-def grow_history(mail: Mailbox, numbers: range) -> None:
+def grow_history(inbox: AgentInbox, numbers: range) -> None:
     """Add recent rows to every table that grows, and one row that is old enough to be deleted."""
-    mail.publish()
-    mail.ack(mail.take_one())
-    now, project_id = mail.run(database_now), mail.tenant.projects["p"].id
-    with mail.database.engine.connect() as connection:
+    inbox.publish()
+    inbox.ack(inbox.take_one())
+    now, project_id = inbox.run(database_now), inbox.tenant.projects["p"].id
+    with inbox.database.engine.connect() as connection:
         amounts = Amounts(len(numbers), 0, 0, 0, 0, 0)
-        fill(connection, mail.id, amounts, project_id=project_id, elsewhere_id=project_id)
+        fill(connection, inbox.id, amounts, project_id=project_id, elsewhere_id=project_id)
         index_with_sql(connection)
-        add_history(connection, mail, numbers, now - timedelta(minutes=1))
+        add_history(connection, inbox, numbers, now - timedelta(minutes=1))
         old = -numbers.start
-        add_history(connection, mail, range(old, old + 1), now - timedelta(days=400))
+        add_history(connection, inbox, range(old, old + 1), now - timedelta(days=400))
         connection.invalidate()  # Drop the temporary tables of `fill`.
 
 
-def measure_periodic_work(world: World, mail: Mailbox, folder: Path) -> dict[str, Cost]:
+def measure_periodic_work(world: World, inbox: AgentInbox, folder: Path) -> dict[str, Cost]:
     """Return the cost of two passes of each job, and of one request to each polled route."""
     state: AppState = world.app.extensions["restante"]
-    state.database.clock_offset = mail.database.clock_offset
+    state.database.clock_offset = inbox.database.clock_offset
     runtime = Runtime(state, folder)
     assert runtime.maintenance is not None
-    give_jobs_work(state, mail.on(state.database))
+    give_jobs_work(state, inbox.on(state.database))
     jobs = [*runtime.jobs.jobs, *runtime.maintenance.jobs.jobs]
     for job in jobs:
         if job.name == "quota_usage":
@@ -125,45 +125,45 @@ def run_twice(job: Job) -> None:
         assert not job.run_once().get("failed")
 
 
-def give_jobs_work(state: AppState, mail: Mailbox) -> None:
+def give_jobs_work(state: AppState, inbox: AgentInbox) -> None:
     """Open streams, fill the buffers, and add a webhook and an escalation policy."""
-    head, now = mail.inbox_row().head, mail.run(database_now)
-    mail.publish()
-    state.read_marks.add(mail.id, mail.page(after_cursor=head).marks)
-    mail.ack(mail.take_one())
-    agent, project_id = mail.agent, mail.tenant.projects["p"].id
-    claims = Claims("token", "kid", mail.id, agent.kind, new_id(), agent.scopes, 0, 2**40)
-    checked = state.streams.open(mail.id, [project_id], tenant_id=b"tenant", subscriber=claims)
-    swept = state.streams.open(mail.id, [project_id], tenant_id=b"tenant", subscriber=claims)
-    watcher = Watcher(new_id(), mail.tenant.id, "operator")
+    head, now = inbox.inbox_row().head, inbox.run(database_now)
+    inbox.publish()
+    state.read_marks.add(inbox.id, inbox.page(after_cursor=head).marks)
+    inbox.ack(inbox.take_one())
+    agent, project_id = inbox.agent, inbox.tenant.projects["p"].id
+    claims = Claims("token", "kid", inbox.id, agent.kind, new_id(), agent.scopes, 0, 2**40)
+    checked = state.streams.open(inbox.id, [project_id], tenant_id=b"tenant", subscriber=claims)
+    swept = state.streams.open(inbox.id, [project_id], tenant_id=b"tenant", subscriber=claims)
+    watcher = Watcher(new_id(), inbox.tenant.id, "operator")
     console = state.console_streams.open(
-        mail.tenant.id, [], tenant_id=b"tenant", subscriber=watcher
+        inbox.tenant.id, [], tenant_id=b"tenant", subscriber=watcher
     )
     assert checked is not None
     assert swept is not None
     assert console is not None
     checked.heartbeat_at = console.heartbeat_at = swept.sweep_at = 0
     swept.heartbeat_at = float("inf")
-    state.presence.record(mail.id)
+    state.presence.record(inbox.id)
     state.audit_repeats._unsaved.append(AuditEntry(None, SERVER, Action.SCHEDULE_PAUSE))
     state.source_refusals._keep({(new_id(), Outcome.BAD_SIGNATURE): _Unsaved(1, "")})
-    state.console_changes.record(mail.tenant.id, [Topic.FIGURES])
+    state.console_changes.record(inbox.tenant.id, [Topic.FIGURES])
     hook = {
         "callback_id": new_id(),
-        "tenant_id": mail.tenant.id,
-        "agent_id": mail.id,
+        "tenant_id": inbox.tenant.id,
+        "agent_id": inbox.id,
         "url": "https://receiver.example/",
         "mode": "deliver",
         "max_in_flight": 1,
         "status": "active",
         "challenge_due_at": now + timedelta(days=1),
     }
-    with mail.database.engine.begin() as connection:
+    with inbox.database.engine.begin() as connection:
         connection.execute(
             insert(callback), hook | dict.fromkeys(("created_at", "changed_at", "due_at"), now)
         )
         connection.execute(update(project).values(unread_after_seconds=3_600))
         connection.execute(delete(unread_mark))
-        mark = {"recipient_id": mail.id, "sequence_number": head}
-        marks = [mark | {"project_id": p.id} for p in mail.tenant.projects.values()]
+        mark = {"recipient_id": inbox.id, "sequence_number": head}
+        marks = [mark | {"project_id": p.id} for p in inbox.tenant.projects.values()]
         connection.execute(insert(unread_mark), marks)

@@ -42,7 +42,7 @@ def statistics_of_empty_table(database: TestDatabase) -> Iterator[None]:
 
 
 @pytest.fixture
-def who(database: TestDatabase) -> Administrator:
+def administrator(database: TestDatabase) -> Administrator:
     """Return an administrator of a tenant with thousands of quarantined events."""
     tenant_id, often, now = new_id(), new_id(), database.run(database_now)
     rows: list[dict[str, Any]] = [
@@ -67,7 +67,9 @@ def who(database: TestDatabase) -> Administrator:
     return Administrator(tenant_id, IN_PROCESS, role=Role.OPERATOR)
 
 
-def test_quarantine_pages_read_few_rows(database: TestDatabase, who: Administrator) -> None:
+def test_quarantine_pages_read_few_rows(
+    database: TestDatabase, administrator: Administrator
+) -> None:
     rare = (
         FailureFilter(recipient_id=RARE),
         FailureFilter(project_id=RARE),
@@ -78,28 +80,38 @@ def test_quarantine_pages_read_few_rows(database: TestDatabase, who: Administrat
         # what burns of some, since when, and the whole of it counted
         (
             "fire",
-            lambda s: causes.find_spike(s, who),
+            lambda s: causes.find_spike(s, administrator),
             4 * causes.SPIKE_SCAN_LIMIT + 2 * EVENTS + LOOK,
         ),
         # each cause is counted once, whatever the others are
-        ("causes", lambda s: causes.list_groups(s, who, FailureFilter()), 2 * EVENTS + LOOK),
+        (
+            "causes",
+            lambda s: causes.list_groups(s, administrator, FailureFilter()),
+            2 * EVENTS + LOOK,
+        ),
         (
             "causes of a reason",
-            lambda s: causes.list_groups(s, who, often),
+            lambda s: causes.list_groups(s, administrator, often),
             3 * causes.SCAN_LIMIT + LOOK,
         ),
         (
             "trends",
-            lambda s: causes.load_trends(s, who, FailureFilter(), [f"{n:032}" for n in range(3)]),
+            lambda s: causes.load_trends(
+                s, administrator, FailureFilter(), [f"{n:032}" for n in range(3)]
+            ),
             3 * causes.SCAN_LIMIT + LOOK,
         ),
     ]
     cases += [
-        (repr(chosen), partial(causes.list_groups, administrator=who, filters=chosen), LOOK)
+        (
+            repr(chosen),
+            partial(causes.list_groups, administrator=administrator, filters=chosen),
+            LOOK,
+        )
         for chosen in rare
     ]
     for chosen in (*rare, often, FailureFilter(), FailureFilter(failure_signature=f"{1:032}")):
-        page = partial(list_quarantined, administrator=who, filters=chosen, limit=PAGE)
+        page = partial(list_quarantined, administrator=administrator, filters=chosen, limit=PAGE)
         cases.append((f"page of {chosen}", page, LOOK))
     save_row_counts(database.engine, ["restante_event_failure"])
     for looked in ("never", "now"):

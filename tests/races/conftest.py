@@ -7,9 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from testkit.factories import Mailbox, Tenant, make_tenant
 from tests.races.players import roll_back_all
-from tests.support.databases import TestDatabase
 
 HERE = Path(__file__).parent
 
@@ -21,17 +19,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 @pytest.fixture(autouse=True)
-def _players_leave() -> Iterator[None]:
+def _roll_back_open_transactions() -> Iterator[None]:
     """Roll back transactions that a failed test left open, to release their locks."""
     yield
     roll_back_all()
-
-
-@pytest.fixture
-def tenant(database: TestDatabase) -> Tenant:
-    return make_tenant(database)
-
-
-@pytest.fixture
-def mail(tenant: Tenant) -> Mailbox:
-    return tenant.agent()

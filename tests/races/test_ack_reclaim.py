@@ -6,47 +6,47 @@ import pytest
 
 from restante.errors import StaleClaim
 from restante.lifecycle import State
-from testkit.factories import Mailbox, pass_time
+from testkit.factories import AgentInbox, pass_time
 from tests.races.players import Player
 from tests.races.verbs import acking, claiming, ids, later
 
 pytestmark = pytest.mark.servers_only
 
 
-def test_ack_after_reclaim_is_stale(mail: Mailbox) -> None:
-    mail.publish(backoff=(0.0, 0.0))
-    old = mail.take_one(lease_seconds=10)
-    after = later(mail, 20)
+def test_ack_after_reclaim_is_stale(inbox: AgentInbox) -> None:
+    inbox.publish(backoff=(0.0, 0.0))
+    old = inbox.take_one(lease_seconds=10)
+    after = later(inbox, 20)
     claimer = Player(after.database, claiming(after), holding=True)
-    acker = Player(mail.database, acking(mail, old))
+    acker = Player(inbox.database, acking(inbox, old))
     acker.wait_until_blocked()
     assert ids(claimer.commit()) == [old.id]
     with pytest.raises(StaleClaim) as stale:
         acker.answer()
     assert stale.value.members == {"reason": "reclaimed", "current_generation": 2}
-    row = mail.row(old.id)
+    row = inbox.row(old.id)
     assert (row.state, row.claim_generation, row.attempts) == (State.CLAIMED, 2, 2)
 
 
-def test_uncommitted_ack_prevents_reclaim(mail: Mailbox) -> None:
-    mail.publish(backoff=(0.0, 0.0))
-    old = mail.take_one(lease_seconds=10)
-    after = later(mail, 20)
-    acker = Player(mail.database, acking(mail, old), holding=True)
+def test_uncommitted_ack_prevents_reclaim(inbox: AgentInbox) -> None:
+    inbox.publish(backoff=(0.0, 0.0))
+    old = inbox.take_one(lease_seconds=10)
+    after = later(inbox, 20)
+    acker = Player(inbox.database, acking(inbox, old), holding=True)
     claimer = Player(after.database, claiming(after))
     assert (ids(claimer.answer()), claimer.tries) == ([], 1)
     assert acker.commit()["status"] == "completed"
-    pass_time(mail.database, 20)
-    assert mail.take() == []
-    row = mail.row(old.id)
+    pass_time(inbox.database, 20)
+    assert inbox.take() == []
+    row = inbox.row(old.id)
     assert (row.state, row.claim_generation) == (State.COMPLETED, 1)
 
 
-def test_concurrent_acks_return_the_same_result(mail: Mailbox) -> None:
-    mail.publish()
-    event = mail.take_one()
-    first = Player(mail.database, acking(mail, event), holding=True)
-    second = Player(mail.database, acking(mail, event))
+def test_concurrent_acks_return_the_same_result(inbox: AgentInbox) -> None:
+    inbox.publish()
+    event = inbox.take_one()
+    first = Player(inbox.database, acking(inbox, event), holding=True)
+    second = Player(inbox.database, acking(inbox, event))
     second.wait_until_blocked()
     result = first.commit()
     assert second.answer() == result

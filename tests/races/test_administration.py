@@ -18,7 +18,7 @@ from restante.lifecycle import State
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Role
 from restante.storage.tables.accounts import granted_scope
-from testkit.factories import Mailbox, Tenant
+from testkit.factories import AgentInbox, Tenant
 from tests.races.players import Player, at_once
 from tests.races.verbs import Work, claiming, ids
 
@@ -28,113 +28,123 @@ SIDES = (["agent:p:read", "agent:p:claim"], ["agent:q:publish", "agent:q:read"])
 
 
 @pytest.fixture
-def who(tenant: Tenant) -> Administrator:
+def administrator(tenant: Tenant) -> Administrator:
     return Administrator(tenant.id, IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
 
 
-def replacing(who: Administrator, mail: Mailbox, grants: list[str]) -> Work:
-    return lambda session: replace_grants(session, who, mail.agent.public_id, grants)
+def replacing(administrator: Administrator, inbox: AgentInbox, grants: list[str]) -> Work:
+    return lambda session: replace_grants(session, administrator, inbox.agent.public_id, grants)
 
 
-def setting(who: Administrator, mail: Mailbox, status: ClientStatus) -> Work:
-    return lambda session: set_status(session, who, AGENT, mail.agent.public_id, status)
+def setting(administrator: Administrator, inbox: AgentInbox, status: ClientStatus) -> Work:
+    return lambda session: set_status(session, administrator, AGENT, inbox.agent.public_id, status)
 
 
-def granted(mail: Mailbox) -> list[str]:
-    query = select(granted_scope.c.scope).where(granted_scope.c.principal_id == mail.id)
-    return sorted(mail.run(lambda s: s.execute(query).scalars().all()))
+def granted(inbox: AgentInbox) -> list[str]:
+    query = select(granted_scope.c.scope).where(granted_scope.c.principal_id == inbox.id)
+    return sorted(inbox.run(lambda s: s.execute(query).scalars().all()))
 
 
-def status(mail: Mailbox) -> ClientStatus:
-    found = mail.run(lambda s: find_client(s, mail.tenant.id, AGENT, mail.agent.public_id))
+def status(inbox: AgentInbox) -> ClientStatus:
+    found = inbox.run(lambda s: find_client(s, inbox.tenant.id, AGENT, inbox.agent.public_id))
     return found.status
 
 
 @pytest.mark.parametrize("first", [0, 1])
 def test_second_grant_replacement_waits_and_wins(
-    mail: Mailbox, who: Administrator, first: int
+    inbox: AgentInbox, administrator: Administrator, first: int
 ) -> None:
-    one = Player(mail.database, replacing(who, mail, SIDES[first]), holding=True)
-    other = Player(mail.database, replacing(who, mail, SIDES[1 - first]))
+    one = Player(inbox.database, replacing(administrator, inbox, SIDES[first]), holding=True)
+    other = Player(inbox.database, replacing(administrator, inbox, SIDES[1 - first]))
     other.wait_until_blocked()
     assert one.commit() == sorted(SIDES[first])
     assert other.answer() == sorted(SIDES[1 - first])
-    assert granted(mail) == sorted(SIDES[1 - first])
+    assert granted(inbox) == sorted(SIDES[1 - first])
 
 
-def test_concurrent_grant_replacements_never_mix(mail: Mailbox, who: Administrator) -> None:
-    works: list[Any] = [replacing(who, mail, SIDES[n % 2]) for n in range(6)]
-    assert at_once(mail.database, works) == [sorted(SIDES[n % 2]) for n in range(6)]
-    assert granted(mail) in [sorted(side) for side in SIDES]
+def test_concurrent_grant_replacements_never_mix(
+    inbox: AgentInbox, administrator: Administrator
+) -> None:
+    works: list[Any] = [replacing(administrator, inbox, SIDES[n % 2]) for n in range(6)]
+    assert at_once(inbox.database, works) == [sorted(SIDES[n % 2]) for n in range(6)]
+    assert granted(inbox) in [sorted(side) for side in SIDES]
 
 
-def test_granting_after_agent_removal_fails(mail: Mailbox, who: Administrator) -> None:
-    remover = Player(mail.database, setting(who, mail, ClientStatus.REMOVED), holding=True)
-    granter = Player(mail.database, replacing(who, mail, SIDES[0]))
+def test_granting_after_agent_removal_fails(
+    inbox: AgentInbox, administrator: Administrator
+) -> None:
+    remover = Player(
+        inbox.database, setting(administrator, inbox, ClientStatus.REMOVED), holding=True
+    )
+    granter = Player(inbox.database, replacing(administrator, inbox, SIDES[0]))
     granter.wait_until_blocked()
     remover.commit()
     with pytest.raises(NotFound):
         granter.answer()
-    assert granted(mail) == []
+    assert granted(inbox) == []
 
 
-def test_agent_removal_deletes_concurrently_added_grants(mail: Mailbox, who: Administrator) -> None:
-    granter = Player(mail.database, replacing(who, mail, SIDES[0]), holding=True)
-    remover = Player(mail.database, setting(who, mail, ClientStatus.REMOVED))
+def test_agent_removal_deletes_concurrently_added_grants(
+    inbox: AgentInbox, administrator: Administrator
+) -> None:
+    granter = Player(inbox.database, replacing(administrator, inbox, SIDES[0]), holding=True)
+    remover = Player(inbox.database, setting(administrator, inbox, ClientStatus.REMOVED))
     remover.wait_until_blocked()
     granter.commit()
     remover.answer()
-    assert (granted(mail), status(mail)) == ([], ClientStatus.REMOVED)
+    assert (granted(inbox), status(inbox)) == ([], ClientStatus.REMOVED)
 
 
 @pytest.mark.parametrize("first", ["claim", "disable"])
 def test_disabling_and_claiming_do_not_block_each_other(
-    mail: Mailbox, who: Administrator, first: str
+    inbox: AgentInbox, administrator: Administrator, first: str
 ) -> None:
-    event_id = mail.publish().event_id
+    event_id = inbox.publish().event_id
     works: dict[str, Work] = {
-        "claim": claiming(mail),
-        "disable": setting(who, mail, ClientStatus.DISABLED),
+        "claim": claiming(inbox),
+        "disable": setting(administrator, inbox, ClientStatus.DISABLED),
     }
-    holder = Player(mail.database, works.pop(first), holding=True)
+    holder = Player(inbox.database, works.pop(first), holding=True)
     (second,) = works.values()
-    answers = [Player(mail.database, second).answer(), holder.commit()]
+    answers = [Player(inbox.database, second).answer(), holder.commit()]
     claimed = answers[first == "claim"]
     assert ids(claimed) == [event_id]
-    assert (mail.state(event_id), status(mail)) == (State.CLAIMED, ClientStatus.DISABLED)
+    assert (inbox.state(event_id), status(inbox)) == (State.CLAIMED, ClientStatus.DISABLED)
 
 
-def test_pause_stops_claims_once_committed(mail: Mailbox, who: Administrator) -> None:
-    mail.publish()
+def test_pause_stops_claims_once_committed(inbox: AgentInbox, administrator: Administrator) -> None:
+    inbox.publish()
     pausing = Player(
-        mail.database, lambda s: pause_agent(s, who, mail.agent.public_id), holding=True
+        inbox.database, lambda s: pause_agent(s, administrator, inbox.agent.public_id), holding=True
     )
-    assert len(mail.take(limit=1)) == 1
-    mail.publish()
+    assert len(inbox.take(limit=1)) == 1
+    inbox.publish()
     pausing.commit()
-    assert (mail.claim().reason, len(mail.claim().events)) == ("paused", 0)
+    assert (inbox.claim().reason, len(inbox.claim().events)) == ("paused", 0)
 
 
 def test_adding_a_secret_waits_for_a_grant_change(
-    mail: Mailbox, tenant: Tenant, who: Administrator
+    inbox: AgentInbox, tenant: Tenant, administrator: Administrator
 ) -> None:
     """The permission check for a new secret must see grants that are being added."""
-    mail.run(replacing(who, mail, []))
-    granter = Player(mail.database, replacing(who, mail, SIDES[0]), holding=True)
+    inbox.run(replacing(administrator, inbox, []))
+    granter = Player(inbox.database, replacing(administrator, inbox, SIDES[0]), holding=True)
     seen: list[int] = []
 
     def making(session: Any) -> None:
-        add_secret(session, who, AGENT, mail.agent.public_id)
-        seen.append(len(get_grants(session, mail.id)))
+        add_secret(session, administrator, AGENT, inbox.agent.public_id)
+        seen.append(len(get_grants(session, inbox.id)))
 
-    maker = Player(mail.database, making)
+    maker = Player(inbox.database, making)
     maker.wait_until_blocked()
     granter.commit()
     maker.answer()
     assert seen == [2]
 
 
-def test_concurrent_requests_cannot_exceed_two_secrets(mail: Mailbox, who: Administrator) -> None:
-    works: list[Any] = [lambda s: add_secret(s, who, AGENT, mail.agent.public_id)] * 4
-    outcomes = at_once(mail.database, works)
+def test_concurrent_requests_cannot_exceed_two_secrets(
+    inbox: AgentInbox, administrator: Administrator
+) -> None:
+    works: list[Any] = [lambda s: add_secret(s, administrator, AGENT, inbox.agent.public_id)] * 4
+    outcomes = at_once(inbox.database, works)
     assert sum(isinstance(outcome, TooManyKeys) for outcome in outcomes) == 2

@@ -23,7 +23,7 @@ from restante.permissions.roles import Role
 from restante.session import Session
 from restante.storage.tables.coordination import assignment
 from restante_server.engine_context import FOLLOWERS
-from testkit.factories import Mailbox, Tenant, pass_time
+from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.races.players import Player, at_once
 
 pytestmark = pytest.mark.servers_only
@@ -34,13 +34,13 @@ def _listening(tenant: Tenant) -> None:
     tenant.database.context.followers = FOLLOWERS
 
 
-def work_for(*candidates: Mailbox, **options: Any) -> AssignmentRequest:
+def work_for(*candidates: AgentInbox, **options: Any) -> AssignmentRequest:
     return AssignmentRequest(
-        project="p", payload=b"{}", candidates=tuple(mail.id for mail in candidates), **options
+        project="p", payload=b"{}", candidates=tuple(inbox.id for inbox in candidates), **options
     )
 
 
-def assign(tenant: Tenant, *candidates: Mailbox) -> bytes:
+def assign(tenant: Tenant, *candidates: AgentInbox) -> bytes:
     work = work_for(*candidates, policy=RoutingPolicy.IN_ORDER, unread_timeout_seconds=60)
     return tenant.database.run(lambda s: assignments.assign(s, tenant.service, work))
 
@@ -50,9 +50,9 @@ def row(tenant: Tenant, assignment_id: bytes):
     return tenant.database.run(lambda s: s.execute(query).one())
 
 
-def claiming(mail: Mailbox) -> Callable[[Session], object]:
-    request = ClaimOptions(projects=tuple(mail.tenant.projects.values()), limit=1, consumer="c")
-    return lambda s: claim(s, mail.agent, request).events
+def claiming(inbox: AgentInbox) -> Callable[[Session], object]:
+    request = ClaimOptions(projects=tuple(inbox.tenant.projects.values()), limit=1, consumer="c")
+    return lambda s: claim(s, inbox.agent, request).events
 
 
 def timing(assignment_id: bytes) -> Callable[[Session], object]:
@@ -145,7 +145,7 @@ def test_concurrent_reassignments_apply_in_turn(tenant: Tenant) -> None:
     outcomes = at_once(tenant.database, [reassigning(tenant, assigned)] * 2)
     assert not [o for o in outcomes if isinstance(o, Exception)]
     assert row(tenant, assigned).agent_id == mails[2].id
-    assert [len(mail.take()) for mail in mails] == [0, 0, 1]
+    assert [len(inbox.take()) for inbox in mails] == [0, 0, 1]
 
 
 def test_opposite_reroutes_both_succeed(tenant: Tenant) -> None:
@@ -155,14 +155,14 @@ def test_opposite_reroutes_both_succeed(tenant: Tenant) -> None:
         assigned = [assign(tenant, one, two), assign(tenant, two, one)]
         events = [one.take_one(), two.take_one()]
         works = [
-            lambda s, m=mail, e=event: settle_one(s, m.agent, Reject(e.id, e.generation, "no"))
-            for mail, event in zip((one, two), events, strict=True)
+            lambda s, m=inbox, e=event: settle_one(s, m.agent, Reject(e.id, e.generation, "no"))
+            for inbox, event in zip((one, two), events, strict=True)
         ]
         outcomes = at_once(tenant.database, works)
         assert not [o for o in outcomes if isinstance(o, Exception)]
         assert [row(tenant, m).agent_id for m in assigned] == [two.id, one.id]
-        for mail in (one, two):
-            mail.ack(mail.take_one())
+        for inbox in (one, two):
+            inbox.ack(inbox.take_one())
         assert [row(tenant, m).state for m in assigned] == [AssignmentState.COMPLETED] * 2
 
 
@@ -173,4 +173,4 @@ def test_least_loaded_policy_balances_a_burst(tenant: Tenant) -> None:
     burst = [lambda s: assignments.assign(s, tenant.service, work)] * 7
     outcomes = at_once(tenant.database, burst)
     assert not [o for o in outcomes if isinstance(o, Exception)]
-    assert [mail.inbox_row().head for mail in mails] == [3, 3, 3]
+    assert [inbox.inbox_row().head for inbox in mails] == [3, 3, 3]

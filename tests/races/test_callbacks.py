@@ -46,9 +46,9 @@ def test_concurrent_registrations_respect_the_challenge_limit(database: TestData
         check_callback_url("https://hooks.example.com/", Policy()), CallbackMode.NOTIFY, None, 1
     )
 
-    def register(mail: Any) -> Callable[[], Any]:
+    def register(inbox: Any) -> Callable[[], Any]:
         return lambda: hooks.challenger.register(
-            mail.agent, wanted, secret=SECRET, audit=IN_PROCESS
+            inbox.agent, wanted, secret=SECRET, audit=IN_PROCESS
         )
 
     for _ in range(8):
@@ -63,13 +63,13 @@ def test_concurrent_registrations_respect_the_challenge_limit(database: TestData
 @pytest.mark.servers_only
 def test_only_one_of_two_overlapping_callbacks_is_activated(database: TestDatabase) -> None:
     hooks = Hooks(database)
-    mail = make_tenant(database).agent(verbs=VERBS)
+    inbox = make_tenant(database).agent(verbs=VERBS)
     callbacks = []
     for number in range(2):
         url = check_callback_url(f"https://h{number}.example.com/", Policy())
         wanted = CallbackConfig(url, CallbackMode.DELIVER, ("p",), 1)
         callbacks.append(
-            hooks.challenger.register(mail.agent, wanted, secret=SECRET, audit=IN_PROCESS)[0]
+            hooks.challenger.register(inbox.agent, wanted, secret=SECRET, audit=IN_PROCESS)[0]
         )
     outcomes = together(
         *(lambda one=one: hooks.decide(one, CallbackTransition.APPROVE) for one in callbacks)
@@ -81,9 +81,9 @@ def test_only_one_of_two_overlapping_callbacks_is_activated(database: TestDataba
 @pytest.mark.servers_only
 def test_only_one_relay_leases_a_callback(database: TestDatabase) -> None:
     hooks = Hooks(database)
-    mail = make_tenant(database).agent(verbs=VERBS)
-    mail.publish()
-    hooks.active(mail)
+    inbox = make_tenant(database).agent(verbs=VERBS)
+    inbox.publish()
+    hooks.active(inbox)
     relays = [hooks.relay() for _ in range(4)]
     outcomes = together(
         *(lambda relay=relay: relay.acquire_leases(Capacity()).leases for relay in relays)

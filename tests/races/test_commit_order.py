@@ -11,7 +11,7 @@ import pytest
 from sqlalchemy.orm import Session
 
 from restante.inbox.publishing.publish import publish
-from testkit.factories import Mailbox, pass_time
+from testkit.factories import AgentInbox, pass_time
 from tests.races.players import Player, at_once
 from tests.races.verbs import publishing, scavenging
 
@@ -21,24 +21,24 @@ pytestmark = pytest.mark.servers_only
 class Cursor:
     """A reader that follows its cursor and records the sequence numbers."""
 
-    def __init__(self, mail: Mailbox) -> None:
-        self.mail, self.at = mail, 0
+    def __init__(self, inbox: AgentInbox) -> None:
+        self.inbox, self.at = inbox, 0
         self.seen: list[int] = []
 
     def poll(self) -> list[int]:
-        page = self.mail.page(after_cursor=self.at, limit=50)
+        page = self.inbox.page(after_cursor=self.at, limit=50)
         found = [orjson.loads(e)["sequence_number"] for e in page.events]
         self.seen += found
         self.at = page.next_cursor
         return found
 
 
-def test_later_commit_gets_the_later_sequence_number(mail: Mailbox) -> None:
-    cursor = Cursor(mail)
-    with Session(mail.database.engine) as early:
-        (first,) = publish(early, mail.tenant.service, [mail.publication()])
+def test_later_commit_gets_the_later_sequence_number(inbox: AgentInbox) -> None:
+    cursor = Cursor(inbox)
+    with Session(inbox.database.engine) as early:
+        (first,) = publish(early, inbox.tenant.service, [inbox.publication()])
         assert cursor.poll() == []
-        second = mail.publish()
+        second = inbox.publish()
         assert (second.sequence_number, cursor.poll()) == (1, [1])
         early.commit()
     assert (first.sequence_number, cursor.poll()) == (2, [2])
@@ -46,10 +46,10 @@ def test_later_commit_gets_the_later_sequence_number(mail: Mailbox) -> None:
 
 
 @pytest.mark.parametrize("end", ["commits", "rolls back"])
-def test_numbered_publish_blocks_the_next_until_it_ends(mail: Mailbox, end: str) -> None:
-    cursor = Cursor(mail)
-    first = Player(mail.database, publishing(mail), holding=True)
-    second = Player(mail.database, publishing(mail))
+def test_numbered_publish_blocks_the_next_until_it_ends(inbox: AgentInbox, end: str) -> None:
+    cursor = Cursor(inbox)
+    first = Player(inbox.database, publishing(inbox), holding=True)
+    second = Player(inbox.database, publishing(inbox))
     second.wait_until_blocked()
     assert cursor.poll() == []
     if end == "commits":
@@ -64,23 +64,23 @@ def test_numbered_publish_blocks_the_next_until_it_ends(mail: Mailbox, end: str)
         assert cursor.poll() == [1]
 
 
-def test_publisher_waits_for_scheduler_to_assign_numbers(mail: Mailbox) -> None:
-    cursor = Cursor(mail)
-    mail.publish(delay_seconds=5)
-    pass_time(mail.database, 5)
-    scheduler = Player(mail.database, scavenging(mail), holding=True)
-    publisher = Player(mail.database, publishing(mail))
+def test_publisher_waits_for_scheduler_to_assign_numbers(inbox: AgentInbox) -> None:
+    cursor = Cursor(inbox)
+    inbox.publish(delay_seconds=5)
+    pass_time(inbox.database, 5)
+    scheduler = Player(inbox.database, scavenging(inbox), holding=True)
+    publisher = Player(inbox.database, publishing(inbox))
     publisher.wait_until_blocked()
-    assert mail.inbox_row().head == 0
+    assert inbox.inbox_row().head == 0
     scheduler.commit()
     assert publisher.answer()[0].sequence_number == 2
     assert cursor.poll() == [1, 2]
 
 
-def test_polling_reader_misses_no_event(mail: Mailbox) -> None:
+def test_polling_reader_misses_no_event(inbox: AgentInbox) -> None:
     """Publishers mix single events, batches, fan-outs and rollbacks."""
-    other = mail.tenant.agent()
-    cursor, stop = Cursor(mail), threading.Event()
+    other = inbox.tenant.agent()
+    cursor, stop = Cursor(inbox), threading.Event()
     errors: list[BaseException] = []
 
     def read() -> None:
@@ -94,14 +94,14 @@ def test_polling_reader_misses_no_event(mail: Mailbox) -> None:
 
     def one(number: int) -> Callable[[Session], object]:
         size, fails = draw.randint(1, 4), draw.random() < 0.2
-        recipients = (mail.id, other.id) if draw.random() < 0.3 else (mail.id,)
-        many = [mail.publication(recipients=recipients, correlation_id=f"{number}")] * size
+        recipients = (inbox.id, other.id) if draw.random() < 0.3 else (inbox.id,)
+        many = [inbox.publication(recipients=recipients, correlation_id=f"{number}")] * size
 
         def work(session: Session) -> object:
-            events = publish(session, mail.tenant.service, many)
+            events = publish(session, inbox.tenant.service, many)
             if fails:
                 raise ZeroDivisionError
-            return [p for p in events if p.recipient_id == mail.id]
+            return [p for p in events if p.recipient_id == inbox.id]
 
         return work
 
@@ -109,12 +109,12 @@ def test_polling_reader_misses_no_event(mail: Mailbox) -> None:
     reader.start()
     published = 0
     for turn in range(12):
-        for outcome in at_once(mail.database, [one(turn * 4 + i) for i in range(4)]):
+        for outcome in at_once(inbox.database, [one(turn * 4 + i) for i in range(4)]):
             published += 0 if isinstance(outcome, ZeroDivisionError) else len(outcome)
     stop.set()
     reader.join(30)
     cursor.poll()
     assert not errors
     assert cursor.seen == list(range(1, published + 1))
-    assert mail.inbox_row().head == published > 30
-    assert mail.database.retries == {}
+    assert inbox.inbox_row().head == published > 30
+    assert inbox.database.retries == {}

@@ -9,7 +9,7 @@ import pytest
 from restante.erasure.events import erase
 from restante.errors import StaleClaim
 from restante.inbox.leasing.settle import Ack, settle_one
-from testkit.factories import Mailbox, Tenant
+from testkit.factories import AgentInbox, Tenant
 from tests.races.players import Player
 from tests.support.markers import find_marker
 
@@ -18,17 +18,19 @@ pytestmark = pytest.mark.servers_only
 
 @pytest.mark.parametrize("ack_first", [True, False])
 def test_result_of_a_concurrent_ack_is_not_left_in_a_report(
-    mail: Mailbox, tenant: Tenant, *, ack_first: bool
+    inbox: AgentInbox, tenant: Tenant, *, ack_first: bool
 ) -> None:
     producer = tenant.agent()
-    event = mail.publish(producer=producer.agent, report=frozenset({"completed"}), ordering_key="k")
-    mail.take_one()
+    event = inbox.publish(
+        producer=producer.agent, report=frozenset({"completed"}), ordering_key="k"
+    )
+    inbox.take_one()
     marker = f"result of {event.event_id.hex()}"
     ack = Ack(event.event_id, 1, f'"{marker}"'.encode())
-    acking = partial(settle_one, agent=mail.agent, settlement=ack)
+    acking = partial(settle_one, agent=inbox.agent, settlement=ack)
     erasing = partial(erase, tenant_id=tenant.id, actor="test", event_ids=[event.event_id])
-    first = Player(mail.database, acking if ack_first else erasing, holding=True)
-    second = Player(mail.database, erasing if ack_first else acking)
+    first = Player(inbox.database, acking if ack_first else erasing, holding=True)
+    second = Player(inbox.database, erasing if ack_first else acking)
     second.wait_until_blocked()
     first.commit()
     if ack_first:
@@ -37,4 +39,4 @@ def test_result_of_a_concurrent_ack_is_not_left_in_a_report(
         with pytest.raises(StaleClaim):
             second.answer()
     assert len(producer.take()) == ack_first
-    assert not find_marker(mail.database, marker)
+    assert not find_marker(inbox.database, marker)

@@ -18,7 +18,7 @@ from restante.permissions.scopes import ScopeAction
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.accounts import credential, granted_scope
-from testkit.factories import Event, Mailbox, pass_time
+from testkit.factories import AgentInbox, Event, pass_time
 from tests.races.players import Player
 from tests.races.verbs import Work, claiming, ids
 
@@ -29,101 +29,103 @@ pytestmark = pytest.mark.servers_only
 class Bearer:
     """An agent that is authenticated again for each request."""
 
-    mail: Mailbox
+    inbox: AgentInbox
     credential_id: bytes = field(default_factory=new_id)
 
     def __post_init__(self) -> None:
-        now = self.mail.run(database_now)
+        now = self.inbox.run(database_now)
         row = {
             "credential_id": self.credential_id,
-            "principal_id": self.mail.id,
+            "principal_id": self.inbox.id,
             "kind": "client_secret",
             "created_at": now,
         }
-        self.mail.run(lambda s: s.execute(insert(credential), row))
+        self.inbox.run(lambda s: s.execute(insert(credential), row))
         keys = TokenKeys("http://localhost", ["k" * 43])
-        self.authority = Authenticator(self.mail.database, keys, SigningKeys(["k" * 43]))
+        self.authority = Authenticator(self.inbox.database, keys, SigningKeys(["k" * 43]))
 
     def now(self) -> Principal:
         return self.authority.load_caller(
             Claims(
                 token_id="t",
                 kid="",
-                principal_id=self.mail.id,
+                principal_id=self.inbox.id,
                 kind=PrincipalKind.AGENT,
                 credential_id=self.credential_id,
-                scopes=self.mail.agent.scopes,
+                scopes=self.inbox.agent.scopes,
                 issued_at=0,
                 expires_at=2**40,
             )
         ).principal
 
-    def inbox(self) -> Mailbox:
-        return replace(self.mail, agent=self.now())
+    def inbox(self) -> AgentInbox:
+        return replace(self.inbox, agent=self.now())
 
 
-def withdrawing(mail: Mailbox, verb: ScopeAction = ScopeAction.CLAIM) -> Work:
+def withdrawing(inbox: AgentInbox, verb: ScopeAction = ScopeAction.CLAIM) -> Work:
     gone = delete(granted_scope).where(
-        granted_scope.c.principal_id == mail.id, granted_scope.c.scope.like(f"%:{verb}")
+        granted_scope.c.principal_id == inbox.id, granted_scope.c.scope.like(f"%:{verb}")
     )
     return lambda session: session.execute(gone)
 
 
 @pytest.fixture
-def bearer(mail: Mailbox) -> Bearer:
-    return Bearer(mail)
+def bearer(inbox: AgentInbox) -> Bearer:
+    return Bearer(inbox)
 
 
-def test_committed_grant_removal_applies_at_once(mail: Mailbox, bearer: Bearer) -> None:
-    mail.publish()
-    remover = Player(mail.database, withdrawing(mail), holding=True)
+def test_committed_grant_removal_applies_at_once(inbox: AgentInbox, bearer: Bearer) -> None:
+    inbox.publish()
+    remover = Player(inbox.database, withdrawing(inbox), holding=True)
     assert bearer.now().allowed_projects(ScopeAction.CLAIM)
     remover.commit()
     with pytest.raises(InsufficientScope):
         bearer.inbox().claim()
     assert bearer.now().allowed_projects(ScopeAction.READ)
-    assert mail.row(Event.of(mail.page().events[0]).id).claim_generation == 0
+    assert inbox.row(Event.of(inbox.page().events[0]).id).claim_generation == 0
 
 
-def test_rolled_back_grant_removal_has_no_effect(mail: Mailbox, bearer: Bearer) -> None:
-    mail.publish()
-    remover = Player(mail.database, withdrawing(mail), holding=True)
+def test_rolled_back_grant_removal_has_no_effect(inbox: AgentInbox, bearer: Bearer) -> None:
+    inbox.publish()
+    remover = Player(inbox.database, withdrawing(inbox), holding=True)
     remover.roll_back()
     assert len(bearer.inbox().take()) == 1
 
 
-def test_lease_outlives_grant_removal_but_cannot_be_acked(mail: Mailbox, bearer: Bearer) -> None:
-    event_id = mail.publish(backoff=(0.0, 0.0)).event_id
-    inbox = bearer.inbox()
-    claimer = Player(mail.database, claiming(inbox, lease_seconds=10), holding=True)
-    mail.run(withdrawing(inbox))
+def test_lease_outlives_grant_removal_but_cannot_be_acked(
+    inbox: AgentInbox, bearer: Bearer
+) -> None:
+    event_id = inbox.publish(backoff=(0.0, 0.0)).event_id
+    recipient = bearer.inbox()
+    claimer = Player(inbox.database, claiming(recipient, lease_seconds=10), holding=True)
+    inbox.run(withdrawing(recipient))
     assert ids(claimer.commit()) == [event_id]
     with pytest.raises(InsufficientScope):
         bearer.inbox().ack(Event(event_id, 1, {}))
-    narrowed = mail.only("q")
+    narrowed = inbox.only("q")
     with pytest.raises(NotFound):
         narrowed.ack(Event(event_id, 1, {}))
-    assert mail.state(event_id) is State.CLAIMED
-    pass_time(mail.database, 10)
-    mail.run_due()
-    assert mail.state(event_id) is State.CLAIMABLE
+    assert inbox.state(event_id) is State.CLAIMED
+    pass_time(inbox.database, 10)
+    inbox.run_due()
+    assert inbox.state(event_id) is State.CLAIMABLE
 
 
 @pytest.mark.parametrize("end", ["commits", "rolls back"])
 def test_revocation_affects_only_requests_after_its_commit(
-    mail: Mailbox, bearer: Bearer, end: str
+    inbox: AgentInbox, bearer: Bearer, end: str
 ) -> None:
-    mail.publish()
-    now = mail.run(database_now)
+    inbox.publish()
+    now = inbox.run(database_now)
     revoke = update(credential).values(revoked_at=now)
     assert bearer.now()
-    revoker = Player(mail.database, lambda s: s.execute(revoke), holding=True)
+    revoker = Player(inbox.database, lambda s: s.execute(revoke), holding=True)
     assert bearer.now()
     if end == "rolls back":
         revoker.roll_back()
         assert len(bearer.inbox().take()) == 1
         return
-    claimer = Player(mail.database, claiming(bearer.inbox()), holding=True)
+    claimer = Player(inbox.database, claiming(bearer.inbox()), holding=True)
     revoker.commit()
     with pytest.raises(Unauthenticated):
         bearer.now()

@@ -19,7 +19,7 @@ from restante.lifecycle import State
 from restante.session import Session
 from restante.storage.group_commit import GroupCommitter, Postponed
 from restante.storage.transaction import is_lock_conflict
-from testkit.factories import Mailbox, Tenant
+from testkit.factories import AgentInbox, Tenant
 from tests.races.players import TIMEOUT_SECONDS, Player
 from tests.races.verbs import acking, publishing
 from tests.support.groups import exchange_request, publish_request, run_group
@@ -28,93 +28,97 @@ from tests.support.locks import connection_id, wait_until_blocked
 pytestmark = pytest.mark.servers_only
 
 
-def lock(mail: Mailbox) -> Player[Any]:
-    return Player(mail.database, lambda session: lock_inboxes(session, [mail.id]), holding=True)
+def lock(inbox: AgentInbox) -> Player[Any]:
+    return Player(inbox.database, lambda session: lock_inboxes(session, [inbox.id]), holding=True)
 
 
-def test_locked_inbox_postpones_only_its_own_request(mail: Mailbox, tenant: Tenant) -> None:
-    other, holder = tenant.agent(), lock(mail)
-    group = [publish_request(mail, key="a"), publish_request(other, key="b")]
-    postponed, served = run_group(mail, publish_requests, *group)
-    assert (postponed, served.events[0]["sequence_number"]) == (Postponed(mail.id), 1)
+def test_locked_inbox_postpones_only_its_own_request(inbox: AgentInbox, tenant: Tenant) -> None:
+    other, holder = tenant.agent(), lock(inbox)
+    group = [publish_request(inbox, key="a"), publish_request(other, key="b")]
+    postponed, served = run_group(inbox, publish_requests, *group)
+    assert (postponed, served.events[0]["sequence_number"]) == (Postponed(inbox.id), 1)
     holder.roll_back()
-    assert not run_group(mail, publish_requests, group[0])[0].replayed
+    assert not run_group(inbox, publish_requests, group[0])[0].replayed
 
 
-def test_postponed_request_holds_its_key_but_not_the_queue(mail: Mailbox, tenant: Tenant) -> None:
-    other, holder, committer = tenant.agent(), lock(mail), GroupCommitter(mail.database)
+def test_postponed_request_holds_its_key_but_not_the_queue(
+    inbox: AgentInbox, tenant: Tenant
+) -> None:
+    other, holder, committer = tenant.agent(), lock(inbox), GroupCommitter(inbox.database)
     connections: list[int] = []
 
     def operation(session: Session, requests: Sequence[Any]) -> Any:
         connections.append(connection_id(session.connection()))
         return publish_requests(session, requests)
 
-    request = publish_request(mail, key="a")
+    request = publish_request(inbox, key="a")
     with ThreadPoolExecutor() as threads:
         waiting = threads.submit(committer.run, operation, request)
-        wait_until_blocked(mail.database.engine, lambda: connections[-1] if connections else None)
+        wait_until_blocked(inbox.database.engine, lambda: connections[-1] if connections else None)
         committer.run(operation, publish_request(other))
         with pytest.raises(IdempotencyInFlight):
             committer.run(operation, request)
         holder.roll_back()
         assert waiting.result(TIMEOUT_SECONDS).events[0]["sequence_number"] == 1
-    assert (len(mail.take()), len(other.take())) == (1, 1)
+    assert (len(inbox.take()), len(other.take())) == (1, 1)
 
 
 def test_group_does_not_wait_for_the_inbox_of_a_delivery_report(
-    mail: Mailbox, tenant: Tenant
+    inbox: AgentInbox, tenant: Tenant
 ) -> None:
     producer = tenant.agent()
-    mail.publish(producer=producer.agent, report=frozenset({"quarantined"}))
-    event, holder = mail.take_one(), lock(producer)
-    request = exchange_request(mail, Reject(event.id, event.generation, "invalid"))
+    inbox.publish(producer=producer.agent, report=frozenset({"quarantined"}))
+    event, holder = inbox.take_one(), lock(producer)
+    request = exchange_request(inbox, Reject(event.id, event.generation, "invalid"))
     with pytest.raises(OperationalError) as raised:
-        run_group(mail, settle_and_claim, request)
+        run_group(inbox, settle_and_claim, request)
     assert "NOWAIT" in str(raised.value.statement)
     assert is_lock_conflict(raised.value)
-    assert mail.state(event.id) is State.CLAIMED
+    assert inbox.state(event.id) is State.CLAIMED
     holder.roll_back()
-    run_group(mail, settle_and_claim, request)
+    run_group(inbox, settle_and_claim, request)
     assert len(producer.take()) == 1
 
 
-def test_locked_ordering_key_postpones_only_its_own_request(mail: Mailbox, tenant: Tenant) -> None:
+def test_locked_ordering_key_postpones_only_its_own_request(
+    inbox: AgentInbox, tenant: Tenant
+) -> None:
     other = tenant.agent()
-    for inbox in (mail, other):
-        inbox.publish(ordering_key="k")
-        inbox.publish()
-    blocked, free = mail.take_one(), other.take_one()
-    publisher = Player(mail.database, publishing(mail, ordering_key="k"), holding=True)
+    for recipient in (inbox, other):
+        recipient.publish(ordering_key="k")
+        recipient.publish()
+    blocked, free = inbox.take_one(), other.take_one()
+    publisher = Player(inbox.database, publishing(inbox, ordering_key="k"), holding=True)
     group = [
-        exchange_request(i, Ack(e.id, e.generation)) for i, e in ((mail, blocked), (other, free))
+        exchange_request(i, Ack(e.id, e.generation)) for i, e in ((inbox, blocked), (other, free))
     ]
-    postponed, served = run_group(mail, settle_and_claim, *group)
-    assert (postponed, len(served.claimed.events)) == (Postponed(mail.id), 1)
-    assert (mail.state(blocked.id), other.state(free.id)) == (State.CLAIMED, State.COMPLETED)
+    postponed, served = run_group(inbox, settle_and_claim, *group)
+    assert (postponed, len(served.claimed.events)) == (Postponed(inbox.id), 1)
+    assert (inbox.state(blocked.id), other.state(free.id)) == (State.CLAIMED, State.COMPLETED)
     publisher.roll_back()
-    assert len(mail.take()) == 1
+    assert len(inbox.take()) == 1
 
 
-def test_locked_event_fails_the_group_and_counts_a_retry(mail: Mailbox) -> None:
-    mail.publish()
-    event, database = mail.take_one(), mail.database
-    holder = Player(database, acking(mail, event), holding=True)
+def test_locked_event_fails_the_group_and_counts_a_retry(inbox: AgentInbox) -> None:
+    inbox.publish()
+    event, database = inbox.take_one(), inbox.database
+    holder = Player(database, acking(inbox, event), holding=True)
     before = database.retries.total()
     with pytest.raises(OperationalError):
-        run_group(mail, settle_and_claim, exchange_request(mail, Ack(event.id, event.generation)))
+        run_group(inbox, settle_and_claim, exchange_request(inbox, Ack(event.id, event.generation)))
     assert database.retries.total() == before + 1
     holder.roll_back()
 
 
-def test_connection_lost_at_commit_is_an_unknown_outcome(mail: Mailbox) -> None:
+def test_connection_lost_at_commit_is_an_unknown_outcome(inbox: AgentInbox) -> None:
     runs = []
 
     def operation(session: Session, requests: Sequence[None]) -> Sequence[None]:
         runs.append(connection_id(session.connection()))
-        with mail.database.engine.connect() as other:
+        with inbox.database.engine.connect() as other:
             other.execute(text(f"KILL {runs[0]}"))
         return requests
 
     with pytest.raises(OutcomeUnknown):
-        GroupCommitter(mail.database).run(operation, None)
+        GroupCommitter(inbox.database).run(operation, None)
     assert len(runs) == 1

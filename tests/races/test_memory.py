@@ -23,7 +23,7 @@ from restante.lifecycle import State
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
-from testkit.factories import Event, Mailbox, Tenant, pass_time, set_rules
+from testkit.factories import AgentInbox, Event, Tenant, pass_time, set_rules
 from tests.races.players import Player, at_once, stop_after, stop_before
 from tests.races.verbs import later, scavenging
 from tests.restante.coordination.memory_helpers import (
@@ -40,94 +40,94 @@ pytestmark = pytest.mark.servers_only
 
 
 @pytest.fixture
-def mail(tenant: Tenant) -> Mailbox:
+def inbox(tenant: Tenant) -> AgentInbox:
     return make_memory_agent(tenant)
 
 
 def putting(
-    mail: Mailbox, key: str, value: Any = 1, *, by: Principal | None = None, **options: Any
+    inbox: AgentInbox, key: str, value: Any = 1, *, by: Principal | None = None, **options: Any
 ) -> Callable[[Session], StoredEntry]:
     write = KeyWrite(
-        project=mail.tenant.projects["p"], key=key, change=Put(orjson.dumps(value)), **options
+        project=inbox.tenant.projects["p"], key=key, change=Put(orjson.dumps(value)), **options
     )
-    return lambda session: write_one(session, by or mail.agent, mail.id, write)
+    return lambda session: write_one(session, by or inbox.agent, inbox.id, write)
 
 
-def deleting(mail: Mailbox, key: str, **options: Any) -> Callable[[Session], StoredEntry]:
-    write = KeyWrite(project=mail.tenant.projects["p"], key=key, change=Delete(), **options)
-    return lambda session: write_one(session, mail.agent, mail.id, write)
+def deleting(inbox: AgentInbox, key: str, **options: Any) -> Callable[[Session], StoredEntry]:
+    write = KeyWrite(project=inbox.tenant.projects["p"], key=key, change=Delete(), **options)
+    return lambda session: write_one(session, inbox.agent, inbox.id, write)
 
 
-def turning(mail: Mailbox, **parts: Any) -> Callable[[Session], Any]:
-    return lambda session: take_turn(session, mail.agent, Turn(**parts))
+def turning(inbox: AgentInbox, **parts: Any) -> Callable[[Session], Any]:
+    return lambda session: take_turn(session, inbox.agent, Turn(**parts))
 
 
-def test_second_conditional_write_gets_a_version_conflict(mail: Mailbox) -> None:
-    put(mail, "k", 0)
-    first = Player(mail.database, putting(mail, "k", 1, expect=version(1)), holding=True)
-    second = Player(mail.database, putting(mail, "k", 2, expect=version(1)))
+def test_second_conditional_write_gets_a_version_conflict(inbox: AgentInbox) -> None:
+    put(inbox, "k", 0)
+    first = Player(inbox.database, putting(inbox, "k", 1, expect=version(1)), holding=True)
+    second = Player(inbox.database, putting(inbox, "k", 2, expect=version(1)))
     second.wait_until_blocked()
     assert first.commit().version == 2
     with pytest.raises(VersionConflict) as refused:
         second.answer()
     assert refused.value.members == {"current_version": 2}
-    assert get(mail, "k").value == b"1"
+    assert get(inbox, "k").value == b"1"
 
 
-def test_conditional_write_succeeds_after_first_rolls_back(mail: Mailbox) -> None:
-    put(mail, "k", 0)
-    first = Player(mail.database, putting(mail, "k", 1, expect=version(1)), holding=True)
-    second = Player(mail.database, putting(mail, "k", 2, expect=version(1)))
+def test_conditional_write_succeeds_after_first_rolls_back(inbox: AgentInbox) -> None:
+    put(inbox, "k", 0)
+    first = Player(inbox.database, putting(inbox, "k", 1, expect=version(1)), holding=True)
+    second = Player(inbox.database, putting(inbox, "k", 2, expect=version(1)))
     second.wait_until_blocked()
     first.roll_back()
     assert second.answer().version == 2
 
 
 def test_concurrent_first_writes_both_succeed(
-    mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """There is no row to lock yet. One writer inserts it and the other retries."""
     with stop_before(monkeypatch, memory, "insert") as stop:
-        late = Player(mail.database, putting(mail, "a"))
+        late = Player(inbox.database, putting(inbox, "a"))
         stop.wait_until_reached()
-        assert put(mail, "b").version == 1
+        assert put(inbox, "b").version == 1
         stop.let_go()
         assert late.answer().version == 2
     assert late.tries == 2
 
 
-def test_only_one_concurrent_create_succeeds(mail: Mailbox) -> None:
+def test_only_one_concurrent_create_succeeds(inbox: AgentInbox) -> None:
     absent = Precondition(present=False)
-    outcomes = at_once(mail.database, [putting(mail, "k", n, expect=absent) for n in range(6)])
+    outcomes = at_once(inbox.database, [putting(inbox, "k", n, expect=absent) for n in range(6)])
     created = [outcome for outcome in outcomes if isinstance(outcome, StoredEntry)]
     assert len(created) == 1
     assert all(isinstance(o, VersionConflict) for o in outcomes if not isinstance(o, StoredEntry))
-    assert get(mail, "k").value == created[0].value
+    assert get(inbox, "k").value == created[0].value
 
 
 @pytest.mark.parametrize("first", ["put", "delete"])
-def test_concurrent_put_and_delete_apply_in_order(mail: Mailbox, first: str) -> None:
-    put(mail, "k", 0)
-    works = [putting(mail, "k", 1), deleting(mail, "k")]
+def test_concurrent_put_and_delete_apply_in_order(inbox: AgentInbox, first: str) -> None:
+    put(inbox, "k", 0)
+    works = [putting(inbox, "k", 1), deleting(inbox, "k")]
     if first == "delete":
         works.reverse()
-    one = Player(mail.database, works[0], holding=True)
-    two = Player(mail.database, works[1])
+    one = Player(inbox.database, works[0], holding=True)
+    two = Player(inbox.database, works[1])
     two.wait_until_blocked()
     assert [one.commit().version, two.answer().version] == [2, 3]
-    ((key, value, revision),) = [(e.key, e.value, e.version) for e in since(mail).entries]
+    ((key, value, revision),) = [(e.key, e.value, e.version) for e in since(inbox).entries]
     assert (key, value, revision) == ("k", None if first == "put" else b"1", 3)
 
 
-def test_revision_order_is_commit_order(mail: Mailbox) -> None:
-    put(mail, "a")
-    holder = Player(mail.database, putting(mail, "b"), holding=True)
-    other = Player(mail.database, putting(mail, "c"))
+def test_revision_order_is_commit_order(inbox: AgentInbox) -> None:
+    put(inbox, "a")
+    holder = Player(inbox.database, putting(inbox, "b"), holding=True)
+    other = Player(inbox.database, putting(inbox, "c"))
     other.wait_until_blocked()
-    assert since(mail).revision == 1
+    assert since(inbox).revision == 1
     holder.commit()
     other.answer()
-    assert [e.key for e in since(mail, 1).entries] == ["b", "c"]
+    assert [e.key for e in since(inbox, 1).entries] == ["b", "c"]
 
 
 def test_notifying_writes_and_fan_outs_stay_in_order(tenant: Tenant) -> None:
@@ -155,60 +155,62 @@ def test_notifying_writes_and_fan_outs_stay_in_order(tenant: Tenant) -> None:
         assert len(told) == 3
 
 
-def test_write_to_own_memory_does_not_wait_for_a_publisher(mail: Mailbox) -> None:
-    put(mail, "k")
+def test_write_to_own_memory_does_not_wait_for_a_publisher(inbox: AgentInbox) -> None:
+    put(inbox, "k")
     publisher = Player(
-        mail.database, lambda s: publish(s, mail.tenant.service, [mail.publication()]), holding=True
+        inbox.database,
+        lambda s: publish(s, inbox.tenant.service, [inbox.publication()]),
+        holding=True,
     )
-    assert Player(mail.database, putting(mail, "k", 2)).answer().version == 2
+    assert Player(inbox.database, putting(inbox, "k", 2)).answer().version == 2
     publisher.commit()
 
 
-def held(mail: Mailbox) -> Event:
-    mail.publish()
-    return mail.take_one(lease_seconds=60)
+def held(inbox: AgentInbox) -> Event:
+    inbox.publish()
+    return inbox.take_one(lease_seconds=60)
 
 
-def test_turn_before_lease_expiry_completes(mail: Mailbox) -> None:
-    event = held(mail)
-    put(mail, "k")
+def test_turn_before_lease_expiry_completes(inbox: AgentInbox) -> None:
+    event = held(inbox)
+    put(inbox, "k")
     turn = turning(
-        mail,
+        inbox,
         ack=[Ack(event.id, event.generation)],
-        memory=[KeyWrite(project=mail.tenant.projects["p"], key="k", change=Put(b"2"))],
-        publish=[mail.publication()],
+        memory=[KeyWrite(project=inbox.tenant.projects["p"], key="k", change=Put(b"2"))],
+        publish=[inbox.publication()],
     )
-    player = Player(mail.database, turn, holding=True)
-    scavenger = Player(later(mail, 61).database, scavenging(mail, nowait=True))
+    player = Player(inbox.database, turn, holding=True)
+    scavenger = Player(later(inbox, 61).database, scavenging(inbox, nowait=True))
     scavenger.answer()
     player.commit()
-    assert mail.state(event.id) is State.COMPLETED
-    assert get(mail, "k").value == b"2"
+    assert inbox.state(event.id) is State.COMPLETED
+    assert get(inbox, "k").value == b"2"
 
 
-def test_turn_after_lease_expiry_writes_nothing(mail: Mailbox) -> None:
-    event = held(mail)
-    late = later(mail, 61)
-    scavenger = Player(late.database, scavenging(mail), holding=True)
+def test_turn_after_lease_expiry_writes_nothing(inbox: AgentInbox) -> None:
+    event = held(inbox)
+    late = later(inbox, 61)
+    scavenger = Player(late.database, scavenging(inbox), holding=True)
     turn = turning(
         late,
         ack=[Ack(event.id, event.generation)],
-        memory=[KeyWrite(project=mail.tenant.projects["p"], key="k", change=Put(b"2"))],
+        memory=[KeyWrite(project=inbox.tenant.projects["p"], key="k", change=Put(b"2"))],
     )
     player = Player(late.database, turn)
     scavenger.commit()
     with pytest.raises(Exception, match="Part of the turn failed"):
         player.answer()
-    assert since(mail).entries == []
-    assert mail.state(event.id) is not State.COMPLETED
+    assert since(inbox).entries == []
+    assert inbox.state(event.id) is not State.COMPLETED
 
 
-def test_concurrent_turns_publish_follow_ups_once(mail: Mailbox) -> None:
-    event = held(mail)
-    turn = turning(mail, ack=[Ack(event.id, event.generation)], publish=[mail.publication()])
-    outcomes = at_once(mail.database, [turn] * 4)
+def test_concurrent_turns_publish_follow_ups_once(inbox: AgentInbox) -> None:
+    event = held(inbox)
+    turn = turning(inbox, ack=[Ack(event.id, event.generation)], publish=[inbox.publication()])
+    outcomes = at_once(inbox.database, [turn] * 4)
     assert sum(not isinstance(outcome, Exception) for outcome in outcomes) == 1
-    assert mail.inbox_row().head == 2
+    assert inbox.inbox_row().head == 2
 
 
 def test_turns_that_publish_to_each_other_both_succeed(tenant: Tenant) -> None:
@@ -238,40 +240,40 @@ def test_turns_that_publish_to_each_other_both_succeed(tenant: Tenant) -> None:
 
 
 def test_tombstone_purge_during_read_raises_cursor_gone(
-    mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    set_rules(mail.database, retention_seconds=60)
-    put(mail, "k")
-    delete(mail, "k")
-    pass_time(mail.database, 61)
+    set_rules(inbox.database, retention_seconds=60)
+    put(inbox, "k")
+    delete(inbox, "k")
+    pass_time(inbox.database, 61)
     with stop_after(monkeypatch, memory_changes, "get_revision_range") as stop:
         reader = Player(
-            mail.database,
+            inbox.database,
             lambda s: read_changes(
                 s,
-                mail.agent,
-                mail.agent.allowed_projects(ScopeAction.READ),
+                inbox.agent,
+                inbox.agent.allowed_projects(ScopeAction.READ),
                 after_revision=1,
                 limit=10,
             ),
         )
         stop.wait_until_reached()
-        mail.run(lambda s: advance_oldest_revision(s, mail.id))
-        assert mail.run(lambda s: delete_tombstones(s, mail.id)) == 1
+        inbox.run(lambda s: advance_oldest_revision(s, inbox.id))
+        assert inbox.run(lambda s: delete_tombstones(s, inbox.id)) == 1
         stop.let_go()
         with pytest.raises(CursorGone):
             reader.answer()
 
 
-def test_put_survives_concurrent_tombstone_purge(mail: Mailbox) -> None:
-    set_rules(mail.database, retention_seconds=60)
-    put(mail, "k")
-    delete(mail, "k")
-    pass_time(mail.database, 61)
-    mail.run(lambda s: advance_oldest_revision(s, mail.id))
-    forgetting = Player(mail.database, lambda s: delete_tombstones(s, mail.id), holding=True)
-    putter = Player(mail.database, putting(mail, "k", 2))
+def test_put_survives_concurrent_tombstone_purge(inbox: AgentInbox) -> None:
+    set_rules(inbox.database, retention_seconds=60)
+    put(inbox, "k")
+    delete(inbox, "k")
+    pass_time(inbox.database, 61)
+    inbox.run(lambda s: advance_oldest_revision(s, inbox.id))
+    forgetting = Player(inbox.database, lambda s: delete_tombstones(s, inbox.id), holding=True)
+    putter = Player(inbox.database, putting(inbox, "k", 2))
     putter.wait_until_blocked()
     assert forgetting.commit() == 1
     assert putter.answer().version == 3
-    assert get(mail, "k").value == b"2"
+    assert get(inbox, "k").value == b"2"

@@ -16,7 +16,7 @@ from restante.permissions.roles import Role
 from restante.questions.answerers import set_answerers
 from restante.questions.answering import Decision, QuestionClosed, Reply, answer_question
 from restante.storage.clock import database_now
-from testkit.factories import Mailbox, Tenant
+from testkit.factories import AgentInbox, Tenant
 from tests.races.players import Player, at_once
 from tests.races.verbs import Work
 
@@ -24,13 +24,13 @@ pytestmark = pytest.mark.servers_only
 
 
 @pytest.fixture
-def people(tenant: Tenant, mail: Mailbox) -> list[Operator]:
+def people(tenant: Tenant, inbox: AgentInbox) -> list[Operator]:
     """Two operators who answer the inbox of `mail`."""
-    emails, run = ["ops@example.com", "lead@example.com"], mail.database.run
+    emails, run = ["ops@example.com", "lead@example.com"], inbox.database.run
     invite = partial(invite_operator, tenant_id=tenant.id, role=Role.OPERATOR)
     invited = [run(partial(invite, email=email)) for email in emails]
     admin = Administrator(tenant.id, IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
-    run(lambda session: set_answerers(session, admin, mail.agent.public_id, emails))
+    run(lambda session: set_answerers(session, admin, inbox.agent.public_id, emails))
     return invited
 
 
@@ -41,24 +41,24 @@ def accepting(person: Operator, event_id: bytes) -> Work:
 
 @pytest.mark.parametrize("key", [None, "order"])
 def test_only_one_of_two_simultaneous_answers_counts(
-    tenant: Tenant, mail: Mailbox, people: list[Operator], key: str | None
+    tenant: Tenant, inbox: AgentInbox, people: list[Operator], key: str | None
 ) -> None:
     asker = tenant.agent()
     for _ in range(5):
-        event_id = mail.publish(
+        event_id = inbox.publish(
             producer=asker.agent, report=frozenset({"completed"}), ordering_key=key
         ).event_id
-        outcomes = at_once(mail.database, [accepting(person, event_id) for person in people])
+        outcomes = at_once(inbox.database, [accepting(person, event_id) for person in people])
         winner = outcomes.index(None)
         assert isinstance(outcomes[1 - winner], QuestionClosed)
         (report,) = asker.take()
         assert report.told["payload"]["answered_by"]["id"] == people[winner].public_id
 
 
-def test_second_answer_waits_for_the_first(mail: Mailbox, people: list[Operator]) -> None:
-    event_id = mail.publish().event_id
-    first = Player(mail.database, accepting(people[0], event_id), holding=True)
-    second = Player(mail.database, accepting(people[1], event_id))
+def test_second_answer_waits_for_the_first(inbox: AgentInbox, people: list[Operator]) -> None:
+    event_id = inbox.publish().event_id
+    first = Player(inbox.database, accepting(people[0], event_id), holding=True)
+    second = Player(inbox.database, accepting(people[1], event_id))
     second.wait_until_blocked()
     first.commit()
     with pytest.raises(QuestionClosed):
@@ -67,29 +67,29 @@ def test_second_answer_waits_for_the_first(mail: Mailbox, people: list[Operator]
 
 @pytest.mark.parametrize("answers_first", [True, False])
 def test_answer_and_cancellation_exclude_each_other(
-    mail: Mailbox, people: list[Operator], *, answers_first: bool
+    inbox: AgentInbox, people: list[Operator], *, answers_first: bool
 ) -> None:
-    event_id = mail.publish().event_id
+    event_id = inbox.publish().event_id
     works: list[Work] = [
         partial(withdraw, event_id=event_id, actor="asker", reason="Obsolete"),
         accepting(people[0], event_id),
     ]
-    first = Player(mail.database, works[answers_first], holding=True)
-    second = Player(mail.database, works[not answers_first])
+    first = Player(inbox.database, works[answers_first], holding=True)
+    second = Player(inbox.database, works[not answers_first])
     second.wait_until_blocked()
     first.commit()
     with pytest.raises(EventFinal if answers_first else QuestionClosed):
         second.answer()
-    assert mail.state(event_id) is (State.COMPLETED if answers_first else State.CANCELLED)
+    assert inbox.state(event_id) is (State.COMPLETED if answers_first else State.CANCELLED)
 
 
 def test_question_that_expires_while_the_answer_waits_is_not_accepted(
-    mail: Mailbox, people: list[Operator]
+    inbox: AgentInbox, people: list[Operator]
 ) -> None:
-    expires_at = mail.database.run(database_now) + timedelta(seconds=60)
-    event_id = mail.publish(expires_at=expires_at).event_id
-    holder = Player(mail.database, accepting(people[0], event_id), holding=True)
-    late = Player(mail.database, accepting(people[1], event_id))
+    expires_at = inbox.database.run(database_now) + timedelta(seconds=60)
+    event_id = inbox.publish(expires_at=expires_at).event_id
+    holder = Player(inbox.database, accepting(people[0], event_id), holding=True)
+    late = Player(inbox.database, accepting(people[1], event_id))
     late.wait_until_blocked()
     late.pass_time(61)
     holder.roll_back()

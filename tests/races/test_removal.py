@@ -10,7 +10,7 @@ from restante.inbox.publishing.publish import publish, write_events
 from restante.lifecycle import State
 from restante.session import Session
 from restante.storage.transaction import retry_count
-from testkit.factories import Mailbox, Tenant
+from testkit.factories import AgentInbox, Tenant
 from tests.races.players import Player
 from tests.restante.quarantine.factories import work_off
 from tests.restante.test_combined_features import assign, load_assignment, remove
@@ -18,29 +18,31 @@ from tests.restante.test_combined_features import assign, load_assignment, remov
 pytestmark = pytest.mark.servers_only
 
 
-def test_publish_that_checked_its_recipient_before_the_removal_is_refused(mail: Mailbox) -> None:
+def test_publish_that_checked_its_recipient_before_the_removal_is_refused(
+    inbox: AgentInbox,
+) -> None:
     def publish_slowly(session: Session) -> None:
-        publish(session, mail.tenant.service, [mail.publication()])
-        remove(mail)
+        publish(session, inbox.tenant.service, [inbox.publication()])
+        remove(inbox)
 
     with pytest.raises(RecipientRefused):
-        mail.run(publish_slowly)
-    assert mail.inbox_row().head == 0
+        inbox.run(publish_slowly)
+    assert inbox.inbox_row().head == 0
 
 
-def test_removal_waits_for_a_publisher_and_cancels_its_event(mail: Mailbox) -> None:
+def test_removal_waits_for_a_publisher_and_cancels_its_event(inbox: AgentInbox) -> None:
     def publish_now(session: Session) -> bytes:
-        (published,) = publish(session, mail.tenant.service, [mail.publication()])
+        (published,) = publish(session, inbox.tenant.service, [inbox.publication()])
         write_events(session)
         return published.event_id
 
-    publisher = Player(mail.database, publish_now, holding=True)
-    remover = Player(mail.database, mail.removing())
+    publisher = Player(inbox.database, publish_now, holding=True)
+    remover = Player(inbox.database, inbox.removing())
     remover.wait_until_blocked()
     event_id = publisher.commit()
     remover.answer()
-    work_off(mail)
-    assert mail.state(event_id) is State.CANCELLED
+    work_off(inbox)
+    assert inbox.state(event_id) is State.CANCELLED
 
 
 def test_assignment_skips_a_candidate_that_is_removed_while_it_is_rerouted(tenant: Tenant) -> None:

@@ -11,23 +11,23 @@ from restante.audit.entries import IN_PROCESS
 from restante.errors import RepublishRefused
 from restante.permissions.roles import Role
 from restante.quarantine.republish import republish
-from testkit.factories import Mailbox, pass_time
+from testkit.factories import AgentInbox, pass_time
 from tests.races.players import Player
 
 pytestmark = pytest.mark.servers_only
 
 
-def test_second_republish_waits_and_is_refused(mail: Mailbox) -> None:
-    event = mail.publish().event_id
-    pass_time(mail.database, days=31)
-    mail.retain()
-    operator = Administrator(mail.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+def test_second_republish_waits_and_is_refused(inbox: AgentInbox) -> None:
+    event = inbox.publish().event_id
+    pass_time(inbox.database, days=31)
+    inbox.retain()
+    operator = Administrator(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
     work = partial(republish, administrator=operator, event_id=event, reason="again")
-    first = Player(mail.database, work, holding=True)
-    second = Player(mail.database, work)
+    first = Player(inbox.database, work, holding=True)
+    second = Player(inbox.database, work)
     second.wait_until_blocked()
     made = first.commit()
     with pytest.raises(RepublishRefused) as refused:
         second.answer()
     assert refused.value.members["republished_as"] == made.event_id
-    assert [e.told["event_id"] for e in mail.take()] == [made.event_id]
+    assert [e.told["event_id"] for e in inbox.take()] == [made.event_id]

@@ -60,7 +60,7 @@ def test_locked_inbox_does_not_undo_earlier_writes_of_the_transaction(tenant: Te
 
 
 def test_locked_idempotency_key_does_not_undo_another_request(tenant: Tenant) -> None:
-    mail, database = tenant.agent(), tenant.database
+    inbox, database = tenant.agent(), tenant.database
 
     def request(session: Session) -> object:
         stored = replay_or_reserve(session, tenant.service, "key", REQUEST_HASH)
@@ -70,9 +70,11 @@ def test_locked_idempotency_key_does_not_undo_another_request(tenant: Tenant) ->
 
     database.run(request)
     holder = Player(database, request, holding=True)
-    repeat = replace(publish_request(mail), key=RequestKey(tenant.service.id, hash_key("key"), b""))
+    repeat = replace(
+        publish_request(inbox), key=RequestKey(tenant.service.id, hash_key("key"), b"")
+    )
     with pytest.raises(RetryTransaction):  # Nothing is acknowledged, and each request runs alone.
-        run_group(mail, publish_requests, publish_request(mail), repeat)
-    assert mail.take() == []
+        run_group(inbox, publish_requests, publish_request(inbox), repeat)
+    assert inbox.take() == []
     assert database.run(request) == "stored response"
     holder.roll_back()

@@ -12,7 +12,7 @@ from restante.coordination.posts import add_post, list_posts
 from restante.coordination.rooms import add_member, create_room, list_room_members, remove_member
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
-from testkit.factories import Mailbox, Tenant
+from testkit.factories import AgentInbox, Tenant
 from tests.races.players import at_once
 
 pytestmark = pytest.mark.servers_only
@@ -20,36 +20,36 @@ pytestmark = pytest.mark.servers_only
 MAX_BYTES = 100_000
 
 
-def make_room(*members: Mailbox) -> bytes:
+def make_room(*members: AgentInbox) -> bytes:
     ids = [m.id for m in members]
     return members[0].run(
         lambda s: create_room(s, members[0].agent, project="p", name="r", members=ids)
     )
 
 
-def posts_in(mail: Mailbox) -> list[str]:
+def posts_in(inbox: AgentInbox) -> list[str]:
     """Return the IDs of the posts in an inbox, in sequence order."""
-    return [json.loads(e)["payload"]["post_id"] for e in mail.page(limit=1000).events]
+    return [json.loads(e)["payload"]["post_id"] for e in inbox.page(limit=1000).events]
 
 
-def posting(mail: Mailbox, room_id: bytes) -> Callable[[Session], int]:
-    return lambda s: add_post(s, mail.agent, room_id, b'"x"', max_bytes=MAX_BYTES)
+def posting(inbox: AgentInbox, room_id: bytes) -> Callable[[Session], int]:
+    return lambda s: add_post(s, inbox.agent, room_id, b'"x"', max_bytes=MAX_BYTES)
 
 
 def test_concurrent_posts_have_the_same_order_in_every_inbox(tenant: Tenant) -> None:
     members = [tenant.agent("p") for _ in range(4)]
     room_id = make_room(*members)
     for n in range(5):
-        numbers = at_once(tenant.database, [posting(mail, room_id) for mail in members])
+        numbers = at_once(tenant.database, [posting(inbox, room_id) for inbox in members])
         assert sorted(numbers) == [4 * n + k for k in (1, 2, 3, 4)]
     found, more = members[0].run(
         lambda s: list_posts(s, members[0].agent, room_id, after=0, limit=100)
     )
     assert ([post.number for post in found], more) == (list(range(1, 21)), False)
-    for mail in members:
-        own = encode_id(Prefix.AGENT, mail.id)
+    for inbox in members:
+        own = encode_id(Prefix.AGENT, inbox.id)
         others = [encode_id(Prefix.POST, p.id) for p in found if p.author != own]
-        assert posts_in(mail) == others
+        assert posts_in(inbox) == others
 
 
 def test_membership_changes_do_not_lose_or_duplicate_posts(tenant: Tenant) -> None:
@@ -81,5 +81,5 @@ def test_opposite_fan_outs_do_not_deadlock(tenant: Tenant) -> None:
         outcomes = at_once(tenant.database, posts)
         assert not [o for o in outcomes if isinstance(o, Exception)]
     assert not tenant.database.retries
-    assert {mail.inbox_row().head for mail in members[1:-1]} == {16}
-    assert {mail.inbox_row().head for mail in authors} == {8}
+    assert {inbox.inbox_row().head for inbox in members[1:-1]} == {16}
+    assert {inbox.inbox_row().head for inbox in authors} == {8}

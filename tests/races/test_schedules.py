@@ -23,7 +23,7 @@ from restante.schedules.manage import (
 from restante.schedules.occurrences import BatchResult, Occurrence, list_due, publish_occurrences
 from restante.session import Session
 from restante.storage.transaction import RetryTransaction, retry_count
-from testkit.factories import Mailbox, Tenant, pass_time
+from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.races.players import Player, stop_after
 from tests.restante.schedules.helpers import START, add_schedule, load_schedule, run_job, set_clock
 
@@ -31,11 +31,11 @@ pytestmark = pytest.mark.servers_only
 
 
 @pytest.fixture
-def due(mail: Mailbox) -> Occurrence:
-    set_clock(mail.database, START)
-    add_schedule(mail)
-    pass_time(mail.database, 3600)
-    ((occurrence,),) = mail.run(partial(list_due, limit=10))
+def due(inbox: AgentInbox) -> Occurrence:
+    set_clock(inbox.database, START)
+    add_schedule(inbox)
+    pass_time(inbox.database, 3600)
+    ((occurrence,),) = inbox.run(partial(list_due, limit=10))
     return occurrence
 
 
@@ -43,63 +43,66 @@ def publishing(due: Occurrence) -> Callable[[Session], int]:
     return lambda session: publish_occurrences(session, [due], wait=True).published
 
 
-def test_two_processes_publish_an_occurrence_once(mail: Mailbox, due: Occurrence) -> None:
-    first = Player(mail.database, publishing(due), holding=True)
-    second = Player(mail.database, publishing(due))
+def test_two_processes_publish_an_occurrence_once(inbox: AgentInbox, due: Occurrence) -> None:
+    first = Player(inbox.database, publishing(due), holding=True)
+    second = Player(inbox.database, publishing(due))
     second.wait_until_blocked()
-    assert (first.commit(), second.answer(), mail.inbox_row().head) == (1, 0, 1)
+    assert (first.commit(), second.answer(), inbox.inbox_row().head) == (1, 0, 1)
 
 
 def test_occurrence_is_published_after_another_process_rolls_back(
-    mail: Mailbox, due: Occurrence
+    inbox: AgentInbox, due: Occurrence
 ) -> None:
-    first = Player(mail.database, publishing(due), holding=True)
-    second = Player(mail.database, publishing(due))
+    first = Player(inbox.database, publishing(due), holding=True)
+    second = Player(inbox.database, publishing(due))
     second.wait_until_blocked()
     first.roll_back()
-    assert (second.answer(), mail.inbox_row().head) == (1, 1)
+    assert (second.answer(), inbox.inbox_row().head) == (1, 1)
 
 
 @pytest.mark.parametrize(
     "changes", [[pause_schedule], [delete_schedule], [pause_schedule, resume_schedule]]
 )
 def test_change_that_commits_first_stops_the_occurrence(
-    mail: Mailbox,
+    inbox: AgentInbox,
     due: Occurrence,
     changes: list[Callable[..., object]],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with stop_after(monkeypatch, occurrences, "write_events") as stop:
-        publisher = Player(mail.database, publishing(due))
+        publisher = Player(inbox.database, publishing(due))
         stop.wait_until_reached()
         for change in changes:
-            mail.run(lambda s, f=change: f(s, mail.tenant.service, IN_PROCESS, due.schedule_id))
-    assert (publisher.answer(), mail.inbox_row().head) == (0, 0)
+            inbox.run(lambda s, f=change: f(s, inbox.tenant.service, IN_PROCESS, due.schedule_id))
+    assert (publisher.answer(), inbox.inbox_row().head) == (0, 0)
 
 
-def test_pause_waits_for_an_occurrence_that_is_committing(mail: Mailbox, due: Occurrence) -> None:
-    publisher = Player(mail.database, publishing(due), holding=True)
+def test_pause_waits_for_an_occurrence_that_is_committing(
+    inbox: AgentInbox, due: Occurrence
+) -> None:
+    publisher = Player(inbox.database, publishing(due), holding=True)
     pauser = Player(
-        mail.database, lambda s: pause_schedule(s, mail.tenant.service, IN_PROCESS, due.schedule_id)
+        inbox.database,
+        lambda s: pause_schedule(s, inbox.tenant.service, IN_PROCESS, due.schedule_id),
     )
     pauser.wait_until_blocked()
-    assert (publisher.commit(), pauser.answer().paused, mail.inbox_row().head) == (1, True, 1)
+    assert (publisher.commit(), pauser.answer().paused, inbox.inbox_row().head) == (1, True, 1)
 
 
-def test_old_refusal_does_not_pause_a_resumed_schedule(mail: Mailbox, due: Occurrence) -> None:
+def test_old_refusal_does_not_pause_a_resumed_schedule(inbox: AgentInbox, due: Occurrence) -> None:
     for change in (pause_schedule, resume_schedule):
-        mail.run(lambda s, f=change: f(s, mail.tenant.service, IN_PROCESS, due.schedule_id))
-    mail.run(lambda s: occurrences.record_failure(s, due, NotFound()))
-    assert not load_schedule(mail, due.schedule_id).paused
+        inbox.run(lambda s, f=change: f(s, inbox.tenant.service, IN_PROCESS, due.schedule_id))
+    inbox.run(lambda s: occurrences.record_failure(s, due, NotFound()))
+    assert not load_schedule(inbox, due.schedule_id).paused
 
 
 def test_job_publishes_to_other_inboxes_before_it_waits_for_a_locked_one(
-    tenant: Tenant, mail: Mailbox, due: Occurrence, monkeypatch: pytest.MonkeyPatch
+    tenant: Tenant, inbox: AgentInbox, due: Occurrence, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     other = tenant.agent()
     add_schedule(other)
-    pass_time(mail.database, 3600)
-    holder = Player(mail.database, lambda s: lock_inboxes(s, [mail.id]), holding=True)
+    pass_time(inbox.database, 3600)
+    holder = Player(inbox.database, lambda s: lock_inboxes(s, [inbox.id]), holding=True)
 
     def release_before_waiting(session: Session, ids: set[bytes], *, skip_locked: bool) -> object:
         if not skip_locked:
@@ -108,34 +111,36 @@ def test_job_publishes_to_other_inboxes_before_it_waits_for_a_locked_one(
         return lock_inboxes(session, ids, skip_locked=skip_locked)
 
     monkeypatch.setattr(occurrences, "lock_inboxes", release_before_waiting)
-    assert run_job(mail.database) == {"published": 2, "failed": 0, "more": 1}
+    assert run_job(inbox.database) == {"published": 2, "failed": 0, "more": 1}
 
 
-def test_retry_after_a_lock_timeout_skips_the_locked_inbox(mail: Mailbox, due: Occurrence) -> None:
-    Player(mail.database, lambda s: lock_inboxes(s, [mail.id]), holding=True)
+def test_retry_after_a_lock_timeout_skips_the_locked_inbox(
+    inbox: AgentInbox, due: Occurrence
+) -> None:
+    Player(inbox.database, lambda s: lock_inboxes(s, [inbox.id]), holding=True)
 
     def publish_on_retry(session: Session) -> BatchResult:
         if not retry_count(session):
             raise RetryTransaction
         return publish_occurrences(session, [due], wait=True)
 
-    assert mail.run(publish_on_retry) == BatchResult(0, [due])
+    assert inbox.run(publish_on_retry) == BatchResult(0, [due])
 
 
-def test_client_that_is_being_disabled_cannot_leave_a_running_schedule(mail: Mailbox) -> None:
+def test_client_that_is_being_disabled_cannot_leave_a_running_schedule(inbox: AgentInbox) -> None:
     agent, admin = (
-        mail.agent,
-        Administrator(mail.tenant.id, IN_PROCESS, scopes=frozenset(TenantScope)),
+        inbox.agent,
+        Administrator(inbox.tenant.id, IN_PROCESS, scopes=frozenset(TenantScope)),
     )
     disabling = Player(
-        mail.database,
+        inbox.database,
         lambda s: set_status(s, admin, agent.kind, agent.public_id, ClientStatus.DISABLED),
         holding=True,
     )
     creating = Player(
-        mail.database,
+        inbox.database,
         lambda s: create_schedule(
-            s, agent, IN_PROCESS, mail.publication(), name="a", cron="* * * * *"
+            s, agent, IN_PROCESS, inbox.publication(), name="a", cron="* * * * *"
         ),
     )
     creating.wait_until_blocked()

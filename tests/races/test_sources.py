@@ -17,7 +17,7 @@ from restante.sources.counts import Outcome, add_count
 from restante.sources.schemes import Delivery, Scheme
 from restante.sources.secrets import SourceSecrets
 from restante.storage.tables.accounts import granted_scope
-from testkit.factories import Mailbox, Tenant
+from testkit.factories import AgentInbox, Tenant
 from testkit.serving import SECRET_KEY
 from tests.races.players import Player, at_once, stop_before
 
@@ -28,14 +28,14 @@ def administer(tenant: Tenant) -> Administrator:
     return Administrator(tenant.id, IN_PROCESS, frozenset(TenantScope))
 
 
-def creating(*mailboxes: Mailbox) -> Callable[[Session], manage.Source]:
+def creating(*mailboxes: AgentInbox) -> Callable[[Session], manage.Source]:
     return lambda session: manage.create_source(
         session,
         administer(mailboxes[0].tenant),
         SourceSecrets([SECRET_KEY]),
         name="hooks",
         project="p",
-        recipients=[mail.agent.public_id for mail in mailboxes],
+        recipients=[inbox.agent.public_id for inbox in mailboxes],
         scheme=Scheme.GITHUB,
         secret=SECRET_KEY,
     )
@@ -46,75 +46,79 @@ def delivering(source: manage.Source, name: str = "push") -> Callable[[Session],
 
 
 @pytest.fixture
-def source(mail: Mailbox) -> manage.Source:
-    return mail.run(creating(mail))
+def source(inbox: AgentInbox) -> manage.Source:
+    return inbox.run(creating(inbox))
 
 
-def test_duplicate_waits_for_the_first_delivery(mail: Mailbox, source: manage.Source) -> None:
-    first = Player(mail.database, delivering(source), holding=True)
-    second = Player(mail.database, delivering(source, "release"))
+def test_duplicate_waits_for_the_first_delivery(inbox: AgentInbox, source: manage.Source) -> None:
+    first = Player(inbox.database, delivering(source), holding=True)
+    second = Player(inbox.database, delivering(source, "release"))
     second.wait_until_blocked()
     assert (first.commit(), second.answer()) == (Outcome.ACCEPTED, Outcome.DUPLICATE)
-    assert mail.inbox_row().head == 1
+    assert inbox.inbox_row().head == 1
 
 
 def test_one_duplicate_is_published_if_the_first_rolls_back(
-    mail: Mailbox, source: manage.Source
+    inbox: AgentInbox, source: manage.Source
 ) -> None:
-    first = Player(mail.database, delivering(source), holding=True)
-    others = [Player(mail.database, delivering(source)) for _ in range(2)]
+    first = Player(inbox.database, delivering(source), holding=True)
+    others = [Player(inbox.database, delivering(source)) for _ in range(2)]
     for other in others:
         other.wait_until_blocked()
     first.roll_back()
     assert sorted(other.answer() for other in others) == [Outcome.ACCEPTED, Outcome.DUPLICATE]
-    assert mail.inbox_row().head == 1
+    assert inbox.inbox_row().head == 1
 
 
-def test_simultaneous_duplicates_all_succeed(mail: Mailbox, source: manage.Source) -> None:
-    outcomes = at_once(mail.database, [delivering(source)] * 6)
+def test_simultaneous_duplicates_all_succeed(inbox: AgentInbox, source: manage.Source) -> None:
+    outcomes = at_once(inbox.database, [delivering(source)] * 6)
     assert sorted(outcomes) == [Outcome.ACCEPTED, *[Outcome.DUPLICATE] * 5]
-    assert mail.inbox_row().head == 1
+    assert inbox.inbox_row().head == 1
 
 
-def test_counting_a_forgery_does_not_block_a_delivery(mail: Mailbox, source: manage.Source) -> None:
+def test_counting_a_forgery_does_not_block_a_delivery(
+    inbox: AgentInbox, source: manage.Source
+) -> None:
     forgery = Player(
-        mail.database, lambda s: add_count(s, source.id, Outcome.BAD_SIGNATURE, ""), holding=True
+        inbox.database, lambda s: add_count(s, source.id, Outcome.BAD_SIGNATURE, ""), holding=True
     )
-    assert Player(mail.database, delivering(source)).answer() is Outcome.ACCEPTED
+    assert Player(inbox.database, delivering(source)).answer() is Outcome.ACCEPTED
     assert forgery.commit()
 
 
-def test_delivery_during_deletion_publishes_nothing(mail: Mailbox, source: manage.Source) -> None:
-    admin = administer(mail.tenant)
+def test_delivery_during_deletion_publishes_nothing(
+    inbox: AgentInbox, source: manage.Source
+) -> None:
+    admin = administer(inbox.tenant)
     deletion = Player(
-        mail.database, lambda s: manage.delete_source(s, admin, source.public_id), holding=True
+        inbox.database, lambda s: manage.delete_source(s, admin, source.public_id), holding=True
     )
-    delivery = Player(mail.database, delivering(source))
+    delivery = Player(inbox.database, delivering(source))
     delivery.wait_until_blocked()
     deletion.commit()
     with pytest.raises(NotFound):
         delivery.answer()
-    assert mail.inbox_row().head == 0
+    assert inbox.inbox_row().head == 0
 
 
 def test_recipient_that_just_lost_the_project_is_skipped(
-    mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    other = mail.tenant.agent()
-    source = mail.run(creating(mail, other))
+    other = inbox.tenant.agent()
+    source = inbox.run(creating(inbox, other))
     revoke = delete(granted_scope).where(granted_scope.c.principal_id == other.id)
     with stop_before(monkeypatch, receive, "publish") as stop:
-        delivery = Player(mail.database, delivering(source))
+        delivery = Player(inbox.database, delivering(source))
         stop.wait_until_reached()
-        mail.run(lambda s: s.execute(revoke))
+        inbox.run(lambda s: s.execute(revoke))
         stop.let_go()
         assert delivery.answer() is Outcome.ACCEPTED
-    assert (mail.inbox_row().head, other.inbox_row().head) == (1, 0)
+    assert (inbox.inbox_row().head, other.inbox_row().head) == (1, 0)
 
 
-def test_concurrent_creations_with_one_name_create_one_source(mail: Mailbox) -> None:
-    first = Player(mail.database, creating(mail), holding=True)
-    second = Player(mail.database, creating(mail))
+def test_concurrent_creations_with_one_name_create_one_source(inbox: AgentInbox) -> None:
+    first = Player(inbox.database, creating(inbox), holding=True)
+    second = Player(inbox.database, creating(inbox))
     second.wait_until_blocked()
     first.commit()
     with pytest.raises(ValidationFailed, match="must be unique"):

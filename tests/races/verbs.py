@@ -23,62 +23,62 @@ from restante.permissions.scopes import ScopeAction
 from restante.quarantine import redrive
 from restante.session import Session
 from restante.storage.transaction import Database
-from testkit.factories import Event, Mailbox
+from testkit.factories import AgentInbox, Event
 
 Work = Callable[[Session], Any]
 
 
-def claiming(mail: Mailbox, *slugs: str, **members: Any) -> Callable[[Session], ClaimResult]:
-    covered = mail.agent.require_any(ScopeAction.CLAIM)
+def claiming(inbox: AgentInbox, *slugs: str, **members: Any) -> Callable[[Session], ClaimResult]:
+    covered = inbox.agent.require_any(ScopeAction.CLAIM)
     projects = tuple(p for p in covered if not slugs or p.slug in slugs)
     request = ClaimOptions(projects=projects, **members)
-    return lambda session: claim(session, mail.agent, request)
+    return lambda session: claim(session, inbox.agent, request)
 
 
-def acking(mail: Mailbox, event: Event) -> Work:
-    return lambda session: settle_one(session, mail.agent, Ack(event.id, event.generation))
+def acking(inbox: AgentInbox, event: Event) -> Work:
+    return lambda session: settle_one(session, inbox.agent, Ack(event.id, event.generation))
 
 
-def releasing(mail: Mailbox, event: Event, error: Failure | None = None) -> Work:
+def releasing(inbox: AgentInbox, event: Event, error: Failure | None = None) -> Work:
     order = Release(event.id, event.generation, None, error)
-    return lambda session: settle_one(session, mail.agent, order)
+    return lambda session: settle_one(session, inbox.agent, order)
 
 
-def renewing(mail: Mailbox, event: Event, seconds: int = 60) -> Work:
+def renewing(inbox: AgentInbox, event: Event, seconds: int = 60) -> Work:
     order = Renew(event.id, event.generation, seconds)
-    return lambda session: settle_one(session, mail.agent, order)
+    return lambda session: settle_one(session, inbox.agent, order)
 
 
-def publishing(mail: Mailbox, **members: Any) -> Work:
-    publication = mail.publication(**members)
-    return lambda session: publish(session, mail.tenant.service, [publication])
+def publishing(inbox: AgentInbox, **members: Any) -> Work:
+    publication = inbox.publication(**members)
+    return lambda session: publish(session, inbox.tenant.service, [publication])
 
 
-def cancelling(mail: Mailbox, event_id: bytes) -> Work:
-    return lambda session: cancel.cancel(session, mail.tenant.service, event_id, "no longer")
+def cancelling(inbox: AgentInbox, event_id: bytes) -> Work:
+    return lambda session: cancel.cancel(session, inbox.tenant.service, event_id, "no longer")
 
 
-def redriving(mail: Mailbox, event_id: bytes) -> Work:
+def redriving(inbox: AgentInbox, event_id: bytes) -> Work:
     return lambda session: redrive.redrive(
-        session, mail.tenant.id, event_id, actor="opr_x", reason="mended"
+        session, inbox.tenant.id, event_id, actor="opr_x", reason="mended"
     )
 
 
-def scavenging(mail: Mailbox, *, nowait: bool = False) -> Work:
-    return lambda session: timers.run_due(session, mail.id, nowait=nowait)
+def scavenging(inbox: AgentInbox, *, nowait: bool = False) -> Work:
+    return lambda session: timers.run_due(session, inbox.id, nowait=nowait)
 
 
-def raising_the_floor(mail: Mailbox) -> Work:
-    return lambda session: retention.advance_oldest_cursor(session, mail.id)
+def raising_the_floor(inbox: AgentInbox) -> Work:
+    return lambda session: retention.advance_oldest_cursor(session, inbox.id)
 
 
-def archiving(mail: Mailbox) -> Work:
-    return lambda session: retention.archive(session, mail.id)
+def archiving(inbox: AgentInbox) -> Work:
+    return lambda session: retention.archive(session, inbox.id)
 
 
-def reading(mail: Mailbox, **members: Any) -> Work:
-    request = ReadRequest(projects=mail.agent.require_any(ScopeAction.READ), **members)
-    return lambda session: read_page(session, mail.agent, request)
+def reading(inbox: AgentInbox, **members: Any) -> Work:
+    request = ReadRequest(projects=inbox.agent.require_any(ScopeAction.READ), **members)
+    return lambda session: read_page(session, inbox.agent, request)
 
 
 def ids(claimed: ClaimResult) -> list[bytes]:
@@ -86,30 +86,30 @@ def ids(claimed: ClaimResult) -> list[bytes]:
     return [Event.of(text).id for text in claimed.events]
 
 
-def later(mail: Mailbox, seconds: float) -> Mailbox:
+def later(inbox: AgentInbox, seconds: float) -> AgentInbox:
     """Return the same inbox with its clock moved forward."""
     database = Database(
-        mail.database.engine,
-        clock_offset=mail.database.clock_offset + timedelta(seconds=seconds),
-        context=mail.database.context,
+        inbox.database.engine,
+        clock_offset=inbox.database.clock_offset + timedelta(seconds=seconds),
+        context=inbox.database.context,
     )
-    return mail.on(database)
+    return inbox.on(database)
 
 
-def operator_releasing(mail: Mailbox, *events: Event) -> Work:
+def operator_releasing(inbox: AgentInbox, *events: Event) -> Work:
     generations = {event.id: event.generation for event in events}
 
     def work(session: Session) -> list[bytes]:
-        agent = find_client(session, mail.tenant.id, PrincipalKind.AGENT, mail.agent.public_id)
-        return release_leases(session, _operator(mail), agent, generations)
+        agent = find_client(session, inbox.tenant.id, PrincipalKind.AGENT, inbox.agent.public_id)
+        return release_leases(session, _operator(inbox), agent, generations)
 
     return work
 
 
-def delivering_now(mail: Mailbox, event_id: bytes, generation: int = 0) -> Work:
-    return lambda session: deliver_now(session, _operator(mail), event_id, generation)
+def delivering_now(inbox: AgentInbox, event_id: bytes, generation: int = 0) -> Work:
+    return lambda session: deliver_now(session, _operator(inbox), event_id, generation)
 
 
-def _operator(mail: Mailbox) -> Administrator:
+def _operator(inbox: AgentInbox) -> Administrator:
     by = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"))
-    return Administrator(mail.tenant.id, by, role=Role.OPERATOR)
+    return Administrator(inbox.tenant.id, by, role=Role.OPERATOR)

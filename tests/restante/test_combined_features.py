@@ -21,7 +21,7 @@ from restante.quarantine.redrive import LaterSettled
 from restante.storage.tables.accounts import project
 from restante.storage.tables.coordination import assignment
 from restante.storage.transaction import Database
-from testkit.factories import Event, Mailbox, Tenant, make_tenant, pass_time, set_rules
+from testkit.factories import AgentInbox, Event, Tenant, make_tenant, pass_time, set_rules
 from tests.restante.a2a.support import A2ATasks
 from tests.restante.quarantine.factories import order, work_off
 from tests.support.groups import exchange_request, run_group
@@ -29,7 +29,7 @@ from tests.support.groups import exchange_request, run_group
 ALL_OUTCOMES = frozenset({"completed", "quarantined", "cancelled", "expired"})
 
 
-def list_reports(producer: Mailbox) -> list[tuple[str, str]]:
+def list_reports(producer: AgentInbox) -> list[tuple[str, str]]:
     payloads = [event.told["payload"] for event in producer.take(limit=100)]
     return [(payload["status"], payload["reason"]) for payload in payloads]
 
@@ -40,31 +40,31 @@ def list_reports(producer: Mailbox) -> list[tuple[str, str]]:
 @pytest.mark.parametrize("is_one_request", [True, False])
 @pytest.mark.parametrize("is_ack", [True, False])
 def test_claim_omits_messages_of_a_task_that_its_transaction_ends(
-    mail: Mailbox, *, is_ack: bool, is_one_request: bool
+    inbox: AgentInbox, *, is_ack: bool, is_one_request: bool
 ) -> None:
-    tasks = A2ATasks(mail)
+    tasks = A2ATasks(inbox)
     first, second = tasks.list_open_events(tasks.send(tasks.send()))
-    mail.take_one()
+    inbox.take_one()
     settlement = Ack(first, 1) if is_ack else Reject(first, 1, "no")
-    separate = [exchange_request(mail, settlement, limit=0), exchange_request(mail)]
-    requests = [exchange_request(mail, settlement)] if is_one_request else separate
-    assert run_group(mail, settle_and_claim, *requests)[-1].claimed.events == []
-    assert (mail.state(second), mail.row(second).attempts) == (State.CANCELLED, 0)
+    separate = [exchange_request(inbox, settlement, limit=0), exchange_request(inbox)]
+    requests = [exchange_request(inbox, settlement)] if is_one_request else separate
+    assert run_group(inbox, settle_and_claim, *requests)[-1].claimed.events == []
+    assert (inbox.state(second), inbox.row(second).attempts) == (State.CANCELLED, 0)
 
 
-def test_claim_omits_messages_of_a_task_that_its_timers_end(mail: Mailbox) -> None:
-    set_rules(mail.database, max_attempts=1)
-    tasks = A2ATasks(mail)
+def test_claim_omits_messages_of_a_task_that_its_timers_end(inbox: AgentInbox) -> None:
+    set_rules(inbox.database, max_attempts=1)
+    tasks = A2ATasks(inbox)
     tasks.send(tasks.send())
-    mail.take_one(lease_seconds=60)
-    pass_time(mail.database, 60)
-    assert mail.take() == []
+    inbox.take_one(lease_seconds=60)
+    pass_time(inbox.database, 60)
+    assert inbox.take() == []
 
 
-def test_claim_returns_the_report_that_its_settlement_causes(mail: Mailbox) -> None:
-    mail.publish(producer=mail.agent, report=ALL_OUTCOMES)
+def test_claim_returns_the_report_that_its_settlement_causes(inbox: AgentInbox) -> None:
+    inbox.publish(producer=inbox.agent, report=ALL_OUTCOMES)
     (outcome,) = run_group(
-        mail, settle_and_claim, exchange_request(mail, Ack(mail.take_one().id, 1))
+        inbox, settle_and_claim, exchange_request(inbox, Ack(inbox.take_one().id, 1))
     )
     assert [Event.of(text).told["type"] for text in outcome.claimed.events] == ["delivery_report"]
 
@@ -72,7 +72,7 @@ def test_claim_returns_the_report_that_its_settlement_causes(mail: Mailbox) -> N
 # The work of a removed agent ends.
 
 
-def assign(tenant: Tenant, *candidates: Mailbox, **options: Any) -> bytes:
+def assign(tenant: Tenant, *candidates: AgentInbox, **options: Any) -> bytes:
     A2ATasks(candidates[0])  # This registers the followers.
     request = assignments.AssignmentRequest(
         project="p",
@@ -88,37 +88,37 @@ def load_assignment(tenant: Tenant) -> Any:
     return tenant.database.run(lambda s: s.execute(select(assignment)).one())
 
 
-def remove(inbox: Mailbox) -> None:
+def remove(inbox: AgentInbox) -> None:
     inbox.run(inbox.removing())
     work_off(inbox)
 
 
 def test_removal_cancels_all_but_quarantined_events_in_batches(
-    mail: Mailbox, tenant: Tenant
+    inbox: AgentInbox, tenant: Tenant
 ) -> None:
     producer = tenant.agent()
-    mail.publish()
-    mail.reject(quarantined := mail.take_one())
+    inbox.publish()
+    inbox.reject(quarantined := inbox.take_one())
     for fields in ({}, {"ordering_key": "k"}, {"project": "q"}, {"delay_seconds": 500}):
-        publications = [mail.publication(report=ALL_OUTCOMES, **fields) for _ in range(12)]
-        mail.publish_many(publications, producer=producer.agent)
-    held, delayed = mail.take(limit=2)
-    mail.release(delayed, delay=500)
-    mail.run(mail.removing())
-    job_id = mail.run(runner.lease_job)
-    mail.run(lambda session: runner.run_batch(session, job_id))
-    job = mail.run(lambda session: jobs.read_job(session, tenant.admin, job_id))
+        publications = [inbox.publication(report=ALL_OUTCOMES, **fields) for _ in range(12)]
+        inbox.publish_many(publications, producer=producer.agent)
+    held, delayed = inbox.take(limit=2)
+    inbox.release(delayed, delay=500)
+    inbox.run(inbox.removing())
+    job_id = inbox.run(runner.lease_job)
+    inbox.run(lambda session: runner.run_batch(session, job_id))
+    job = inbox.run(lambda session: jobs.read_job(session, tenant.admin, job_id))
     assert (job.done, job.total) == (runner.JOB_BATCH_SIZE, 48)
     with pytest.raises(ValidationFailed):
-        mail.run(lambda session: jobs.cancel_job(session, tenant.admin, job_id))
-    pass_time(mail.database, runner.JOB_LEASE.total_seconds())  # Its worker has crashed.
-    work_off(mail)
+        inbox.run(lambda session: jobs.cancel_job(session, tenant.admin, job_id))
+    pass_time(inbox.database, runner.JOB_LEASE.total_seconds())  # Its worker has crashed.
+    work_off(inbox)
     assert list_reports(producer) == [("cancelled", "recipient_removed")] * 48
-    assert mail.state(quarantined.id) is State.QUARANTINED
+    assert inbox.state(quarantined.id) is State.QUARANTINED
     with pytest.raises(StaleClaim):
-        mail.ack(held)
+        inbox.ack(held)
     with pytest.raises(RecipientRefused):
-        mail.publish()
+        inbox.publish()
 
 
 def test_removal_reroutes_an_assignment_without_using_up_candidates(tenant: Tenant) -> None:
@@ -156,28 +156,28 @@ def test_assignment_rejected_for_a_loop_is_not_rerouted(
     assert load_assignment(tenant).state == state
 
 
-def test_erasing_an_agent_starts_while_its_events_are_being_cancelled(mail: Mailbox) -> None:
-    event_id = mail.publish().event_id
-    mail.run(mail.removing())
-    mail.run(lambda s: start_agent_erasure(s, mail.tenant.admin, mail.agent.public_id, "Asked."))
-    work_off(mail)
-    assert (mail.state(event_id), mail.row(event_id).payload_bytes) == (State.CANCELLED, 0)
+def test_erasing_an_agent_starts_while_its_events_are_being_cancelled(inbox: AgentInbox) -> None:
+    event_id = inbox.publish().event_id
+    inbox.run(inbox.removing())
+    inbox.run(lambda s: start_agent_erasure(s, inbox.tenant.admin, inbox.agent.public_id, "Asked."))
+    work_off(inbox)
+    assert (inbox.state(event_id), inbox.row(event_id).payload_bytes) == (State.CANCELLED, 0)
 
 
-def test_erasing_an_agent_first_ends_all_its_work(mail: Mailbox) -> None:
-    first, last = (mail.publish().event_id for _ in range(2))
-    mail.run(mail.removing())
-    admin, name = mail.tenant.admin, mail.agent.public_id
-    job_id = mail.run(lambda session: start_agent_erasure(session, admin, name, "Asked."))
-    while mail.row(first).payload_bytes:
-        mail.run(lambda s: runner.run_batch(s, job_id, limit=1, erase=erase_agent_batch))
-    assert mail.state(last) is State.CANCELLED
+def test_erasing_an_agent_first_ends_all_its_work(inbox: AgentInbox) -> None:
+    first, last = (inbox.publish().event_id for _ in range(2))
+    inbox.run(inbox.removing())
+    admin, name = inbox.tenant.admin, inbox.agent.public_id
+    job_id = inbox.run(lambda session: start_agent_erasure(session, admin, name, "Asked."))
+    while inbox.row(first).payload_bytes:
+        inbox.run(lambda s: runner.run_batch(s, job_id, limit=1, erase=erase_agent_batch))
+    assert inbox.state(last) is State.CANCELLED
 
 
 # An amended copy takes over the position of the head of its key.
 
 
-def hold_key(database: Database, count: int = 3) -> tuple[Mailbox, Event]:
+def hold_key(database: Database, count: int = 3) -> tuple[AgentInbox, Event]:
     """Publish events with one ordering key, and reject the first, which then holds the key."""
     inbox = make_tenant(database, on_quarantine="hold").agent()
     inbox.publish_many(inbox.publication(ordering_key="k") for _ in range(count))
@@ -185,12 +185,12 @@ def hold_key(database: Database, count: int = 3) -> tuple[Mailbox, Event]:
     return inbox, head
 
 
-def correct(inbox: Mailbox, event_id: bytes) -> bytes:
+def correct(inbox: AgentInbox, event_id: bytes) -> bytes:
     by = inbox.tenant.admin.audit.actor
     return inbox.run(lambda s: amend(s, inbox.tenant.id, event_id, b"{}", by=by, reason="Fixed."))
 
 
-def drain(inbox: Mailbox) -> list[Event]:
+def drain(inbox: AgentInbox) -> list[Event]:
     events: list[Event] = []
     while taken := inbox.take():
         (event,) = taken
@@ -199,7 +199,7 @@ def drain(inbox: Mailbox) -> list[Event]:
     return events
 
 
-def count_late(inbox: Mailbox, event_id: bytes) -> int:
+def count_late(inbox: AgentInbox, event_id: bytes) -> int:
     return inbox.run(
         lambda s: jobs.preview_job(s, inbox.tenant.admin, order([event_id]))
     ).later_settled
@@ -242,7 +242,7 @@ def test_erasing_an_amended_head_keeps_its_key_for_the_next_event(database: Data
 # An event that is superseded under a lease may finish, but is not retried.
 
 
-def supersede_under_lease(inbox: Mailbox, producer: Mailbox, **fields: Any) -> Event:
+def supersede_under_lease(inbox: AgentInbox, producer: AgentInbox, **fields: Any) -> Event:
     inbox.publish(producer=producer.agent, supersedes_key="price", report=ALL_OUTCOMES, **fields)
     old = inbox.take_one(lease_seconds=60)
     inbox.publish(producer=producer.agent, supersedes_key="price")
@@ -251,27 +251,27 @@ def supersede_under_lease(inbox: Mailbox, producer: Mailbox, **fields: Any) -> E
 
 
 @pytest.mark.parametrize("ending", ["fail", "release", "lease_end"])
-def test_superseded_event_is_not_retried(mail: Mailbox, tenant: Tenant, ending: str) -> None:
+def test_superseded_event_is_not_retried(inbox: AgentInbox, tenant: Tenant, ending: str) -> None:
     producer = tenant.agent()
-    old = supersede_under_lease(mail, producer)
-    assert mail.renew(old, lease_seconds=60)["cancel_requested"] is False
+    old = supersede_under_lease(inbox, producer)
+    assert inbox.renew(old, lease_seconds=60)["cancel_requested"] is False
     if ending != "lease_end":
-        assert getattr(mail, ending)(old)["status"] == "cancelled"
-    pass_time(mail.database, 600)
-    assert (mail.take(), list_reports(producer)) == ([], [("cancelled", "superseded")])
-    last = mail.read(old.id)["timeline"][-1]
+        assert getattr(inbox, ending)(old)["status"] == "cancelled"
+    pass_time(inbox.database, 600)
+    assert (inbox.take(), list_reports(producer)) == ([], [("cancelled", "superseded")])
+    last = inbox.read(old.id)["timeline"][-1]
     assert (last["kind"], last["reason"]) == ("cancelled", "superseded")
 
 
-def test_superseded_event_can_finish(mail: Mailbox, tenant: Tenant) -> None:
-    assert "cancel_requested" not in mail.ack(supersede_under_lease(mail, tenant.agent()))
+def test_superseded_event_can_finish(inbox: AgentInbox, tenant: Tenant) -> None:
+    assert "cancel_requested" not in inbox.ack(supersede_under_lease(inbox, tenant.agent()))
 
 
-def test_redrive_clears_the_superseded_mark(mail: Mailbox, tenant: Tenant) -> None:
-    old = supersede_under_lease(mail, tenant.agent(), max_attempts=1)
-    assert mail.fail(old)["status"] == "quarantined"
-    mail.redrive(old.id)
-    assert mail.release(mail.take_one())["status"] == "pending"
+def test_redrive_clears_the_superseded_mark(inbox: AgentInbox, tenant: Tenant) -> None:
+    old = supersede_under_lease(inbox, tenant.agent(), max_attempts=1)
+    assert inbox.fail(old)["status"] == "quarantined"
+    inbox.redrive(old.id)
+    assert inbox.release(inbox.take_one())["status"] == "pending"
 
 
 # An event that readers see as expired stays expired.
@@ -280,28 +280,29 @@ def test_redrive_clears_the_superseded_mark(mail: Mailbox, tenant: Tenant) -> No
 @pytest.mark.parametrize("delay", [None, 30])
 @pytest.mark.parametrize("action", ["cancel", "supersede", "erase", "remove"])
 def test_expired_event_stays_expired_before_its_timer_runs(
-    mail: Mailbox, tenant: Tenant, action: str, delay: float | None
+    inbox: AgentInbox, tenant: Tenant, action: str, delay: float | None
 ) -> None:
     producer = tenant.agent()
     fields = {"producer": producer.agent, "supersedes_key": "s"}
-    event_id = mail.publish(
+    event_id = inbox.publish(
         expires_in_seconds=60, delay_seconds=delay, report=ALL_OUTCOMES, **fields
     ).event_id
-    pass_time(mail.database, 100)
+    pass_time(inbox.database, 100)
     if action == "cancel":
         with pytest.raises(EventFinal) as error:
-            mail.cancel(event_id)
+            inbox.cancel(event_id)
         assert error.value.members == {"event_status": "expired"}
     elif action == "erase":
         assert (
-            mail.run(lambda s: erase_event(s, tenant.admin, event_id, "Asked.")).status == "expired"
+            inbox.run(lambda s: erase_event(s, tenant.admin, event_id, "Asked.")).status
+            == "expired"
         )
     elif action == "supersede":
-        mail.publish(**fields)
+        inbox.publish(**fields)
     else:
-        remove(mail)
-    mail.run_due()
-    assert (mail.state(event_id), list_reports(producer)) == (
+        remove(inbox)
+    inbox.run_due()
+    assert (inbox.state(event_id), list_reports(producer)) == (
         State.EXPIRED,
         [("expired", "expires_at")],
     )

@@ -9,7 +9,7 @@ from sqlalchemy.exc import DBAPIError
 from restante.lifecycle import State
 from restante.session import Session
 from restante.storage.tables.inbox import agent_inbox, publication_key, scheduled_event
-from testkit.factories import Mailbox
+from testkit.factories import AgentInbox
 
 FORBIDDEN = [
     ("pending", {"state": State.CLAIMED}),
@@ -29,37 +29,39 @@ FORBIDDEN = [
 ]
 
 
-def is_rejected(mail: Mailbox, statement: Update) -> bool:
+def is_rejected(inbox: AgentInbox, statement: Update) -> bool:
     """Return whether the database rejects the statement."""
     try:
-        mail.run(lambda session: session.execute(statement))
+        inbox.run(lambda session: session.execute(statement))
     except DBAPIError:
         return True
     return False
 
 
-def test_schema_rejects_inconsistent_inbox_rows(mail: Mailbox, gallery: dict[str, bytes]) -> None:
+def test_schema_rejects_inconsistent_inbox_rows(
+    inbox: AgentInbox, gallery: dict[str, bytes]
+) -> None:
     for name, values in FORBIDDEN:
         condition = agent_inbox.c.event_id == gallery[name]
         statement = update(agent_inbox).where(condition).values(values)
-        assert is_rejected(mail, statement), (name, values)
+        assert is_rejected(inbox, statement), (name, values)
 
 
 def test_schema_rejects_inconsistent_scheduled_rows(
-    mail: Mailbox, gallery: dict[str, bytes]
+    inbox: AgentInbox, gallery: dict[str, bytes]
 ) -> None:
     condition = scheduled_event.c.event_id == gallery["scheduled"]
     for values in ({"state": State.CANCELLED}, {"due_at": None}, {"state": State.CLAIMABLE}):
         statement = update(scheduled_event).where(condition).values(values)
-        assert is_rejected(mail, statement), values
+        assert is_rejected(inbox, statement), values
 
 
-def test_schema_rejects_duplicate_idempotency_key(mail: Mailbox) -> None:
-    mail.publish(idempotency_key="k")
+def test_schema_rejects_duplicate_idempotency_key(inbox: AgentInbox) -> None:
+    inbox.publish(idempotency_key="k")
 
     def copy(session: Session) -> None:
         row = session.execute(publication_key.select()).one()
         session.execute(publication_key.insert(), [dict(row._mapping)])
 
     with pytest.raises(DBAPIError):
-        mail.run(copy)
+        inbox.run(copy)

@@ -186,14 +186,14 @@ def fixtures(
 ) -> Iterator[tuple[str, Any]]:
     """Yield the fixtures that a test needs, mirroring tests/restante/conftest.py."""
     tenant = make_tenant(database)
-    mail = tenant.agent()
-    given = {"database": database, "tenant": tenant, "mail": mail, "monkeypatch": patch}
+    inbox = tenant.agent()
+    given = {"database": database, "tenant": tenant, "mail": inbox, "monkeypatch": patch}
     bound = scenario.keywords if isinstance(scenario, partial) else {}
     for name in inspect.signature(scenario).parameters:
         if name in bound:
             continue
         if name == "gallery":
-            yield name, create_event_in_every_state(mail)
+            yield name, create_event_in_every_state(inbox)
         elif name == "producer":
             yield name, tenant.agent()
         else:

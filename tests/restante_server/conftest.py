@@ -15,7 +15,7 @@ from restante.notifications.streams import OpenStreams, Stream
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import credential
-from testkit.factories import Mailbox, Tenant, make_tenant
+from testkit.factories import AgentInbox
 from tests.support.databases import TestDatabase
 
 ISSUER = "http://127.0.0.1:8000"
@@ -42,37 +42,27 @@ def streams(clock: Clock) -> OpenStreams[Claims]:
 
 
 @pytest.fixture
-def tenant(database: TestDatabase) -> Tenant:
-    return make_tenant(database)
-
-
-@pytest.fixture
-def mail(tenant: Tenant) -> Mailbox:
-    return tenant.agent()
-
-
-@pytest.fixture
 def subscribe(
     database: TestDatabase, streams: OpenStreams[Claims]
-) -> Callable[[Mailbox], Stream[Claims]]:
+) -> Callable[[AgentInbox], Stream[Claims]]:
     """Opens a stream of an agent with a token of its own."""
     keys = TokenKeys(ISSUER, ["k" * 40])
 
-    def issue(session: Session, mail: Mailbox) -> Claims:
-        add_client_secret(session, mail.id)
-        mine = select(credential.c.credential_id).where(credential.c.principal_id == mail.id)
+    def issue(session: Session, inbox: AgentInbox) -> Claims:
+        add_client_secret(session, inbox.id)
+        mine = select(credential.c.credential_id).where(credential.c.principal_id == inbox.id)
         newest = session.execute(mine.order_by(credential.c.credential_id.desc()))
         client = AuthenticatedClient(
-            mail.id, mail.tenant.id, mail.agent.kind, newest.scalars().first() or b""
+            inbox.id, inbox.tenant.id, inbox.agent.kind, newest.scalars().first() or b""
         )
-        token = keys.issue(session, client, mail.agent.scopes).access_token
+        token = keys.issue(session, client, inbox.agent.scopes).access_token
         now = database_now(session).timestamp()
         return verify(token, issuer=ISSUER, keys=keys.load_public_keys(session), now=now)
 
-    def open_one(mail: Mailbox) -> Stream[Claims]:
-        claims = database.run(lambda session: issue(session, mail))
-        projects = [p.id for p in mail.tenant.projects.values()]
-        stream = streams.open(mail.id, projects, tenant_id=b"tenant", subscriber=claims)
+    def open_one(inbox: AgentInbox) -> Stream[Claims]:
+        claims = database.run(lambda session: issue(session, inbox))
+        projects = [p.id for p in inbox.tenant.projects.values()]
+        stream = streams.open(inbox.id, projects, tenant_id=b"tenant", subscriber=claims)
         assert stream is not None
         return stream
 

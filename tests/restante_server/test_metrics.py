@@ -16,16 +16,11 @@ from restante_server.jobs import stats
 from restante_server.jobs.base import Job
 from restante_server.jobs.stats import TOP_INBOXES
 from restante_server.metrics import Metrics
-from testkit.factories import Tenant, make_tenant, pass_time
+from testkit.factories import Tenant, pass_time
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 
 AT = datetime(2031, 5, 1)
-
-
-@pytest.fixture
-def tenant(database: TestDatabase) -> Tenant:
-    return make_tenant(database)
 
 
 def many(number: int) -> Iterator[InboxDepth]:

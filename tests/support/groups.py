@@ -13,35 +13,35 @@ from restante.inbox.publishing.publication import hash_key
 from restante.inbox.publishing.requests import PublishRequest
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
-from testkit.factories import Mailbox
+from testkit.factories import AgentInbox
 
 
 def run_group(
-    mail: Mailbox, operation: Callable[[Session, Sequence[Any]], Any], *requests: Any
+    inbox: AgentInbox, operation: Callable[[Session, Sequence[Any]], Any], *requests: Any
 ) -> Any:
     """Run requests in one transaction that may not wait, and return their outcomes."""
-    return mail.database.run(lambda session: operation(session, requests), wait=False)
+    return inbox.database.run(lambda session: operation(session, requests), wait=False)
 
 
 def publish_request(
-    mail: Mailbox, *, key: str | None = None, address: str | None = None, **fields: Any
+    inbox: AgentInbox, *, key: str | None = None, address: str | None = None, **fields: Any
 ) -> PublishRequest:
     """Build a request that publishes one event to an inbox. `key` is its Idempotency-Key."""
-    service, to = mail.tenant.service, address or mail.agent.public_id
+    service, to = inbox.tenant.service, address or inbox.agent.public_id
     digest = request_hash("POST", "/api/v1/events", repr((to, fields)).encode())
     return PublishRequest(
         producer=service,
         addresses=[to],
         slugs=[fields.get("project", "p")],
-        build=lambda ids: [mail.publication(recipients=(ids[to],), **fields)],
+        build=lambda ids: [inbox.publication(recipients=(ids[to],), **fields)],
         key=None if key is None else RequestKey(service.id, hash_key(key), digest),
     )
 
 
 def exchange_request(
-    mail: Mailbox, *settlements: Settlement, limit: int = 1, **fields: Any
+    inbox: AgentInbox, *settlements: Settlement, limit: int = 1, **fields: Any
 ) -> ExchangeRequest:
     """Build a request that settles and then claims. With a `limit` of 0 it only settles."""
-    projects = mail.agent.require_any(ScopeAction.CLAIM)
+    projects = inbox.agent.require_any(ScopeAction.CLAIM)
     claim = ClaimOptions(projects=projects, limit=limit, **fields) if limit else None
-    return ExchangeRequest(mail.agent, settlements, claim)
+    return ExchangeRequest(inbox.agent, settlements, claim)

@@ -52,7 +52,7 @@ def run(context: Context) -> Outcome:
 def _run_process(url: str, shape: str) -> list[Result]:
     RestanteCommand(url).upgrade()
     command = [sys.executable, "-m", "gevent.monkey", "--module", __name__, url, shape]
-    output = subprocess.check_output(command, text=True)  # noqa: S603 - The command is our own.
+    output = subprocess.check_output(command, text=True)
     return [json.loads(line) for line in output.splitlines()]
 
 

@@ -20,7 +20,7 @@ from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.webhooks import callback_challenge
 from restante.storage.transaction import Database
 from restante.webhooks.callbacks import Callback, CallbackTransition
-from testkit.factories import Mailbox, make_tenant
+from testkit.factories import AgentInbox, make_tenant
 from testkit.ports import free_port
 from testkit.processes import Process
 from testkit.servers import Server
@@ -97,7 +97,7 @@ def _start_receiver(folder: Path, log: Path, stack: ExitStack) -> int:
     return int(wait_until(lambda: port_file.exists() and port_file.read_text(), "the receiver"))
 
 
-def _register_callbacks(hooks: Hooks, paths: list[str]) -> tuple[list[Mailbox], list[Callback]]:
+def _register_callbacks(hooks: Hooks, paths: list[str]) -> tuple[list[AgentInbox], list[Callback]]:
     """Create one agent with an active callback for each "port/path"."""
     tenants = [make_tenant(hooks.database) for _ in range(TENANTS)]
     inboxes, callbacks = [], []
@@ -110,7 +110,7 @@ def _register_callbacks(hooks: Hooks, paths: list[str]) -> tuple[list[Mailbox], 
 
 
 def _time_deliveries(
-    log: Path, healthy: list[Mailbox], failing: list[Mailbox], seconds: float
+    log: Path, healthy: list[AgentInbox], failing: list[AgentInbox], seconds: float
 ) -> list[float]:
     """Publish to random agents. Return the milliseconds from commit to each healthy delivery."""
     for inbox in failing:  # A random choice alone would rarely pick these.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -21,16 +20,11 @@ from tests.blueprints.support.a2a import (
 from tests.blueprints.support.administration import administrator, change, step
 from tests.blueprints.support.callbacks import problem
 from tests.blueprints.support.waits import replace_waits
-from tests.blueprints.support.world import Caller, World, open_world, verbs
-from tests.support.databases import TestDatabase
+from tests.blueprints.support.world import Caller, World, verbs
+
+pytestmark = pytest.mark.usefixtures("database")
 
 AT_ONCE = {"returnImmediately": True}
-
-
-@pytest.fixture
-def world(database: TestDatabase) -> Iterator[World]:
-    with open_world(database.url, {}) as one:
-        yield one
 
 
 def test_message_becomes_an_event(client: A2AClient, alice: Caller) -> None:

@@ -2,25 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from tests.blueprints.support.administration import administrator, audited
-from tests.blueprints.support.world import Caller, World, open_world, unknown_id
-from tests.support.databases import TestDatabase
+from tests.blueprints.support.world import Caller, World, unknown_id
 
-
-@pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    with open_world(database.url, settings) as one:
-        yield one
-
-
-@pytest.fixture
-def admin(world: World) -> Caller:
-    return administrator(world)
+pytestmark = pytest.mark.usefixtures("database")
 
 
 def test_other_tenants_agent_looks_like_an_unknown_agent(

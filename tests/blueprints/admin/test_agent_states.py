@@ -2,32 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 from restante.notifications.notify import Notification
 from restante.storage.ids import Prefix, encode_id
 from tests.blueprints.support.administration import (
-    administrator,
     audited,
     change,
     faults,
     step,
 )
-from tests.blueprints.support.world import Caller, World, open_world, verbs
-from tests.support.databases import TestDatabase
+from tests.blueprints.support.world import Caller, World, verbs
 
-
-@pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    with open_world(database.url, settings) as one:
-        yield one
-
-
-@pytest.fixture
-def admin(world: World) -> Caller:
-    return administrator(world)
+pytestmark = pytest.mark.usefixtures("database")
 
 
 def test_disabled_agent_is_locked_out_but_keeps_its_events(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode, urlsafe_b64encode
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC
 from typing import Any
@@ -18,19 +17,9 @@ from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME, ApprovedDevice, 
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from tests.blueprints.support.administration import administrator, audited, faults
-from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
-from tests.support.databases import TestDatabase
+from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
-
-@pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    with open_world(database.url, settings) as one:
-        yield one
-
-
-@pytest.fixture
-def admin(world: World) -> Caller:
-    return administrator(world)
+pytestmark = pytest.mark.usefixtures("database")
 
 
 @pytest.fixture(params=["agents", "services"])

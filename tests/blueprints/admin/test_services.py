@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any
@@ -11,16 +10,11 @@ from typing import Any
 import pytest
 
 from tests.blueprints.support.administration import ALL, administrator, audited, faults
-from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
-from tests.support.databases import TestDatabase
+from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+
+pytestmark = pytest.mark.usefixtures("database")
 
 PUBLISH = "tenant:events:publish"
-
-
-@pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    with open_world(database.url, settings) as one:
-        yield one
 
 
 @pytest.fixture

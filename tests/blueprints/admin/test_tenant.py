@@ -2,28 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from restante.storage.ids import Prefix, encode_id
 from tests.blueprints.support.administration import administrator, audited, faults
-from tests.blueprints.support.world import Caller, World, open_world, verbs
-from tests.support.databases import TestDatabase
+from tests.blueprints.support.world import Caller, World, verbs
+
+pytestmark = pytest.mark.usefixtures("database")
 
 ORIGIN = "https://app.example.com"
-
-
-@pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    with open_world(database.url, settings) as one:
-        yield one
-
-
-@pytest.fixture
-def admin(world: World) -> Caller:
-    return administrator(world)
 
 
 def change(caller: Caller, **members: Any) -> Any:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -10,9 +9,10 @@ from werkzeug.test import TestResponse
 
 from restante.context import PAGE_BYTES
 from tests.blueprints.support.assignments import assign
-from tests.blueprints.support.world import Caller, World, open_world
-from tests.support.databases import TestDatabase
+from tests.blueprints.support.world import Caller, World
 from tests.support.jobs import make_job
+
+pytestmark = pytest.mark.usefixtures("database")
 
 LIMIT = 256 * 1024
 LARGEST = '"' + "x" * (LIMIT - 2) + '"'
@@ -28,12 +28,6 @@ RESULTS = [
     '[ 1, {"result": null} ]',
     LARGEST,
 ]
-
-
-@pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    with open_world(database.url, settings) as one:
-        yield one
 
 
 def post_text(caller: Caller, path: str, text: str) -> TestResponse:

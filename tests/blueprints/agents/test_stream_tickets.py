@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from typing import Any
@@ -14,15 +13,10 @@ from werkzeug.test import TestResponse
 from restante.storage.tables.accounts import credential, granted_scope, principal, server_key
 from restante.storage.tables.auth import revoked_token
 from restante.storage.tables.notifications import subscribe_ticket
-from tests.blueprints.support.world import Caller, World, open_world, verbs
-from tests.support.databases import TestDatabase
+from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.jobs import make_job
 
-
-@pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    with open_world(database.url, settings) as one:
-        yield one
+pytestmark = pytest.mark.usefixtures("database")
 
 
 def create_ticket(caller: Caller) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -10,16 +10,11 @@ from werkzeug.test import TestResponse
 
 from restante.permissions.scopes import TenantScope
 from tests.blueprints.support.assignments import assign, settle
-from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
-from tests.support.databases import TestDatabase
+from tests.blueprints.support.world import Caller, World, unknown_id, verbs
+
+pytestmark = pytest.mark.usefixtures("database")
 
 WORK = {"project": "main", "payload": {"type": "t"}}
-
-
-@pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    with open_world(database.url, settings) as one:
-        yield one
 
 
 @pytest.fixture

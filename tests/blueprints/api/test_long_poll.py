@@ -36,7 +36,7 @@ def threads() -> Iterator[ThreadPoolExecutor]:
 
 
 @pytest.fixture
-def still(monkeypatch: pytest.MonkeyPatch) -> None:
+def frozen_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     """Freeze the clock so that long polls never time out."""
     monkeypatch.setattr(long_polling, "time", SimpleNamespace(monotonic=lambda: 0.0))
 
@@ -53,7 +53,7 @@ Held = Callable[..., "Future[TestResponse]"]
 
 
 @pytest.fixture
-def held(world: World, threads: ThreadPoolExecutor, still: None) -> Iterator[Held]:
+def held(world: World, threads: ThreadPoolExecutor, frozen_clock: None) -> Iterator[Held]:
     """Return a function that starts a request in a thread and waits until it subscribes."""
 
     def start(caller: Caller, method: str, path: str, **given: object) -> Future[TestResponse]:
@@ -162,7 +162,7 @@ def test_long_poll_reads_nothing_for_a_client_that_has_left(
     assert alice.get("A/inbox?wait_seconds=20").json["events"] == []
 
 
-@pytest.mark.usefixtures("still")
+@pytest.mark.usefixtures("frozen_clock")
 @pytest.mark.parametrize("settings", [{"heartbeat_seconds": 20}])
 def test_long_poll_soon_retries_an_event_that_another_claim_had_locked(
     alice: Caller, bob: Caller, waits: list[float | None], monkeypatch: pytest.MonkeyPatch

@@ -33,7 +33,7 @@ CREATIONS: dict[str, tuple[str, str, dict[str, Any]]] = {
 
 
 @pytest.fixture
-def boss(world: World, alice: Caller) -> Caller:
+def manager(world: World, alice: Caller) -> Caller:
     return world.service("acme", "boss", ALL_TENANT)
 
 
@@ -54,55 +54,55 @@ def count_slots(world: World) -> tuple[int, int]:
 
 
 def test_removing_an_agent_frees_the_rooms_that_nobody_else_uses(
-    world: World, boss: Caller, alice: Caller, bob: Caller
+    world: World, manager: Caller, alice: Caller, bob: Caller
 ) -> None:
     set_quotas(world, rooms=2)
     room = {"project": "main", "name": "room", "members": []}
     assert alice.post("rooms", room).status_code == 201
     shared = alice.post("rooms", room | {"members": ["bob"]}).json["room_id"]
-    assert boss.post(f"admin/agents/{alice.id}/remove").status_code == 200
+    assert manager.post(f"admin/agents/{alice.id}/remove").status_code == 200
     assert [bob.post("rooms", room).status_code for _ in range(2)] == [201, 429]
     assert bob.get(f"rooms/{shared}").json["members"] == [bob.id]
 
 
-def test_each_count_quota_refuses_the_object_after_the_last(world: World, boss: Caller) -> None:
-    before = boss.get("admin/tenant/quotas").json["usage"]
+def test_each_count_quota_refuses_the_object_after_the_last(world: World, manager: Caller) -> None:
+    before = manager.get("admin/tenant/quotas").json["usage"]
     set_quotas(world, **{quota: before[quota] + 1 for quota in CREATIONS})
     for quota, (path, field, body) in CREATIONS.items():
-        created = boss.post(path, {**body, field: "last"})
+        created = manager.post(path, {**body, field: "last"})
         assert created.status_code == 201, created.text
-        refused = boss.post(path, {**body, field: "extra"})
+        refused = manager.post(path, {**body, field: "extra"})
         assert (get_refusal(refused), "Retry-After" in refused.headers) == (quota, False)
-    report = boss.get("admin/tenant/quotas").json
+    report = manager.get("admin/tenant/quotas").json
     assert all(report["usage"][quota] == report["quotas"][quota] for quota in CREATIONS)
 
 
-def test_removed_agent_frees_its_place(world: World, boss: Caller, alice: Caller) -> None:
+def test_removed_agent_frees_its_place(world: World, manager: Caller, alice: Caller) -> None:
     set_quotas(world, agents=1)
-    assert boss.post("admin/agents", {"name": "alice"}).status_code == 422
-    assert boss.post(f"admin/agents/{alice.id}/remove").status_code == 200
-    assert boss.post("admin/agents", {"name": "next"}).status_code == 201
-    assert get_refusal(boss.post("admin/agents", {"name": "extra"})) == "agents"
+    assert manager.post("admin/agents", {"name": "alice"}).status_code == 422
+    assert manager.post(f"admin/agents/{alice.id}/remove").status_code == 200
+    assert manager.post("admin/agents", {"name": "next"}).status_code == 201
+    assert get_refusal(manager.post("admin/agents", {"name": "extra"})) == "agents"
 
 
 @pytest.mark.parametrize("quota", ["pending_events", "stored_bytes"])
 def test_volume_quota_refuses_every_way_to_publish(
-    world: World, boss: Caller, alice: Caller, bob: Caller, quota: str
+    world: World, manager: Caller, alice: Caller, bob: Caller, quota: str
 ) -> None:
-    room = boss.post("rooms", {"name": "r", "project": "main", "members": ["alice"]}).json
+    room = manager.post("rooms", {"name": "r", "project": "main", "members": ["alice"]}).json
     sender = create_sender(world, recipients=["alice"])
     turn_on_a2a(world, alice)
     key = {"Idempotency-Key": "first"}
-    first = boss.post("events", NOTE, headers=key)
-    keyed = boss.publish(alice, idempotency_key="second", delay_seconds=60)
+    first = manager.post("events", NOTE, headers=key)
+    keyed = manager.publish(alice, idempotency_key="second", delay_seconds=60)
     set_quotas(world, **{quota: measure(world)[quota]})
     responses = [
-        boss.post("events", NOTE),
-        boss.post("events", {"events": [NOTE, NOTE]}),
+        manager.post("events", NOTE),
+        manager.post("events", {"events": [NOTE, NOTE]}),
         bob.post("A/inbox/turn", {"publish": [NOTE]}, headers={"Idempotency-Key": "turn"}),
-        boss.post(f"rooms/{room['room_id']}/posts", {"content": {"text": "Hello"}}),
-        boss.post("assignments", {"project": "main", "payload": {"n": 1}}),
-        boss.call("PUT", f"/api/v1/agents/{alice.id}/memory/main/k", json={"value": 1}),
+        manager.post(f"rooms/{room['room_id']}/posts", {"content": {"text": "Hello"}}),
+        manager.post("assignments", {"project": "main", "payload": {"n": 1}}),
+        manager.call("PUT", f"/api/v1/agents/{alice.id}/memory/main/k", json={"value": 1}),
         sender.send(b'{"action": "opened"}'),
         A2AClient(bob, alice.id).post("SendMessage", message=build_message()),
     ]
@@ -112,16 +112,16 @@ def test_volume_quota_refuses_every_way_to_publish(
     assert sender.counts() == {"over_quota": 1}
     assert (measure(world)["pending_events"], count_slots(world)) == (2, (0, 0))
 
-    assert boss.post("events", NOTE, headers=key).json == first.json
-    repeated = boss.publish(alice, idempotency_key="second", delay_seconds=60)
+    assert manager.post("events", NOTE, headers=key).json == first.json
+    repeated = manager.publish(alice, idempotency_key="second", delay_seconds=60)
     assert repeated[0]["event_id"] == keyed[0]["event_id"]
     settle(alice, alice.claim()[0])
     measure(world)
-    boss.publish(alice)
+    manager.publish(alice)
 
 
 def test_settling_and_deleting_work_beyond_every_quota(
-    world: World, boss: Caller, alice: Caller, bob: Caller
+    world: World, manager: Caller, alice: Caller, bob: Caller
 ) -> None:
     memory = f"/api/v1/agents/{alice.id}/memory/main/k"
     assert alice.call("PUT", memory, json={"value": "long value"}).status_code < 300
@@ -152,7 +152,7 @@ def test_settling_and_deleting_work_beyond_every_quota(
         "quota",
     )
     assert bob.post(f"events/{events[6]['event_id']}/cancel", {"reason": "late"}).status_code == 200
-    assert boss.call("DELETE", memory).status_code == 200
+    assert manager.call("DELETE", memory).status_code == 200
     set_quotas(world, requests_per_second=None)
     assert [e["type"] for e in world.narrowed(bob, verbs("main")).claim()] == [
         "delivery_report"
@@ -216,7 +216,7 @@ def test_closed_stream_frees_its_place(world: World, alice: Caller, bob: Caller)
 
 @pytest.mark.parametrize("settings", [{"max_pending": 2, "max_in_flight": 1}])
 def test_tenant_cannot_raise_the_limits_of_the_server(
-    world: World, boss: Caller, alice: Caller
+    world: World, manager: Caller, alice: Caller
 ) -> None:
     agent = f"admin/agents/{alice.id}"
     for path, name in (
@@ -224,7 +224,7 @@ def test_tenant_cannot_raise_the_limits_of_the_server(
         (agent, "max_in_flight"),
         ("admin/tenant", "max_pending"),
     ):
-        refused = boss.call("PATCH", path, json={name: 3})
+        refused = manager.call("PATCH", path, json={name: 3})
         assert (refused.status_code, refused.json["errors"][0]["pointer"]) == (422, f"/{name}")
     # The agent's values are stored while the server's are higher.
     context = world.state.database.context
@@ -232,22 +232,24 @@ def test_tenant_cannot_raise_the_limits_of_the_server(
         context.limits,
         replace(context.limits, max_pending=9, max_in_flight=9),
     )
-    assert boss.call("PATCH", agent, json={"max_pending": 9, "max_in_flight": 9}).status_code == 200
+    assert (
+        manager.call("PATCH", agent, json={"max_pending": 9, "max_in_flight": 9}).status_code == 200
+    )
     context.limits = lowered
-    assert [boss.post("events", NOTE).status_code for _ in range(3)] == [201, 201, 429]
+    assert [manager.post("events", NOTE).status_code for _ in range(3)] == [201, 201, 429]
     assert len(alice.claim()) == 1
 
 
-def test_metrics_show_usage_limits_and_refusals(world: World, boss: Caller) -> None:
+def test_metrics_show_usage_limits_and_refusals(world: World, manager: Caller) -> None:
     set_quotas(world, agents=1, streams=5)
     measure(world)
-    boss.post("admin/agents", {"name": "extra"})
+    manager.post("admin/agents", {"name": "extra"})
     state, alice = world.state, world.signed_in[0][0]
     with alice.get("A/subscribe"):
         updater = MetricsUpdater(state.metrics, [], limiter=state.tenant_limiter)
         Job(state.database, "stats", 0, updater.run).run_once()
     families = text_string_to_metric_families(state.metrics.render().decode())
-    tenant = boss.get("admin/tenant").json["tenant_id"]
+    tenant = manager.get("admin/tenant").json["tenant_id"]
     values = {
         (sample.name, sample.labels["quota"]): sample.value
         for family in families

@@ -57,17 +57,17 @@ def session_routes(world: World) -> list[tuple[Rule, str, Access]]:
 
 
 @pytest.fixture
-def theirs(world: World) -> dict[str, str]:
+def foreign_values(world: World) -> dict[str, str]:
     """Return another tenant's value for each URL variable."""
     world.tenant("rival", "main", "rivals-alone")
     return seed_resources(world, "rival", "rita", slug="rivals-alone")[1]
 
 
-def test_signed_out_requests_change_nothing(world: World, theirs: dict[str, str]) -> None:
+def test_signed_out_requests_change_nothing(world: World, foreign_values: dict[str, str]) -> None:
     watch, tried = ChangeWatcher(world), 0
     for rule, method, _ in session_routes(world):
         what = (method, rule.rule)
-        for ids in (theirs, ABSENT):
+        for ids in (foreign_values, ABSENT):
             with watch.nothing_changes(what), watch.audits(0, what):
                 response = Browser(world).ask(method, build_url(rule, ids), data={"csrf": "x"})
             if method == "GET":
@@ -79,7 +79,9 @@ def test_signed_out_requests_change_nothing(world: World, theirs: dict[str, str]
     assert tried > 20
 
 
-def test_requests_in_the_wrong_role_change_nothing(world: World, theirs: dict[str, str]) -> None:
+def test_requests_in_the_wrong_role_change_nothing(
+    world: World, foreign_values: dict[str, str]
+) -> None:
     browsers = {
         role: signed_in(
             world,
@@ -97,7 +99,9 @@ def test_requests_in_the_wrong_role_change_nothing(world: World, theirs: dict[st
                 continue
             what = (method, rule.rule, role.value)
             with watch.nothing_changes(what, but=SESSION_TABLES), watch.audits(1, what):
-                response = browser.ask(method, build_url(rule, theirs), data={"csrf": tokens[role]})
+                response = browser.ask(
+                    method, build_url(rule, foreign_values), data={"csrf": tokens[role]}
+                )
             assert response.status_code == 403, what
             assert "Permission denied" in response.text, what
             tried += 1
@@ -106,7 +110,7 @@ def test_requests_in_the_wrong_role_change_nothing(world: World, theirs: dict[st
 
 @pytest.mark.parametrize("role", [Role.OPERATOR, Role.TENANT_ADMIN])
 def test_foreign_ids_get_the_same_404_as_unknown_ids(
-    world: World, theirs: dict[str, str], role: Role
+    world: World, foreign_values: dict[str, str], role: Role
 ) -> None:
     browser = signed_in(world, role=role)
     token = browser.token()
@@ -118,7 +122,7 @@ def test_foreign_ids_get_the_same_404_as_unknown_ids(
             continue
         what = (method, rule.rule)
         expected: list[Any] = []
-        for ids in (theirs, ABSENT):
+        for ids in (foreign_values, ABSENT):
             with watch.nothing_changes(what, but=SESSION_TABLES), watch.audits(0, what):
                 response = browser.ask(
                     method, build_url(rule, ids), data={"csrf": token, "reason": "x"}

@@ -56,7 +56,7 @@ def watching(world: World) -> ConsoleFeedJob:
 
 
 @pytest.fixture
-def beats(world: World) -> ConsoleHeartbeatJob:
+def heartbeat_job(world: World) -> ConsoleHeartbeatJob:
     return ConsoleHeartbeatJob(world.state.database, world.state.console_streams)
 
 
@@ -101,7 +101,7 @@ def test_no_notification_is_written_without_active_sessions(
 
 @pytest.mark.parametrize("what", ["signed out", "idle", "role", "disabled"])
 def test_stream_ends_at_next_heartbeat_after_session_ends(
-    world: World, beats: ConsoleHeartbeatJob, what: str
+    world: World, heartbeat_job: ConsoleHeartbeatJob, what: str
 ) -> None:
     browser, other = signed_in(world), signed_in(world, email="b@example.com")
     stream, frames = open_live_stream(world, browser)
@@ -120,7 +120,7 @@ def test_stream_ends_at_next_heartbeat_after_session_ends(
         world.state.database.run(lambda s: s.execute(change))
     for item in (stream, theirs):
         item.heartbeat_at = 0.0
-    assert beats.run_once() == {"beats": 1, "revoked": 1}
+    assert heartbeat_job.run_once() == {"beats": 1, "revoked": 1}
     assert (reason(stream), reason(theirs)) == (EndReason.REVOKED, None)
     next(frames)
     assert parse_frame(next(frames)) == ("revoked", {})

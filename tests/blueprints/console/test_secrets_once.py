@@ -2,20 +2,12 @@
 
 from __future__ import annotations
 
-import pytest
-
-from restante.permissions.roles import Role
-from tests.blueprints.console.support.browser import Browser, actions, signed_in
+from tests.blueprints.console.support.browser import Browser, actions
 from tests.blueprints.console.support.callbacks import make_callback_setup
 from tests.blueprints.support.callbacks import registered
 from tests.blueprints.support.world import Caller, World
 
 CREDENTIAL_CREATED = ("credential.create", "done")
-
-
-@pytest.fixture
-def admin(world: World) -> Browser:
-    return signed_in(world, role=Role.TENANT_ADMIN)
 
 
 def submit_twice(browser: Browser, page: str, path: str) -> None:

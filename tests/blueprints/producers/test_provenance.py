@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -13,9 +12,10 @@ from restante.inbox import message, producer_of, publish
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from tests.blueprints.api.test_validation import JSON, pointers
-from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
-from tests.support.databases import TestDatabase
+from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.support.jobs import make_job
+
+pytestmark = pytest.mark.usefixtures("database")
 
 ONE = "application/cloudevents+json"
 CLOUD_EVENT = {"specversion": "1.0", "id": "1", "source": "/ci", "type": "t"}
@@ -29,12 +29,6 @@ RESERVED = [
     "a2a.request",
     "restante.anything",
 ]
-
-
-@pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    with open_world(database.url, settings) as one:
-        yield one
 
 
 def event(agent: Caller, **fields: Any) -> dict[str, Any]:

@@ -15,7 +15,7 @@ from tests.support.jobs import make_job
 
 
 @pytest.fixture
-def boss(world: World) -> Caller:
+def manager(world: World) -> Caller:
     return world.service(
         "acme",
         "boss",
@@ -46,10 +46,10 @@ def error_detail(response: Any, pointer: str) -> str:
 
 
 def test_reassign_picks_the_next_candidate_and_cancels_the_old_event(
-    world: World, boss: Caller, one: Caller, two: Caller
+    world: World, manager: Caller, one: Caller, two: Caller
 ) -> None:
-    created = assign(boss, one, two)
-    response = reassign(boss, created)
+    created = assign(manager, one, two)
+    response = reassign(manager, created)
     assert response.status_code == 200, response.text
     reported = response.json
     assert (reported["state"], reported["agent_id"]) == ("assigned", two.id)
@@ -61,84 +61,86 @@ def test_reassign_picks_the_next_candidate_and_cancels_the_old_event(
         (two.id, None),
     ]
     assert one.claim() == []
-    receipt = boss.get(f"events/{created['event_id']}").json
+    receipt = manager.get(f"events/{created['event_id']}").json
     assert receipt["status"] == "cancelled"
     entry = audit_entries(world)[-1]
     assert (entry.action, entry.target) == ("assignment.reassign", created["assignment_id"])
     assert entry.reason == f"to {two.id}: gone fishing"
     settle(two, "ack", result={"by": "two"})
-    assert (read(boss, created)["state"], read(boss, created)["result"]) == (
+    assert (read(manager, created)["state"], read(manager, created)["result"]) == (
         "completed",
         {"by": "two"},
     )
-    assert reassign(boss, created).json["type"] == "/problems/event-final"
+    assert reassign(manager, created).json["type"] == "/problems/event-final"
 
 
 def test_explicit_agent_overrides_the_policy(
-    world: World, boss: Caller, one: Caller, two: Caller
+    world: World, manager: Caller, one: Caller, two: Caller
 ) -> None:
     set_agent(world, two, paused=True)
-    created = assign(boss, one, capability=None)
-    reported = reassign(boss, created, agent_id=two.id).json
+    created = assign(manager, one, capability=None)
+    reported = reassign(manager, created, agent_id=two.id).json
     assert (reported["agent_id"], reported["routing"][-1]["reason"]) == (
         two.id,
         "reassigned: chosen manually",
     )
     assert reported["routing"][-1]["candidates"][-1]["why"] == "is paused"
-    assert reassign(boss, created, agent_id=one.id).json["agent_id"] == one.id
-    assert [event["event_id"] for event in one.claim()] == [read(boss, created)["event_id"]]
+    assert reassign(manager, created, agent_id=one.id).json["agent_id"] == one.id
+    assert [event["event_id"] for event in one.claim()] == [read(manager, created)["event_id"]]
 
 
 def test_ineligible_agent_returns_422_and_changes_nothing(
-    world: World, boss: Caller, one: Caller, two: Caller
+    world: World, manager: Caller, one: Caller, two: Caller
 ) -> None:
-    created = assign(boss, one)
+    created = assign(manager, one)
     world.tenant("rival", "main")
     theirs = world.agent("rival", "theirs", verbs("main"))
     without = world.agent("acme", "without", verbs("main", "read"))
-    before = read(boss, created)
+    before = read(manager, created)
     nobody = [theirs.id, without.id, unknown_id("agt"), "x"]
-    fields = {error_detail(reassign(boss, created, agent_id=one), "/agent_id") for one in nobody}
+    fields = {error_detail(reassign(manager, created, agent_id=one), "/agent_id") for one in nobody}
     assert fields == {
         "The agent is unknown or cannot claim in this project. Choose a different agent."
     }
     assert "already has this assignment" in error_detail(
-        reassign(boss, created, agent_id=one.id), "/agent_id"
+        reassign(manager, created, agent_id=one.id), "/agent_id"
     )
     set_agent(world, two, status="disabled")
-    assert "is disabled" in error_detail(reassign(boss, created, agent_id=two.id), "/agent_id")
+    assert "is disabled" in error_detail(reassign(manager, created, agent_id=two.id), "/agent_id")
     set_agent(world, two, status="active", max_pending=0)
-    assert "has a full inbox" in error_detail(reassign(boss, created, agent_id=two.id), "/agent_id")
-    assert "no candidate is eligible" in error_detail(reassign(boss, created), "")
-    assert read(boss, created) == before
+    assert "has a full inbox" in error_detail(
+        reassign(manager, created, agent_id=two.id), "/agent_id"
+    )
+    assert "no candidate is eligible" in error_detail(reassign(manager, created), "")
+    assert read(manager, created) == before
     assert len(one.claim()) == 1
 
 
 def test_claimed_assignment_needs_force_and_ignores_the_late_ack(
-    boss: Caller, one: Caller, two: Caller
+    manager: Caller, one: Caller, two: Caller
 ) -> None:
-    created = assign(boss, one, two)
+    created = assign(manager, one, two)
     (event,) = one.claim()
-    assert "is working on this assignment" in error_detail(reassign(boss, created), "/force")
+    assert "is working on this assignment" in error_detail(reassign(manager, created), "/force")
     generation = {"claim_generation": event["claim_generation"]}
     path = f"A/inbox/{event['event_id']}"
     assert not one.post(f"{path}/renew", generation).json["cancel_requested"]
-    assert reassign(boss, created, force=True).json["agent_id"] == two.id
+    assert reassign(manager, created, force=True).json["agent_id"] == two.id
     assert one.post(f"{path}/renew", generation).json["cancel_requested"]
     assert one.post(f"{path}/ack", {**generation, "result": {"by": "one"}}).status_code == 200
-    assert read(boss, created)["state"] == "assigned"
+    assert read(manager, created)["state"] == "assigned"
     settle(two, "ack", result={"by": "two"})
-    assert read(boss, created)["result"] == {"by": "two"}
+    assert read(manager, created)["result"] == {"by": "two"}
 
 
 def test_unroutable_assignment_goes_to_a_newly_eligible_agent(
-    world: World, boss: Caller, one: Caller
+    world: World, manager: Caller, one: Caller
 ) -> None:
-    created = assign(boss, capability="build", payload={"ref": "v1"})
+    created = assign(manager, capability="build", payload={"ref": "v1"})
     assert created["state"] == "unroutable"
-    error_detail(reassign(boss, created), "")
+    error_detail(reassign(manager, created), "")
     set_agent(world, one, capabilities='["build"]')
-    reported = reassign(boss, created).json
+    reported = reassign(manager, created).json
     assert (reported["state"], reported["agent_id"], reported["ended_at"]) == (
         "assigned",
         one.id,
@@ -149,86 +151,88 @@ def test_unroutable_assignment_goes_to_a_newly_eligible_agent(
 
 
 def test_reassign_supersedes_the_failed_event_and_resets_failures(
-    boss: Caller, one: Caller, two: Caller
+    manager: Caller, one: Caller, two: Caller
 ) -> None:
-    created = assign(boss, one, max_candidates=1)
+    created = assign(manager, one, max_candidates=1)
     settle(one, "reject", reason="cannot")
-    assert read(boss, created)["state"] == "unroutable"
-    reported = reassign(boss, created, agent_id=two.id).json
+    assert read(manager, created)["state"] == "unroutable"
+    reported = reassign(manager, created, agent_id=two.id).json
     assert (reported["state"], reported["reason"]) == ("assigned", None)
     wanted = {"event_ids": [created["event_id"]], "reason": "again"}
-    response = boss.post("admin/quarantine/redrive", wanted)
+    response = manager.post("admin/quarantine/redrive", wanted)
     assert "superseded_by" in error_detail(response, "/event_ids/0")
     settle(two, "reject", reason="neither")
-    assert read(boss, created)["reason"] == "1 candidate failed (max_candidates reached)"
+    assert read(manager, created)["reason"] == "1 candidate failed (max_candidates reached)"
 
 
 def test_reassign_restarts_the_unread_timeout(
-    world: World, boss: Caller, one: Caller, two: Caller
+    world: World, manager: Caller, one: Caller, two: Caller
 ) -> None:
-    created = assign(boss, one, unread_timeout_seconds=60)
+    created = assign(manager, one, unread_timeout_seconds=60)
     world.pass_time(50)
-    reassign(boss, created, agent_id=two.id)
+    reassign(manager, created, agent_id=two.id)
     worker = make_job("assignments", world.state.database)
     world.pass_time(50)
-    assert (worker.run_once()["routed"], read(boss, created)["agent_id"]) == (0, two.id)
+    assert (worker.run_once()["routed"], read(manager, created)["agent_id"]) == (0, two.id)
     world.pass_time(11)
-    assert (worker.run_once()["routed"], read(boss, created)["state"]) == (1, "unroutable")
+    assert (worker.run_once()["routed"], read(manager, created)["state"]) == (1, "unroutable")
     set_agent(world, one, paused=True)
     # An assignment whose unread event was cancelled can still be reassigned.
-    assert reassign(boss, created, agent_id=one.id).json["agent_id"] == one.id
+    assert reassign(manager, created, agent_id=one.id).json["agent_id"] == one.id
 
 
-def test_reassign_after_the_deadline_returns_422(world: World, boss: Caller, one: Caller) -> None:
-    created = assign(boss, capability="none", deadline_seconds=60)
+def test_reassign_after_the_deadline_returns_422(
+    world: World, manager: Caller, one: Caller
+) -> None:
+    created = assign(manager, capability="none", deadline_seconds=60)
     world.pass_time(61)
-    assert "deadline has passed" in error_detail(reassign(boss, created, agent_id=one.id), "")
+    assert "deadline has passed" in error_detail(reassign(manager, created, agent_id=one.id), "")
 
 
 def test_missing_payload_is_taken_from_the_last_event(
-    world: World, boss: Caller, one: Caller, two: Caller
+    world: World, manager: Caller, one: Caller, two: Caller
 ) -> None:
-    failed, never = assign(boss, one, max_candidates=1), assign(boss, capability="none")
+    failed, never = assign(manager, one, max_candidates=1), assign(manager, capability="none")
     settle(one, "reject", reason="cannot")
     world.state.database.run(lambda s: s.execute(assignment.update().values(payload=b"")))
-    assert reassign(boss, failed, agent_id=two.id).status_code == 200
+    assert reassign(manager, failed, agent_id=two.id).status_code == 200
     assert [event["payload"] for event in two.claim()] == [{"ref": "main"}]
-    assert "payload has been deleted" in error_detail(reassign(boss, never, agent_id=two.id), "")
-    assert read(boss, never)["state"] == "unroutable"
+    assert "payload has been deleted" in error_detail(reassign(manager, never, agent_id=two.id), "")
+    assert read(manager, never)["state"] == "unroutable"
 
 
 def test_reassign_requires_publish_and_cancel_scopes(
-    world: World, boss: Caller, one: Caller, two: Caller
+    world: World, manager: Caller, one: Caller, two: Caller
 ) -> None:
-    created = assign(boss, one, two)
+    created = assign(manager, one, two)
     for held, missing in (("publish", "cancel"), ("cancel", "publish")):
         half = world.service("acme", held, [f"tenant:events:{held}"])
         response = reassign(half, created)
         assert response.status_code == 403, response.text
         assert response.json["required_scope"] == f"tenant:events:{missing}"
     assert reassign(one, created).status_code == 403
-    assert read(boss, created)["agent_id"] == one.id
+    assert read(manager, created)["agent_id"] == one.id
 
 
-def test_idempotent_repeat_reassigns_once(boss: Caller, one: Caller, two: Caller) -> None:
-    created = assign(boss, one, two)
+def test_idempotent_repeat_reassigns_once(manager: Caller, one: Caller, two: Caller) -> None:
+    created = assign(manager, one, two)
     path = f"admin/assignments/{created['assignment_id']}/reassign"
     fields = {"json": {"reason": "r"}, "headers": {"Idempotency-Key": "k"}}
-    first, again = (boss.post(path, **fields) for _ in range(2))
+    first, again = (manager.post(path, **fields) for _ in range(2))
     assert (first.status_code, again.json) == (200, first.json)
     assert again.headers["Idempotency-Replayed"] == "true"
-    assert len(read(boss, created)["routing"]) == 2
+    assert len(read(manager, created)["routing"]) == 2
 
 
 def test_cancel_scope_does_not_reveal_the_result(
-    boss: Caller, ci: Caller, one: Caller, two: Caller
+    manager: Caller, ci: Caller, one: Caller, two: Caller
 ) -> None:
     created = assign(ci, one, two)
     path = f"admin/assignments/{created['assignment_id']}/reassign"
     request = {"json": {"reason": "gone fishing"}, "headers": {"Idempotency-Key": "k"}}
-    assert boss.post(path, **request).status_code == 200
+    assert manager.post(path, **request).status_code == 200
     settle(two, "ack", result={"iban": "s3cret"})
     assert read(ci, created)["result"] == {"iban": "s3cret"}
-    replay = boss.post(path, **request)
+    replay = manager.post(path, **request)
     assert (replay.json["state"], replay.json["result"]) == ("completed", None)
-    assert "s3cret" not in boss.get(f"assignments/{created['assignment_id']}").text
+    assert "s3cret" not in manager.get(f"assignments/{created['assignment_id']}").text

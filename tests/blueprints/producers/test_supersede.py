@@ -2,19 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 from tests.blueprints.support.administration import faults
-from tests.blueprints.support.world import Caller, World, open_world, verbs
-from tests.support.databases import TestDatabase
+from tests.blueprints.support.world import Caller, World, verbs
 
-
-@pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    with open_world(database.url, settings) as one:
-        yield one
+pytestmark = pytest.mark.usefixtures("database")
 
 
 @pytest.fixture

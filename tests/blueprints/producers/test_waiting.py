@@ -5,7 +5,7 @@ The hub's wait is replaced by a function that runs a step of the test, so no tes
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -18,14 +18,9 @@ from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.notifications import notification
 from tests.blueprints.support.assignments import assign, settle
 from tests.blueprints.support.waits import Waits, replace_waits
-from tests.blueprints.support.world import Caller, World, open_world, unknown_id, verbs
-from tests.support.databases import TestDatabase
+from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
-
-@pytest.fixture
-def world(database: TestDatabase, settings: dict[str, object]) -> Iterator[World]:
-    with open_world(database.url, settings) as one:
-        yield one
+pytestmark = pytest.mark.usefixtures("database")
 
 
 @pytest.fixture

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from testkit.factories import Mailbox, make_tenant
+from testkit.factories import AgentInbox, make_tenant
 from tests.restante.a2a.support import A2ATasks
 from tests.support.databases import TestDatabase
 
 
 @pytest.fixture
-def mail(database: TestDatabase) -> Mailbox:
+def inbox(database: TestDatabase) -> AgentInbox:
     return make_tenant(database).agent()
 
 
 @pytest.fixture
-def tasks(mail: Mailbox) -> A2ATasks:
-    return A2ATasks(mail)
+def tasks(inbox: AgentInbox) -> A2ATasks:
+    return A2ATasks(inbox)

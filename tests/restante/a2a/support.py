@@ -16,7 +16,7 @@ from restante.a2a.tasks import Task, find_open_events, find_task
 from restante.permissions.principal import Principal
 from restante.session import Session
 from restante_server.engine_context import FOLLOWERS
-from testkit.factories import Mailbox
+from testkit.factories import AgentInbox
 from tests.blueprints.support.a2a import Json, build_message, get_state
 
 ASK_FOR_INPUT = b'{"a2a": {"state": "TASK_STATE_INPUT_REQUIRED"}}'
@@ -25,11 +25,11 @@ ASK_FOR_INPUT = b'{"a2a": {"state": "TASK_STATE_INPUT_REQUIRED"}}'
 class A2ATasks:
     """One caller's tasks with one agent. A method that ends in -ing returns uncommitted work."""
 
-    def __init__(self, mail: Mailbox, caller: Principal | None = None) -> None:
-        mail.database.context.followers = FOLLOWERS
-        caller = caller or mail.tenant.service
-        self.mail = mail
-        self.channel = Channel(caller, mail.id, (caller.projects["p"],))
+    def __init__(self, inbox: AgentInbox, caller: Principal | None = None) -> None:
+        inbox.database.context.followers = FOLLOWERS
+        caller = caller or inbox.tenant.service
+        self.inbox = inbox
+        self.channel = Channel(caller, inbox.id, (caller.projects["p"],))
 
     def sending(self, task: Task | None = None, **fields: Any) -> Callable[[Session], Task]:
         task_id = None if task is None else task.public_id
@@ -40,29 +40,29 @@ class A2ATasks:
         return lambda session: cancel_task(session, self.channel, task.public_id)
 
     def send(self, task: Task | None = None, **fields: Any) -> Task:
-        return self.mail.run(self.sending(task, **fields))
+        return self.inbox.run(self.sending(task, **fields))
 
     def cancel(self, task: Task) -> Task:
-        return self.mail.run(self.canceling(task))
+        return self.inbox.run(self.canceling(task))
 
     def load(self, task: Task) -> Task:
         """Return a task as it is stored, without running timers."""
-        return self.mail.run(lambda session: find_task(session, self.channel, task.public_id))
+        return self.inbox.run(lambda session: find_task(session, self.channel, task.public_id))
 
     def get(self, task: Task) -> Json:
         """Return the JSON of a task as it is stored."""
         current = self.load(task)
-        fields: Json = _parse(self.mail.run(lambda s: views.serialize_task(s, current)))
+        fields: Json = _parse(self.inbox.run(lambda s: views.serialize_task(s, current)))
         return fields
 
     def list_states(self, task: Task) -> list[str]:
         """Return every state that a task has had."""
         current = self.load(task)
-        updates = _parse(self.mail.run(lambda session: views.list_updates(session, current, 0)))
+        updates = _parse(self.inbox.run(lambda session: views.list_updates(session, current, 0)))
         return [get_state(update["statusUpdate"]) for update in updates if "statusUpdate" in update]
 
     def list_open_events(self, task: Task) -> list[bytes]:
-        return sorted(self.mail.run(lambda session: find_open_events(session, [task.task_id])))
+        return sorted(self.inbox.run(lambda session: find_open_events(session, [task.task_id])))
 
 
 def _parse(value: Any) -> Any:

@@ -20,36 +20,36 @@ from restante.lifecycle import State
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
 from restante.storage.tables.inbox import ordering_key
-from testkit.factories import Mailbox, make_tenant, pass_time, set_rules
+from testkit.factories import AgentInbox, make_tenant, pass_time, set_rules
 from tests.blueprints.support.a2a import get_state, get_text
 from tests.restante.a2a.support import ASK_FOR_INPUT, A2ATasks
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 
-Ending = Callable[[Mailbox, bytes], object]
+Ending = Callable[[AgentInbox, bytes], object]
 
 
-def use_up_leases(mail: Mailbox, event_id: bytes) -> None:
-    while mail.take():
-        pass_time(mail.database, 3_600)
-        mail.run_due()
+def use_up_leases(inbox: AgentInbox, event_id: bytes) -> None:
+    while inbox.take():
+        pass_time(inbox.database, 3_600)
+        inbox.run_due()
 
 
-def cancel_then_release(mail: Mailbox, event_id: bytes) -> None:
-    event = mail.take_one()
-    mail.cancel(event_id, "too late")
-    mail.release(event)
+def cancel_then_release(inbox: AgentInbox, event_id: bytes) -> None:
+    event = inbox.take_one()
+    inbox.cancel(event_id, "too late")
+    inbox.release(event)
 
 
-def cancel_then_ack(mail: Mailbox, event_id: bytes) -> None:
-    event = mail.take_one()
-    mail.cancel(event_id)
-    mail.ack(event)
+def cancel_then_ack(inbox: AgentInbox, event_id: bytes) -> None:
+    event = inbox.take_one()
+    inbox.cancel(event_id)
+    inbox.ack(event)
 
 
-def expire(mail: Mailbox, event_id: bytes) -> None:
-    pass_time(mail.database, days=31)
-    mail.retain()
+def expire(inbox: AgentInbox, event_id: bytes) -> None:
+    pass_time(inbox.database, days=31)
+    inbox.retain()
 
 
 ENDINGS: dict[str, tuple[Ending, str, str | None]] = {
@@ -72,11 +72,11 @@ ENDINGS: dict[str, tuple[Ending, str, str | None]] = {
 
 
 @pytest.mark.parametrize("name", ENDINGS)
-def test_end_of_the_event_ends_the_task(mail: Mailbox, tasks: A2ATasks, name: str) -> None:
-    set_rules(mail.database, max_attempts=2, max_releases=1)
+def test_end_of_the_event_ends_the_task(inbox: AgentInbox, tasks: A2ATasks, name: str) -> None:
+    set_rules(inbox.database, max_attempts=2, max_releases=1)
     end, state, text = ENDINGS[name]
     task = tasks.send()
-    end(mail, *tasks.list_open_events(task))
+    end(inbox, *tasks.list_open_events(task))
     ended = tasks.get(task)
     assert get_state(ended) == state
     assert (
@@ -85,93 +85,93 @@ def test_end_of_the_event_ends_the_task(mail: Mailbox, tasks: A2ATasks, name: st
     assert tasks.list_open_events(task) == []
 
 
-def test_task_is_working_while_its_event_is_claimed(mail: Mailbox, tasks: A2ATasks) -> None:
+def test_task_is_working_while_its_event_is_claimed(inbox: AgentInbox, tasks: A2ATasks) -> None:
     task = tasks.send()
-    mail.fail(mail.take_one(), delay=5)
-    pass_time(mail.database, 6)
-    mail.renew(mail.take_one())
-    pass_time(mail.database, 3_600)
-    mail.ack(mail.take_one())
+    inbox.fail(inbox.take_one(), delay=5)
+    pass_time(inbox.database, 6)
+    inbox.renew(inbox.take_one())
+    pass_time(inbox.database, 3_600)
+    inbox.ack(inbox.take_one())
     assert tasks.list_states(task) == [*["SUBMITTED", "WORKING"] * 3, "COMPLETED"]
 
 
-def test_read_ends_an_expired_lease_without_maintenance(mail: Mailbox, tasks: A2ATasks) -> None:
+def test_read_ends_an_expired_lease_without_maintenance(inbox: AgentInbox, tasks: A2ATasks) -> None:
     task = tasks.send()
-    mail.take_one(lease_seconds=600)
-    _, seconds = mail.run(lambda s: views.read_task(s, tasks.channel, task.public_id))
+    inbox.take_one(lease_seconds=600)
+    _, seconds = inbox.run(lambda s: views.read_task(s, tasks.channel, task.public_id))
     assert seconds is not None
     assert 0 < seconds <= 600
-    pass_time(mail.database, 601)
-    current, _ = mail.run(lambda s: views.read_task(s, tasks.channel, task.public_id))
+    pass_time(inbox.database, 601)
+    current, _ = inbox.run(lambda s: views.read_task(s, tasks.channel, task.public_id))
     assert current.state == "TASK_STATE_SUBMITTED"
 
 
-def test_one_batch_settles_several_tasks(mail: Mailbox, tasks: A2ATasks) -> None:
+def test_one_batch_settles_several_tasks(inbox: AgentInbox, tasks: A2ATasks) -> None:
     sent = [tasks.send() for _ in range(3)]
-    mail.publish()
-    first, second, third, plain = mail.take()
-    mail.settle(
+    inbox.publish()
+    first, second, third, plain = inbox.take()
+    inbox.settle(
         Ack(first.id, 1, b'"yes"'),
         Reject(second.id, 1, "no"),
         Ack(third.id, 1, b'{"a2a": 1}'),
         Ack(plain.id, 1),
     )
     assert [get_state(tasks.get(task)) for task in sent] == ["COMPLETED", "REJECTED", "FAILED"]
-    assert mail.state(third.id) is State.COMPLETED
+    assert inbox.state(third.id) is State.COMPLETED
 
 
-def test_rolled_back_ack_leaves_the_task_unchanged(mail: Mailbox, tasks: A2ATasks) -> None:
+def test_rolled_back_ack_leaves_the_task_unchanged(inbox: AgentInbox, tasks: A2ATasks) -> None:
     task = tasks.send()
-    event = mail.take_one()
+    event = inbox.take_one()
 
     def fail_afterwards(*arguments: object) -> None:
         progress.update_tasks(*arguments)
         raise ZeroDivisionError
 
-    mail.database.context.followers = [fail_afterwards]
+    inbox.database.context.followers = [fail_afterwards]
     with pytest.raises(ZeroDivisionError):
-        mail.ack(event)
-    assert (mail.state(event.id), get_state(tasks.get(task))) == (State.CLAIMED, "WORKING")
+        inbox.ack(event)
+    assert (inbox.state(event.id), get_state(tasks.get(task))) == (State.CLAIMED, "WORKING")
 
 
-def test_plain_events_do_not_reach_the_listener(mail: Mailbox, tasks: A2ATasks) -> None:
+def test_plain_events_do_not_reach_the_listener(inbox: AgentInbox, tasks: A2ATasks) -> None:
     task = tasks.send()
     (event_id,) = tasks.list_open_events(task)
-    mail.take_one()
-    mail.database.context.followers = [lambda *_: pytest.fail("The listener was called.")]
+    inbox.take_one()
+    inbox.database.context.followers = [lambda *_: pytest.fail("The listener was called.")]
     payload = orjson.dumps({"task_id": task.public_id})
     for _ in range(2):
-        mail.publish(payload=payload, supersedes_key=task.public_id)
-    mail.release(mail.take_one())
-    mail.ack(mail.take_one())
-    assert (mail.state(event_id), get_state(tasks.get(task))) == (State.CLAIMED, "WORKING")
+        inbox.publish(payload=payload, supersedes_key=task.public_id)
+    inbox.release(inbox.take_one())
+    inbox.ack(inbox.take_one())
+    assert (inbox.state(event_id), get_state(tasks.get(task))) == (State.CLAIMED, "WORKING")
 
 
 def test_redrive_discard_and_archive_leave_an_ended_task_alone(
-    mail: Mailbox, tasks: A2ATasks
+    inbox: AgentInbox, tasks: A2ATasks
 ) -> None:
     redriven, discarded = tasks.send(), tasks.send()
-    first, second = mail.take()
-    mail.settle(Reject(first.id, 1, "no"), Reject(second.id, 1, "no"))
+    first, second = inbox.take()
+    inbox.settle(Reject(first.id, 1, "no"), Reject(second.id, 1, "no"))
     before = [tasks.get(redriven), tasks.get(discarded)]
-    mail.redrive(first.id)
-    mail.ack(mail.take_one(), b'"yes"')
-    mail.discard(second.id)
-    pass_time(mail.database, days=31)
-    assert mail.retain() == 2
+    inbox.redrive(first.id)
+    inbox.ack(inbox.take_one(), b'"yes"')
+    inbox.discard(second.id)
+    pass_time(inbox.database, days=31)
+    assert inbox.retain() == 2
     assert [tasks.get(redriven), tasks.get(discarded)] == before
 
 
-def test_cancel_is_final_although_the_holder_acks(mail: Mailbox, tasks: A2ATasks) -> None:
+def test_cancel_is_final_although_the_holder_acks(inbox: AgentInbox, tasks: A2ATasks) -> None:
     task = tasks.send()
     tasks.send(task)
     _, queued = tasks.list_open_events(task)
-    event = mail.take_one()
+    event = inbox.take_one()
     assert tasks.cancel(task).state == "TASK_STATE_CANCELED"
     canceled = tasks.get(task)
-    assert mail.renew(event)["cancel_requested"] is True
-    assert mail.state(queued) is State.CANCELLED
-    assert mail.ack(event, b'"done"')["status"] == "completed"
+    assert inbox.renew(event)["cancel_requested"] is True
+    assert inbox.state(queued) is State.CANCELLED
+    assert inbox.ack(event, b'"done"')["status"] == "completed"
     assert tasks.get(task) == canceled
     with pytest.raises(TaskNotCancelable):
         tasks.cancel(task)
@@ -179,13 +179,13 @@ def test_cancel_is_final_although_the_holder_acks(mail: Mailbox, tasks: A2ATasks
         tasks.send(task)
 
 
-def test_early_message_waits_for_the_request_for_input(mail: Mailbox, tasks: A2ATasks) -> None:
+def test_early_message_waits_for_the_request_for_input(inbox: AgentInbox, tasks: A2ATasks) -> None:
     task = tasks.send()
-    first = mail.take_one()
+    first = inbox.take_one()
     assert tasks.send(task).state == "TASK_STATE_WORKING"
-    assert mail.take() == []
-    mail.ack(first, ASK_FOR_INPUT)
-    mail.ack(mail.take_one())
+    assert inbox.take() == []
+    inbox.ack(first, ASK_FOR_INPUT)
+    inbox.ack(inbox.take_one())
     states = ["SUBMITTED", "WORKING", "INPUT_REQUIRED", "SUBMITTED", "WORKING", "COMPLETED"]
     assert tasks.list_states(task) == states
 
@@ -194,43 +194,45 @@ def test_early_message_waits_for_the_request_for_input(mail: Mailbox, tasks: A2A
 def test_end_of_a_task_cancels_its_later_messages_and_says_so(
     database: TestDatabase, name: str
 ) -> None:
-    mail = make_tenant(database, on_quarantine="hold").agent()
-    tasks = A2ATasks(mail)
+    inbox = make_tenant(database, on_quarantine="hold").agent()
+    tasks = A2ATasks(inbox)
     task = tasks.send()
     for _ in range(2):
         tasks.send(task)
     first, *later = tasks.list_open_events(task)
     end, state, _ = ENDINGS[name]
-    end(mail, first)
+    end(inbox, first)
     ended = tasks.get(task)
     assert get_state(ended) == state
     assert "(2 left)" in get_text(ended["status"]["message"])
-    assert {mail.state(event_id) for event_id in later} <= {State.CANCELLED, None}
-    assert mail.take() == []
+    assert {inbox.state(event_id) for event_id in later} <= {State.CANCELLED, None}
+    assert inbox.take() == []
 
 
-def test_message_beyond_the_loop_limit_fails_its_task(mail: Mailbox) -> None:
-    sender = mail.tenant.agent()
+def test_message_beyond_the_loop_limit_fails_its_task(inbox: AgentInbox) -> None:
+    sender = inbox.tenant.agent()
     cause = {"causation_id": encode_id(Prefix.EVENT, sender.publish().event_id)}
-    projects = {"p": replace(mail.tenant.projects["p"], max_hops=0)}
-    tasks = A2ATasks(mail, replace(sender.agent, projects=projects))
+    projects = {"p": replace(inbox.tenant.projects["p"], max_hops=0)}
+    tasks = A2ATasks(inbox, replace(sender.agent, projects=projects))
     for task in (tasks.send(metadata=cause), tasks.send(tasks.send(), metadata=cause)):
         assert task.state == "TASK_STATE_FAILED"
         assert "max_hops" in get_text(tasks.get(task)["status"]["message"])
-    assert mail.take() == []
+    assert inbox.take() == []
 
 
-def test_task_is_bounded(mail: Mailbox, tasks: A2ATasks, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_task_is_bounded(
+    inbox: AgentInbox, tasks: A2ATasks, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(send, "MAX_MESSAGES", 2)
     monkeypatch.setattr(progress, "MAX_TASK_BYTES", 1)
     task = tasks.send(tasks.send())
     with pytest.raises(UnsupportedOperation, match="limit of 2 messages"):
         tasks.send(task)
     for _ in range(KEPT_RETRY_ENTRIES):
-        mail.release(mail.take_one())
+        inbox.release(inbox.take_one())
     assert len(tasks.list_states(task)) == KEPT_RETRY_ENTRIES
     assert len(tasks.get(task)["history"]) == 2
-    mail.ack(mail.take_one(), ASK_FOR_INPUT)
+    inbox.ack(inbox.take_one(), ASK_FOR_INPUT)
     assert "limit of 1 bytes" in get_text(tasks.get(task)["status"]["message"])
     monkeypatch.setattr(send, "MAX_TASK_BYTES", 1)
     with pytest.raises(UnsupportedOperation, match="or 1 bytes"):
@@ -238,56 +240,56 @@ def test_task_is_bounded(mail: Mailbox, tasks: A2ATasks, monkeypatch: pytest.Mon
 
 
 def test_only_idle_tasks_are_pruned_after_the_retention_period(
-    mail: Mailbox, tasks: A2ATasks
+    inbox: AgentInbox, tasks: A2ATasks
 ) -> None:
     completed, _, waiting = tasks.send(messageId="first"), tasks.send(), tasks.send()
-    mail.ack(mail.take_one())
-    mail.ack(mail.take_one(), ASK_FOR_INPUT)
-    pass_time(mail.database, days=29)
-    assert mail.run(prune_tasks) == 0
-    pass_time(mail.database, days=3)
-    assert mail.run(prune_tasks) == 2
+    inbox.ack(inbox.take_one())
+    inbox.ack(inbox.take_one(), ASK_FOR_INPUT)
+    pass_time(inbox.database, days=29)
+    assert inbox.run(prune_tasks) == 0
+    pass_time(inbox.database, days=3)
+    assert inbox.run(prune_tasks) == 2
     with pytest.raises(TaskNotFound):
         tasks.get(completed)
     assert get_state(tasks.get(waiting)) == "SUBMITTED"
-    mail.set_limits(status="removed")
-    mail.retain()
-    pass_time(mail.database, days=32)
-    assert mail.run(prune_tasks) == 1
+    inbox.set_limits(status="removed")
+    inbox.retain()
+    pass_time(inbox.database, days=32)
+    assert inbox.run(prune_tasks) == 1
     for table in (a2a_task, a2a_entry, a2a_message):
         count = select(func.count()).select_from(table)
-        assert mail.run(lambda s, count=count: s.execute(count).scalar()) == 0
+        assert inbox.run(lambda s, count=count: s.execute(count).scalar()) == 0
 
 
-def list_key_hashes(mail: Mailbox) -> set[bytes]:
-    query = select(ordering_key.c.key_hash).where(ordering_key.c.recipient_id == mail.id)
-    return mail.run(lambda session: set(session.scalars(query)))
+def list_key_hashes(inbox: AgentInbox) -> set[bytes]:
+    query = select(ordering_key.c.key_hash).where(ordering_key.c.recipient_id == inbox.id)
+    return inbox.run(lambda session: set(session.scalars(query)))
 
 
-def test_ordering_key_is_pruned_with_the_archive(mail: Mailbox, tasks: A2ATasks) -> None:
+def test_ordering_key_is_pruned_with_the_archive(inbox: AgentInbox, tasks: A2ATasks) -> None:
     tasks.send()
-    event = mail.take_one()
-    mail.ack(event)
-    pass_time(mail.database, days=30.5)
-    assert mail.run(prune_tasks) == 0
-    mail.retain()
-    pass_time(mail.database, days=1)
-    assert mail.run(prune_tasks) == 1
-    pass_time(mail.database, days=365)
-    make_job("retention", mail.database).run_once()
-    assert list_key_hashes(mail) == set()
+    event = inbox.take_one()
+    inbox.ack(event)
+    pass_time(inbox.database, days=30.5)
+    assert inbox.run(prune_tasks) == 0
+    inbox.retain()
+    pass_time(inbox.database, days=1)
+    assert inbox.run(prune_tasks) == 1
+    pass_time(inbox.database, days=365)
+    make_job("retention", inbox.database).run_once()
+    assert list_key_hashes(inbox) == set()
 
 
 def test_ordering_key_is_kept_while_the_inbox_has_an_event_with_it(
-    mail: Mailbox, tasks: A2ATasks
+    inbox: AgentInbox, tasks: A2ATasks
 ) -> None:
     shared, rejected = tasks.send(), tasks.send()
-    mail.ack(mail.take_one())
-    mail.reject(mail.take_one())
-    pass_time(mail.database, days=32)
-    mail.retain()
-    mail.publish(ordering_key=shared.public_id)
-    assert mail.run(prune_tasks) == 2
-    pass_time(mail.database, days=366)
-    make_job("retention", mail.database).run_once()
-    assert list_key_hashes(mail) == {hash_key(rejected.public_id), hash_key(shared.public_id)}
+    inbox.ack(inbox.take_one())
+    inbox.reject(inbox.take_one())
+    pass_time(inbox.database, days=32)
+    inbox.retain()
+    inbox.publish(ordering_key=shared.public_id)
+    assert inbox.run(prune_tasks) == 2
+    pass_time(inbox.database, days=366)
+    make_job("retention", inbox.database).run_once()
+    assert list_key_hashes(inbox) == {hash_key(rejected.public_id), hash_key(shared.public_id)}

@@ -23,7 +23,7 @@ from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.reporting.grant_impact import GrantImpact, preview_grant_changes
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.audit import audit_entry
-from testkit.factories import Mailbox, Tenant, make_tenant
+from testkit.factories import AgentInbox, Tenant, make_tenant
 
 BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"), request_id="r1")
 
@@ -32,35 +32,35 @@ def admin(tenant: Tenant, *, anew: bool = True) -> Administrator:
     return Administrator(tenant.id, BY, role=Role.TENANT_ADMIN, sudo=anew)
 
 
-def name_of(mail: Mailbox) -> str:
-    return encode_id(Prefix.AGENT, mail.id)
+def name_of(inbox: AgentInbox) -> str:
+    return encode_id(Prefix.AGENT, inbox.id)
 
 
-def change(mail: Mailbox, sign: str, scope: str) -> ScopeChange:
-    found = parse_grant_change(f"{sign}{name_of(mail)}.{scope}")
+def change(inbox: AgentInbox, sign: str, scope: str) -> ScopeChange:
+    found = parse_grant_change(f"{sign}{name_of(inbox)}.{scope}")
     assert found is not None
     return found
 
 
 def changed(
-    mail: Mailbox, *changes: ScopeChange, who: Administrator | None = None
+    inbox: AgentInbox, *changes: ScopeChange, who: Administrator | None = None
 ) -> list[ScopeChange]:
-    by = who or admin(mail.tenant)
-    return mail.run(lambda s: change_grants(s, by, changes, reason="moved"))
+    by = who or admin(inbox.tenant)
+    return inbox.run(lambda s: change_grants(s, by, changes, reason="moved"))
 
 
-def grants_of(mail: Mailbox) -> list[str]:
-    return sorted(map(str, mail.run(lambda s: get_grants(s, mail.id))))
+def grants_of(inbox: AgentInbox) -> list[str]:
+    return sorted(map(str, inbox.run(lambda s: get_grants(s, inbox.id))))
 
 
-def effects(mail: Mailbox, *changes: ScopeChange) -> GrantImpact:
-    (found,) = mail.run(lambda s: preview_grant_changes(s, admin(mail.tenant), changes))
+def effects(inbox: AgentInbox, *changes: ScopeChange) -> GrantImpact:
+    (found,) = inbox.run(lambda s: preview_grant_changes(s, admin(inbox.tenant), changes))
     return found
 
 
-def reasons(mail: Mailbox) -> list[str]:
-    query = select(audit_entry.c.reason).where(audit_entry.c.chain_id == mail.tenant.id)
-    rows = mail.run(lambda s: s.execute(query.order_by(audit_entry.c.number)).all())
+def reasons(inbox: AgentInbox) -> list[str]:
+    query = select(audit_entry.c.reason).where(audit_entry.c.chain_id == inbox.tenant.id)
+    rows = inbox.run(lambda s: s.execute(query.order_by(audit_entry.c.number)).all())
     return [row.reason for row in rows]
 
 
@@ -95,22 +95,22 @@ def test_one_conflicting_change_aborts_all(tenant: Tenant) -> None:
 
 
 def test_unauthorized_or_unknown_target_changes_nothing(tenant: Tenant) -> None:
-    mail, foreign = tenant.agent("p"), make_tenant(tenant.database).agent("p")
-    take = change(mail, "-", "agent:p:read")
+    inbox, foreign = tenant.agent("p"), make_tenant(tenant.database).agent("p")
+    take = change(inbox, "-", "agent:p:read")
     operator = Administrator(tenant.id, BY, role=Role.OPERATOR, sudo=True)
     with pytest.raises(PermissionDenied):
-        changed(mail, take, who=operator)
+        changed(inbox, take, who=operator)
     with pytest.raises(SudoRequired):  # Removing a scope alone needs no re-authentication.
-        changed(mail, take, change(mail, "+", "agent:*:read"), who=admin(tenant, anew=False))
+        changed(inbox, take, change(inbox, "+", "agent:*:read"), who=admin(tenant, anew=False))
     with pytest.raises(NotFound):
-        changed(mail, take, change(foreign, "-", "agent:p:read"))
+        changed(inbox, take, change(foreign, "-", "agent:p:read"))
     with pytest.raises(NotFound):
-        effects(mail, change(foreign, "-", "agent:p:read"))
+        effects(inbox, change(foreign, "-", "agent:p:read"))
     with pytest.raises(ValidationFailed):
-        changed(mail, change(mail, "+", "agent:nowhere:read"))
+        changed(inbox, change(inbox, "+", "agent:nowhere:read"))
     with pytest.raises(ValidationFailed):
-        mail.run(lambda s: change_grants(s, admin(tenant), [take], reason=" "))
-    assert "agent:p:read" in grants_of(mail)
+        inbox.run(lambda s: change_grants(s, admin(tenant), [take], reason=" "))
+    assert "agent:p:read" in grants_of(inbox)
     assert "agent:p:read" in grants_of(foreign)
 
 
@@ -123,17 +123,17 @@ def test_invalid_change_text_parses_to_none(tenant: Tenant) -> None:
 
 
 def test_effects_list_leases_events_and_reachability(tenant: Tenant) -> None:
-    mail = tenant.agent("p", "q")
+    inbox = tenant.agent("p", "q")
     tenant.agent("q", verbs=[ScopeAction.CLAIM])
     tenant.principal(PrincipalKind.AGENT, [ProjectScope("*", ScopeAction.READ)])
     # the agent has no read grant, so it cannot receive events
     tenant.agent("q", verbs=[ScopeAction.PUBLISH])
     make_tenant(tenant.database).agent("q")
     for _ in range(3):
-        mail.publish(project="p")
-    mail.publish(project="q")
-    mail.take("p", limit=1, consumer="laptop-a")
-    found = effects(mail, change(mail, "-", "agent:p:claim"))
+        inbox.publish(project="p")
+    inbox.publish(project="q")
+    inbox.take("p", limit=1, consumer="laptop-a")
+    found = effects(inbox, change(inbox, "-", "agent:p:claim"))
     assert found.lost == {"p": frozenset({ScopeAction.CLAIM})}
     assert [(one.project, one.consumer) for one in found.leases] == [("p", "laptop-a")]
     assert (found.stuck, found.gained, found.claimable) == ({"p": 2}, {}, {})
@@ -151,9 +151,9 @@ def test_access_through_wildcard_grant_is_not_lost(tenant: Tenant) -> None:
         PrincipalKind.AGENT,
         [ProjectScope("*", ScopeAction.CLAIM), ProjectScope("p", ScopeAction.CLAIM)],
     )
-    mail = Mailbox(tenant.database, tenant, agent)
-    assert effects(mail, change(mail, "-", "agent:p:claim")).lost == {}
-    found = effects(mail, change(mail, "-", "agent:*:claim"))
+    inbox = AgentInbox(tenant.database, tenant, agent)
+    assert effects(inbox, change(inbox, "-", "agent:p:claim")).lost == {}
+    found = effects(inbox, change(inbox, "-", "agent:*:claim"))
     assert found.lost == {"q": frozenset({ScopeAction.CLAIM})}
 
 

@@ -122,7 +122,7 @@ def test_concurrent_writers_keep_one_chain(database: TestDatabase) -> None:
 @pytest.mark.all_databases
 def test_chain_is_locked_last(database: TestDatabase, tenant: Tenant) -> None:
     """Entries are recorded mid-transaction, but locking late keeps other writers' waits short."""
-    mail, statements = tenant.agent(), []
+    inbox, statements = tenant.agent(), []
 
     def note(_c: Any, _u: Any, statement: str, *_rest: Any) -> None:
         statements.append(statement.upper())
@@ -140,7 +140,7 @@ def test_chain_is_locked_last(database: TestDatabase, tenant: Tenant) -> None:
     assert any("INTO RESTANTE_PROJECT" in text for text in statements[:first])
     touched = statements[first:]
     assert all("AUDIT_" in text or "TIMESTAMP" in text or "_NOW" in text for text in touched)
-    assert mail.id
+    assert inbox.id
     assert len(rows(database, tenant.id)) == 2
 
 

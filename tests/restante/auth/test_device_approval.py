@@ -49,7 +49,7 @@ def tenant(database: TestDatabase) -> Tenant:
 
 
 @pytest.fixture
-def who(database: TestDatabase, tenant: Tenant) -> Operator:
+def operator(database: TestDatabase, tenant: Tenant) -> Operator:
     return database.run(
         lambda s: invite_operator(s, tenant.id, email="ops@example.com", role=Role.TENANT_ADMIN)
     )
@@ -67,7 +67,7 @@ def waiting(database: TestDatabase, agent_id: bytes | None = None) -> DeviceAuth
 
 
 def test_decision_is_final_and_idempotent(
-    database: TestDatabase, tenant: Tenant, who: Operator
+    database: TestDatabase, tenant: Tenant, operator: Operator
 ) -> None:
     dock = agent(database, tenant, "dock")
     code = waiting(database, dock).user_code
@@ -75,7 +75,7 @@ def test_decision_is_final_and_idempotent(
         lambda s: invite_operator(s, tenant.id, email="b@example.com", role=Role.TENANT_ADMIN)
     )
     for verb in (approve, approve, deny):
-        found = database.run(lambda s, v=verb: v(s, who, user_code=code, audit=FROM))
+        found = database.run(lambda s, v=verb: v(s, operator, user_code=code, audit=FROM))
         assert found is not None
         assert (found.decided, found.agent_name) == (Decision.APPROVED, "dock")
         assert found.granted_scopes == "agent:p1:claim agent:p1:read"
@@ -87,11 +87,11 @@ def test_decision_is_final_and_idempotent(
 
 @pytest.mark.servers_only
 def test_only_one_of_two_concurrent_decisions_wins(
-    database: TestDatabase, tenant: Tenant, who: Operator
+    database: TestDatabase, tenant: Tenant, operator: Operator
 ) -> None:
     code = waiting(database, agent(database, tenant, "dock")).user_code
-    first = Player(database, lambda s: deny(s, who, user_code=code), holding=True)
-    second = Player(database, lambda s: approve(s, who, user_code=code))
+    first = Player(database, lambda s: deny(s, operator, user_code=code), holding=True)
+    second = Player(database, lambda s: approve(s, operator, user_code=code))
     second.wait_until_blocked()
     denied, late = first.commit(), second.answer()
     assert denied is not None
@@ -100,19 +100,21 @@ def test_only_one_of_two_concurrent_decisions_wins(
 
 
 def test_review_shows_requested_and_other_granted_scopes(
-    database: TestDatabase, tenant: Tenant, who: Operator
+    database: TestDatabase, tenant: Tenant, operator: Operator
 ) -> None:
     dock = agent(database, tenant, "dock")
     for logins in (0, 1):
         started = waiting(database, dock)
-        found = database.run(lambda s, c=started.user_code: find_device_request(s, c, operator=who))
+        found = database.run(
+            lambda s, c=started.user_code: find_device_request(s, c, operator=operator)
+        )
         assert found is not None
         seen = database.run(lambda s, f=found: review_device(s, tenant.id, f, principal_id=dock))
         assert (seen.agent_name, seen.blocked_reason, seen.logins) == ("dock", None, logins)
         assert (seen.last_login_seen_at is None) == (logins == 0)
         assert sorted(map(str, seen.granted_scopes)) == ["agent:p1:claim", "agent:p1:read"]
         assert list(map(str, seen.omitted_scopes)) == ["agent:p1:memory"]
-        database.run(lambda s, c=started.user_code: approve(s, who, user_code=c))
+        database.run(lambda s, c=started.user_code: approve(s, operator, user_code=c))
         logged_in = database.run(
             lambda s, d=started.device_code: poll_device_login(
                 s, d, client=encode_id(Prefix.AGENT, dock), audit=IN_PROCESS
@@ -148,25 +150,28 @@ def test_agent_picker_searches_own_tenant_by_name(database: TestDatabase, tenant
 
 
 def test_wrong_codes_are_also_rate_limited_by_address(
-    database: TestDatabase, tenant: Tenant, who: Operator
+    database: TestDatabase, tenant: Tenant, operator: Operator
 ) -> None:
     colleague = database.run(
         lambda s: invite_operator(s, tenant.id, email="b@example.com", role=Role.TENANT_ADMIN)
     )
     for _ in range(10):
         assert (
-            database.run(lambda s: find_device_request(s, "BCDFG", operator=who, audit=FROM))
+            database.run(lambda s: find_device_request(s, "BCDFG", operator=operator, audit=FROM))
             is None
         )
     with pytest.raises(RateLimited):
         database.run(lambda s: find_device_request(s, "BCDFG", operator=colleague, audit=FROM))
     assert database.run(lambda s: find_device_request(s, "BCDFG", operator=colleague)) is None
     database.clock_offset += timedelta(seconds=61)
-    assert database.run(lambda s: find_device_request(s, "BCDFG", operator=who, audit=FROM)) is None
+    assert (
+        database.run(lambda s: find_device_request(s, "BCDFG", operator=operator, audit=FROM))
+        is None
+    )
 
 
 def test_ending_other_sessions_takes_effect_immediately(
-    database: TestDatabase, tenant: Tenant, who: Operator
+    database: TestDatabase, tenant: Tenant, operator: Operator
 ) -> None:
     colleague = database.run(
         lambda s: invite_operator(s, tenant.id, email="b@example.com", role=Role.TENANT_ADMIN)
@@ -178,7 +183,7 @@ def test_ending_other_sessions_takes_effect_immediately(
         assert isinstance(token, str)
         return token
 
-    mine, lost, stolen, other = begin(who), begin(who), begin(who), begin(colleague)
+    mine, lost, stolen, other = begin(operator), begin(operator), begin(operator), begin(colleague)
     here = database.run(lambda s: resume_session(s, mine))
     assert here is not None
     for ended in (2, 0):
@@ -193,4 +198,4 @@ def test_ending_other_sessions_takes_effect_immediately(
     alive = [database.run(lambda s, t=t: resume_session(s, t)) for t in (mine, lost, stolen, other)]
     assert [found is not None for found in alive] == [True, False, False, True]
     entries = database.run(lambda s: list_entries(s, tenant.id, limit=50)).items
-    assert [e.reason for e in entries if e.action == "session.revoke"] == [who.email] * 2
+    assert [e.reason for e in entries if e.action == "session.revoke"] == [operator.email] * 2

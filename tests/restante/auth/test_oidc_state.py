@@ -31,7 +31,7 @@ from restante.crypto import Encryptor
 from restante.permissions.roles import Role
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import oidc_transaction, operator
-from testkit.factories import Tenant, make_tenant
+from testkit.factories import Tenant
 from testkit.serving import SECRET_KEY
 from tests.races.players import Player
 from tests.support.databases import TestDatabase
@@ -41,11 +41,6 @@ FROM = AuditContext(Actor(ActorKind.CLIENT), "192.0.2.7", "request-1")
 BROWSER = "a-visitors-cookie"
 SEALER = Encryptor([SECRET_KEY], "sign-ins through a provider")
 PERSON = OidcIdentity("https://id.example.com", "subject-1", EMAIL, email_verified=True)
-
-
-@pytest.fixture
-def tenant(database: TestDatabase) -> Tenant:
-    return make_tenant(database)
 
 
 def start_login(database: TestDatabase, session_id: bytes | None = None) -> LoginSecrets:

@@ -48,21 +48,18 @@ FROM = AuditContext(Actor(ActorKind.CLIENT), "192.0.2.7", "request-1")
 
 
 @pytest.fixture
-def tenant(database: TestDatabase) -> Tenant:
-    return make_tenant(database)
-
-
-@pytest.fixture
-def who(database: TestDatabase, tenant: Tenant) -> Operator:
+def operator(database: TestDatabase, tenant: Tenant) -> Operator:
     return database.run(lambda s: invite_operator(s, tenant.id, email=EMAIL, role=Role.OPERATOR))
 
 
-def link(database: TestDatabase, who: Operator, purpose: LinkPurpose = LinkPurpose.SIGN_IN) -> str:
-    return database.run(lambda s: create_link(s, who, purpose))
+def link(
+    database: TestDatabase, operator: Operator, purpose: LinkPurpose = LinkPurpose.SIGN_IN
+) -> str:
+    return database.run(lambda s: create_link(s, operator, purpose))
 
 
-def signed_in(database: TestDatabase, who: Operator) -> str:
-    secret = link(database, who)
+def signed_in(database: TestDatabase, operator: Operator) -> str:
+    secret = link(database, operator)
     token = database.run(lambda s: sign_in_by_link(s, secret, audit=FROM))
     assert isinstance(token, str)
     return token
@@ -102,9 +99,9 @@ def test_only_platform_operators_have_no_tenant(database: TestDatabase) -> None:
 
 
 def test_email_in_two_tenants_is_ambiguous(
-    database: TestDatabase, tenant: Tenant, who: Operator
+    database: TestDatabase, tenant: Tenant, operator: Operator
 ) -> None:
-    assert database.run(lambda s: find_operator(s, EMAIL)).id == who.id
+    assert database.run(lambda s: find_operator(s, EMAIL)).id == operator.id
     other = make_tenant(database, "other")
     there = database.run(lambda s: invite_operator(s, other.id, email=EMAIL, role=Role.OPERATOR))
     with pytest.raises(AmbiguousOperator):
@@ -114,9 +111,9 @@ def test_email_in_two_tenants_is_ambiguous(
         database.run(lambda s: find_operator(s, "nobody@example.com"))
 
 
-def test_secrets_are_stored_as_hashes(database: TestDatabase, who: Operator) -> None:
-    secret = link(database, who)
-    token = signed_in(database, who)
+def test_secrets_are_stored_as_hashes(database: TestDatabase, operator: Operator) -> None:
+    secret = link(database, operator)
+    token = signed_in(database, operator)
     hashes = database.run(
         lambda s: [
             *s.execute(select(sign_in_link.c.link_hash)).scalars(),
@@ -127,9 +124,9 @@ def test_secrets_are_stored_as_hashes(database: TestDatabase, who: Operator) -> 
 
 
 def test_link_is_single_use_and_inspection_does_not_consume_it(
-    database: TestDatabase, who: Operator
+    database: TestDatabase, operator: Operator
 ) -> None:
-    secret = link(database, who, LinkPurpose.INVITE)
+    secret = link(database, operator, LinkPurpose.INVITE)
     for _ in range(2):
         seen = database.run(lambda s: inspect_link(s, secret))
         assert isinstance(seen, Operator)
@@ -144,9 +141,9 @@ def test_link_is_single_use_and_inspection_does_not_consume_it(
     ("purpose", "minutes"), [(LinkPurpose.SIGN_IN, 15), (LinkPurpose.INVITE, 4320)]
 )
 def test_link_expires(
-    database: TestDatabase, who: Operator, purpose: LinkPurpose, minutes: int
+    database: TestDatabase, operator: Operator, purpose: LinkPurpose, minutes: int
 ) -> None:
-    first, second = link(database, who, purpose), link(database, who, purpose)
+    first, second = link(database, operator, purpose), link(database, operator, purpose)
     later(database, minutes=minutes, seconds=-5)
     assert isinstance(database.run(lambda s: consume_link(s, first)), Operator)
     later(database, seconds=10)
@@ -156,8 +153,8 @@ def test_link_expires(
 
 
 @pytest.mark.servers_only
-def test_concurrent_link_use_succeeds_once(database: TestDatabase, who: Operator) -> None:
-    secret = link(database, who)
+def test_concurrent_link_use_succeeds_once(database: TestDatabase, operator: Operator) -> None:
+    secret = link(database, operator)
     first = Player(database, lambda s: consume_link(s, secret), holding=True)
     second = Player(database, lambda s: consume_link(s, secret))
     second.wait_until_blocked()
@@ -167,8 +164,8 @@ def test_concurrent_link_use_succeeds_once(database: TestDatabase, who: Operator
     assert late.reason is LinkRejectionReason.SPENT
 
 
-def test_session_expires_after_30_idle_minutes(database: TestDatabase, who: Operator) -> None:
-    token = signed_in(database, who)
+def test_session_expires_after_30_idle_minutes(database: TestDatabase, operator: Operator) -> None:
+    token = signed_in(database, operator)
     for _ in range(3):
         later(database, minutes=29)
         assert is_live(database, token)
@@ -176,8 +173,10 @@ def test_session_expires_after_30_idle_minutes(database: TestDatabase, who: Oper
     assert not is_live(database, token)
 
 
-def test_session_expires_after_12_hours_despite_use(database: TestDatabase, who: Operator) -> None:
-    token = signed_in(database, who)
+def test_session_expires_after_12_hours_despite_use(
+    database: TestDatabase, operator: Operator
+) -> None:
+    token = signed_in(database, operator)
     for _ in range(35):
         later(database, minutes=20)
         assert is_live(database, token)
@@ -185,8 +184,8 @@ def test_session_expires_after_12_hours_despite_use(database: TestDatabase, who:
     assert not is_live(database, token)
 
 
-def test_last_seen_is_written_once_a_minute(database: TestDatabase, who: Operator) -> None:
-    token = signed_in(database, who)
+def test_last_seen_is_written_once_a_minute(database: TestDatabase, operator: Operator) -> None:
+    token = signed_in(database, operator)
 
     def seen() -> object:
         return database.run(lambda s: s.execute(select(operator_session.c.seen_at)).scalar_one())
@@ -201,32 +200,32 @@ def test_last_seen_is_written_once_a_minute(database: TestDatabase, who: Operato
 
 
 def test_signing_out_and_revoking_end_a_session_at_once(
-    database: TestDatabase, tenant: Tenant, who: Operator
+    database: TestDatabase, tenant: Tenant, operator: Operator
 ) -> None:
-    one, two, three = (signed_in(database, who) for _ in range(3))
+    one, two, three = (signed_in(database, operator) for _ in range(3))
     database.run(lambda s: end_session(s, one, audit=FROM))
     database.run(lambda s: end_session(s, one, audit=FROM))
     assert [is_live(database, t) for t in (one, two, three)] == [False, True, True]
-    newest = database.run(lambda s: list_sessions(s, who.id))[0]
+    newest = database.run(lambda s: list_sessions(s, operator.id))[0]
     stranger = database.run(
         lambda s: invite_operator(s, tenant.id, email="b@b.de", role=Role.OPERATOR)
     )
     for named in (newest.public_id, "ses_nonsense", "opr_" + "0" * 32):
         with pytest.raises(NotFound):
             database.run(lambda s, n=named: revoke_session(s, stranger, n))
-    database.run(lambda s: revoke_session(s, who, newest.public_id))
+    database.run(lambda s: revoke_session(s, operator, newest.public_id))
     assert [is_live(database, t) for t in (one, two, three)] == [False, True, False]
 
 
 def test_disabled_operator_is_signed_out_immediately(
-    database: TestDatabase, tenant: Tenant, who: Operator
+    database: TestDatabase, tenant: Tenant, operator: Operator
 ) -> None:
-    token, secret = signed_in(database, who), link(database, who)
+    token, secret = signed_in(database, operator), link(database, operator)
     other = make_tenant(database, "other")
     with pytest.raises(NotFound):
-        database.run(lambda s: disable_operator(s, other.id, who.id))
+        database.run(lambda s: disable_operator(s, other.id, operator.id))
     assert is_live(database, token)
-    database.run(lambda s: disable_operator(s, tenant.id, who.id))
+    database.run(lambda s: disable_operator(s, tenant.id, operator.id))
     assert not is_live(database, token)
     assert isinstance(database.run(lambda s: consume_link(s, secret)), LinkRejected)
     disabled = database.run(lambda s: find_operator(s, EMAIL))
@@ -237,21 +236,21 @@ def test_disabled_operator_is_signed_out_immediately(
 
 
 def test_address_is_rate_limited_after_20_wrong_links(
-    database: TestDatabase, who: Operator
+    database: TestDatabase, operator: Operator
 ) -> None:
     for number in range(20):
         guess = database.run(lambda s, n=number: sign_in_by_link(s, f"rstl_{n}", audit=FROM))
         assert guess == LinkRejected(LinkRejectionReason.UNKNOWN)
     with pytest.raises(RateLimited):
         database.run(lambda s: sign_in_by_link(s, "rstl_guess", audit=FROM))
-    signed_in(database, who)
+    signed_in(database, operator)
 
 
 def test_sign_in_is_audited_without_secrets(
-    database: TestDatabase, tenant: Tenant, who: Operator
+    database: TestDatabase, tenant: Tenant, operator: Operator
 ) -> None:
-    token = signed_in(database, who)
-    secret = link(database, who)
+    token = signed_in(database, operator)
+    secret = link(database, operator)
     database.run(lambda s: consume_link(s, secret))
     database.run(lambda s: sign_in_by_link(s, secret, audit=FROM))
     database.run(lambda s: end_session(s, token, audit=FROM))

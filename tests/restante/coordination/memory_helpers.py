@@ -28,12 +28,12 @@ from restante.coordination.state import AgentStatePage, read_state
 from restante.coordination.turn import Turn, TurnResult, take_turn
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
-from testkit.factories import Mailbox, Tenant
+from testkit.factories import AgentInbox, Tenant
 
 ALL = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.MEMORY)
 
 
-def make_memory_agent(tenant: Tenant, *slugs: str) -> Mailbox:
+def make_memory_agent(tenant: Tenant, *slugs: str) -> AgentInbox:
     """Create an agent with memory access in the given projects (default: all)."""
     return tenant.agent(*slugs, verbs=ALL)
 
@@ -52,22 +52,22 @@ def version(number: int) -> Precondition:
     return Precondition(frozenset({number}))
 
 
-def put(mail: Mailbox, key: str, value: Any = 1, **options: Any) -> StoredEntry:
+def put(inbox: AgentInbox, key: str, value: Any = 1, **options: Any) -> StoredEntry:
     """Store a Python value, or JSON text given as bytes."""
     text = value if isinstance(value, bytes) else orjson.dumps(value)
-    return write(mail, key, Put(text), **options)
+    return write(inbox, key, Put(text), **options)
 
 
-def delete(mail: Mailbox, key: str, **options: Any) -> StoredEntry:
-    return write(mail, key, Delete(), **options)
+def delete(inbox: AgentInbox, key: str, **options: Any) -> StoredEntry:
+    return write(inbox, key, Delete(), **options)
 
 
-def merge(mail: Mailbox, key: str, patch: Any, **options: Any) -> StoredEntry:
-    return write(mail, key, Merge(orjson.dumps(patch)), **options)
+def merge(inbox: AgentInbox, key: str, patch: Any, **options: Any) -> StoredEntry:
+    return write(inbox, key, Merge(orjson.dumps(patch)), **options)
 
 
 def write(
-    mail: Mailbox,
+    inbox: AgentInbox,
     key: str,
     change: Put | Merge | Delete,
     *,
@@ -76,39 +76,41 @@ def write(
     expect: Precondition | None = None,
     notify: bool = False,
 ) -> StoredEntry:
-    writer = by or mail.agent
+    writer = by or inbox.agent
     key_write = KeyWrite(
-        project=require_writable_project(writer, mail.id, project),
+        project=require_writable_project(writer, inbox.id, project),
         key=key,
         change=change,
         expect=expect,
     )
-    return mail.run(lambda s: write_one(s, writer, mail.id, key_write, notify=notify))
+    return inbox.run(lambda s: write_one(s, writer, inbox.id, key_write, notify=notify))
 
 
-def get(mail: Mailbox, key: str, project: str = "p") -> StoredEntry:
-    return mail.run(lambda s: read_entry(s, mail.agent, project, key))
+def get(inbox: AgentInbox, key: str, project: str = "p") -> StoredEntry:
+    return inbox.run(lambda s: read_entry(s, inbox.agent, project, key))
 
 
 def since(
-    mail: Mailbox, revision: int | None = None, *slugs: str, limit: int = 1000
+    inbox: AgentInbox, revision: int | None = None, *slugs: str, limit: int = 1000
 ) -> MemoryChanges:
-    projects = [p for p in mail.agent.require_any(ScopeAction.READ) if not slugs or p.slug in slugs]
-    return mail.run(
-        lambda s: read_changes(s, mail.agent, projects, after_revision=revision, limit=limit)
+    projects = [
+        p for p in inbox.agent.require_any(ScopeAction.READ) if not slugs or p.slug in slugs
+    ]
+    return inbox.run(
+        lambda s: read_changes(s, inbox.agent, projects, after_revision=revision, limit=limit)
     )
 
 
-def state(mail: Mailbox, token: str | None = None, *, limit: int = 1000) -> AgentStatePage:
-    return mail.run(lambda s: read_state(s, mail.agent, limit=limit, token=token))
+def state(inbox: AgentInbox, token: str | None = None, *, limit: int = 1000) -> AgentStatePage:
+    return inbox.run(lambda s: read_state(s, inbox.agent, limit=limit, token=token))
 
 
-def prune_tombstones(mail: Mailbox) -> int:
+def prune_tombstones(inbox: AgentInbox) -> int:
     """Prune the old tombstones of all agents and return how many were deleted."""
     deleted = 0
-    for agent_id in mail.run(lambda s: agents_with_old_tombstones(s, limit=100)):
-        mail.run(lambda s, a=agent_id: advance_oldest_revision(s, a))
-        deleted += mail.run(lambda s, a=agent_id: delete_tombstones(s, a))
+    for agent_id in inbox.run(lambda s: agents_with_old_tombstones(s, limit=100)):
+        inbox.run(lambda s, a=agent_id: advance_oldest_revision(s, a))
+        deleted += inbox.run(lambda s, a=agent_id: delete_tombstones(s, a))
     return deleted
 
 
@@ -116,10 +118,10 @@ def entry_tuples(entries: list[StoredEntry]) -> list[tuple[str, bytes | None, in
     return [(entry.key, entry.value, entry.version) for entry in entries]
 
 
-def run_turn(mail: Mailbox, **parts: Any) -> TurnResult:
-    return mail.run(lambda session: take_turn(session, mail.agent, Turn(**parts)))
+def run_turn(inbox: AgentInbox, **parts: Any) -> TurnResult:
+    return inbox.run(lambda session: take_turn(session, inbox.agent, Turn(**parts)))
 
 
-def key_write(mail: Mailbox, key: str, value: Any = 1, **values: Any) -> KeyWrite:
+def key_write(inbox: AgentInbox, key: str, value: Any = 1, **values: Any) -> KeyWrite:
     change = Delete(must_exist=False) if value is None else Put(orjson.dumps(value))
-    return KeyWrite(project=mail.tenant.projects["p"], key=key, change=change, **values)
+    return KeyWrite(project=inbox.tenant.projects["p"], key=key, change=change, **values)

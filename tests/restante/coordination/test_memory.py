@@ -26,7 +26,7 @@ from restante.errors import (
 )
 from restante.inbox.publishing import supersede
 from restante.storage.tables.coordination import agent_memory, memory_entry
-from testkit.factories import Mailbox, Tenant, make_tenant, pass_time, set_rules
+from testkit.factories import AgentInbox, Tenant, make_tenant, pass_time, set_rules
 from tests.restante.coordination.memory_helpers import (
     delete,
     get,
@@ -46,13 +46,13 @@ PRESENT = Precondition(present=True)
 
 
 @pytest.fixture
-def mail(tenant: Tenant) -> Mailbox:
+def inbox(tenant: Tenant) -> AgentInbox:
     return make_memory_agent(tenant)
 
 
-def rows(mail: Mailbox) -> int:
+def rows(inbox: AgentInbox) -> int:
     counted = select(func.count()).select_from(memory_entry)
-    return mail.run(lambda session: session.execute(counted).scalar_one())
+    return inbox.run(lambda session: session.execute(counted).scalar_one())
 
 
 @pytest.mark.parametrize(
@@ -66,9 +66,9 @@ def rows(mail: Mailbox) -> int:
         b"true",
     ],
 )
-def test_value_is_stored_byte_for_byte(mail: Mailbox, value: bytes) -> None:
-    written = put(mail, "k", value)
-    read = get(mail, "k")
+def test_value_is_stored_byte_for_byte(inbox: AgentInbox, value: bytes) -> None:
+    written = put(inbox, "k", value)
+    read = get(inbox, "k")
     assert (written.value, read.value, read.version) == (value, value, written.version)
     assert orjson.loads(orjson.dumps(read.to_dict())) == {
         "project": "p",
@@ -81,32 +81,38 @@ def test_value_is_stored_byte_for_byte(mail: Mailbox, value: bytes) -> None:
     }
 
 
-def test_versions_never_repeat(mail: Mailbox) -> None:
+def test_versions_never_repeat(inbox: AgentInbox) -> None:
     """Versions stay unique across deletes, pruning, keys and projects."""
-    set_rules(mail.database, retention_seconds=60)
-    given = [put(mail, "k"), put(mail, "k", 2), delete(mail, "k"), put(mail, "k"), put(mail, "l")]
-    given += [put(mail, "k", project="q"), delete(mail, "k")]
-    pass_time(mail.database, 61)
-    assert prune_tombstones(mail) == 1
-    given.append(put(mail, "k"))
+    set_rules(inbox.database, retention_seconds=60)
+    given = [
+        put(inbox, "k"),
+        put(inbox, "k", 2),
+        delete(inbox, "k"),
+        put(inbox, "k"),
+        put(inbox, "l"),
+    ]
+    given += [put(inbox, "k", project="q"), delete(inbox, "k")]
+    pass_time(inbox.database, 61)
+    assert prune_tombstones(inbox) == 1
+    given.append(put(inbox, "k"))
     assert [entry.version for entry in given] == list(range(1, 9))
 
 
-def test_keys_are_compared_exactly(mail: Mailbox) -> None:
+def test_keys_are_compared_exactly(inbox: AgentInbox) -> None:
     keys = ["k", "k ", "K", "é", "e\u0301", " k", "a/b", "k" * 200, "日本", "🗝"]
     for key in keys:
-        put(mail, key, key)
-    assert [get(mail, key).value for key in keys] == [orjson.dumps(key) for key in keys]
-    assert [entry.key for entry in since(mail).entries] == keys
+        put(inbox, key, key)
+    assert [get(inbox, key).value for key in keys] == [orjson.dumps(key) for key in keys]
+    assert [entry.key for entry in since(inbox).entries] == keys
 
 
-def test_projects_have_separate_memory(mail: Mailbox) -> None:
-    put(mail, "k", "in p")
-    put(mail, "k", "in q", project="q")
-    delete(mail, "k")
-    assert get(mail, "k", "q").value == b'"in q"'
+def test_projects_have_separate_memory(inbox: AgentInbox) -> None:
+    put(inbox, "k", "in p")
+    put(inbox, "k", "in q", project="q")
+    delete(inbox, "k")
+    assert get(inbox, "k", "q").value == b'"in q"'
     with pytest.raises(NotFound):
-        get(mail, "k")
+        get(inbox, "k")
 
 
 @pytest.mark.parametrize(
@@ -124,90 +130,92 @@ def test_projects_have_separate_memory(mail: Mailbox) -> None:
         (1, {"a": {"bb": {"ccc": None}}}, {"a": {"bb": {}}}),
     ],
 )
-def test_merge_follows_rfc_7396(mail: Mailbox, target: Any, patch: Any, result: Any) -> None:
-    put(mail, "k", target)
-    assert orjson.loads(merge(mail, "k", patch).value or b"") == result
+def test_merge_follows_rfc_7396(inbox: AgentInbox, target: Any, patch: Any, result: Any) -> None:
+    put(inbox, "k", target)
+    assert orjson.loads(merge(inbox, "k", patch).value or b"") == result
 
 
-def test_merge_creates_a_missing_key(mail: Mailbox) -> None:
-    assert merge(mail, "k", {"a": 1, "b": None}).value == b'{"a":1}'
-    delete(mail, "k")
-    assert merge(mail, "k", {"c": 1}).value == b'{"c":1}'
+def test_merge_creates_a_missing_key(inbox: AgentInbox) -> None:
+    assert merge(inbox, "k", {"a": 1, "b": None}).value == b'{"a":1}'
+    delete(inbox, "k")
+    assert merge(inbox, "k", {"c": 1}).value == b'{"c":1}'
 
 
-def test_merge_preserves_number_formatting(mail: Mailbox) -> None:
-    put(mail, "k", b'{"n":123456789012345678901234567890,"f":1.10,"t":{"x":1e400}}')
-    patched = write(mail, "k", Merge(b'{"t":{"y":0.10}}'))
+def test_merge_preserves_number_formatting(inbox: AgentInbox) -> None:
+    put(inbox, "k", b'{"n":123456789012345678901234567890,"f":1.10,"t":{"x":1e400}}')
+    patched = write(inbox, "k", Merge(b'{"t":{"y":0.10}}'))
     assert patched.value == (
         b'{"n":123456789012345678901234567890,"f":1.10,"t":{"x":1e400,"y":0.10}}'
     )
 
 
-def test_failed_precondition_raises_version_conflict(mail: Mailbox) -> None:
-    put(mail, "k", expect=ABSENT)
-    put(mail, "k", 2, expect=version(1))
-    put(mail, "k", 3, expect=PRESENT)
-    put(mail, "k", 4, expect=Precondition(frozenset({1, 3})))
+def test_failed_precondition_raises_version_conflict(inbox: AgentInbox) -> None:
+    put(inbox, "k", expect=ABSENT)
+    put(inbox, "k", 2, expect=version(1))
+    put(inbox, "k", 3, expect=PRESENT)
+    put(inbox, "k", 4, expect=Precondition(frozenset({1, 3})))
     for wrong in (version(3), version(5), ABSENT):
         for attempted in (put, delete, lambda m, k, **t: merge(m, k, {}, **t)):
             with pytest.raises(VersionConflict) as refused:
-                attempted(mail, "k", expect=wrong)
+                attempted(inbox, "k", expect=wrong)
             assert refused.value.members == {"current_version": 4}
-    delete(mail, "k", expect=version(4))
+    delete(inbox, "k", expect=version(4))
     for wrong in (version(4), version(5), PRESENT):
         with pytest.raises(VersionConflict) as refused:
-            put(mail, "k", expect=wrong)
+            put(inbox, "k", expect=wrong)
         assert refused.value.members == {"current_version": None}
-    assert put(mail, "k", expect=ABSENT).version == 6
+    assert put(inbox, "k", expect=ABSENT).version == 6
 
 
-def test_rejected_write_changes_nothing(mail: Mailbox) -> None:
-    put(mail, "k")
-    head, before = mail.inbox_row().head, since(mail)
+def test_rejected_write_changes_nothing(inbox: AgentInbox) -> None:
+    put(inbox, "k")
+    head, before = inbox.inbox_row().head, since(inbox)
     for refused in (
-        lambda: put(mail, "k", 2, expect=version(9), notify=True),
-        lambda: put(mail, "k", b'"' + b"x" * MAX_VALUE_BYTES + b'"', notify=True),
-        lambda: delete(mail, "absent", notify=True),
+        lambda: put(inbox, "k", 2, expect=version(9), notify=True),
+        lambda: put(inbox, "k", b'"' + b"x" * MAX_VALUE_BYTES + b'"', notify=True),
+        lambda: delete(inbox, "absent", notify=True),
     ):
         with pytest.raises((VersionConflict, PayloadTooLarge, NotFound)):
             refused()
-    assert since(mail) == before
-    assert mail.inbox_row().head == head
+    assert since(inbox) == before
+    assert inbox.inbox_row().head == head
 
 
-def test_size_limit_applies_to_merged_values(mail: Mailbox) -> None:
+def test_size_limit_applies_to_merged_values(inbox: AgentInbox) -> None:
     largest = b'"' + b"x" * (MAX_VALUE_BYTES - 2) + b'"'
-    assert put(mail, "k", largest).value == largest
-    put(mail, "l", {"a": "x" * (MAX_VALUE_BYTES - 10)})
+    assert put(inbox, "k", largest).value == largest
+    put(inbox, "l", {"a": "x" * (MAX_VALUE_BYTES - 10)})
     with pytest.raises(PayloadTooLarge):
-        merge(mail, "l", {"b": "y" * 20})
+        merge(inbox, "l", {"b": "y" * 20})
 
 
-def test_key_count_is_limited_per_project(mail: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_key_count_is_limited_per_project(
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(memory, "MAX_KEYS", 3)
     for key in ("a", "b", "c"):
-        put(mail, key)
+        put(inbox, key)
     with pytest.raises(TooManyMemoryKeys):
-        put(mail, "d")
-    put(mail, "a", 2)  # An update adds no key.
-    put(mail, "d", project="q")  # another project
-    delete(mail, "b")
-    put(mail, "d")
+        put(inbox, "d")
+    put(inbox, "a", 2)  # An update adds no key.
+    put(inbox, "d", project="q")  # another project
+    delete(inbox, "b")
+    put(inbox, "d")
     with pytest.raises(TooManyMemoryKeys):
-        put(mail, "b")
+        put(inbox, "b")
 
 
-def test_write_by_another_principal_notifies_the_agent(mail: Mailbox, tenant: Tenant) -> None:
-    put(mail, "own")
-    assert mail.page().events == []
+def test_write_by_another_principal_notifies_the_agent(inbox: AgentInbox, tenant: Tenant) -> None:
+    put(inbox, "own")
+    assert inbox.page().events == []
     other, service = writer_in(tenant, "p"), make_memory_service(tenant)
     entries = [
-        put(mail, "k", {"secret": 1}, by=other),
-        merge(mail, "k", {"a": 1}, by=service),
-        delete(mail, "k", by=service),
-        put(mail, "own", notify=True),
+        put(inbox, "k", {"secret": 1}, by=other),
+        merge(inbox, "k", {"a": 1}, by=service),
+        delete(inbox, "k", by=service),
+        put(inbox, "own", notify=True),
     ]
-    events = [orjson.loads(text) for text in mail.page().events]
+    events = [orjson.loads(text) for text in inbox.page().events]
     assert [(e["type"], e["payload"]["version"]) for e in events] == [
         ("memory_update", entry.version) for entry in entries
     ]
@@ -217,13 +225,13 @@ def test_write_by_another_principal_notifies_the_agent(mail: Mailbox, tenant: Te
         "key": "k",
         "version": 2,
     }
-    writers = [other.public_id, service.public_id, service.public_id, mail.agent.public_id]
+    writers = [other.public_id, service.public_id, service.public_id, inbox.agent.public_id]
     assert [e["producer"]["id"] for e in events] == writers
     assert [e["project"] for e in events] == ["p"] * 4
 
 
 def test_write_and_notification_are_atomic(
-    mail: Mailbox, tenant: Tenant, monkeypatch: pytest.MonkeyPatch
+    inbox: AgentInbox, tenant: Tenant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: Any) -> None:
         raise ZeroDivisionError
@@ -232,57 +240,57 @@ def test_write_and_notification_are_atomic(
         supersede, "cancel_within_transaction", fail
     )  # the last step of writing an event
     with pytest.raises(ZeroDivisionError):
-        put(mail, "k", by=make_memory_service(tenant))
-    assert (rows(mail), mail.inbox_row().head) == (0, 0)
-    assert since(mail).revision == 0
+        put(inbox, "k", by=make_memory_service(tenant))
+    assert (rows(inbox), inbox.inbox_row().head) == (0, 0)
+    assert since(inbox).revision == 0
 
 
-def test_full_inbox_rejects_writes_that_notify(mail: Mailbox, tenant: Tenant) -> None:
-    mail.publish()
-    mail.set_limits(max_pending=1)
+def test_full_inbox_rejects_writes_that_notify(inbox: AgentInbox, tenant: Tenant) -> None:
+    inbox.publish()
+    inbox.set_limits(max_pending=1)
     with pytest.raises(Exception, match="inbox is full"):
-        put(mail, "k", by=make_memory_service(tenant))
-    assert put(mail, "k").version == 1
+        put(inbox, "k", by=make_memory_service(tenant))
+    assert put(inbox, "k").version == 1
 
 
-def test_write_requires_a_memory_scope(mail: Mailbox, tenant: Tenant) -> None:
+def test_write_requires_a_memory_scope(inbox: AgentInbox, tenant: Tenant) -> None:
     only_q = writer_in(tenant, "q")
     for slug in ("p", "no-such"):
         with pytest.raises(InsufficientScope):
-            require_writable_project(only_q, mail.id, slug)
+            require_writable_project(only_q, inbox.id, slug)
         with pytest.raises(InsufficientScope):
-            require_writable_project(tenant.service, mail.id, slug)
+            require_writable_project(tenant.service, inbox.id, slug)
     with pytest.raises(NotFound):
-        require_writable_project(make_memory_service(tenant), mail.id, "no-such")
-    assert require_writable_project(make_memory_service(tenant), mail.id, "q").slug == "q"
+        require_writable_project(make_memory_service(tenant), inbox.id, "no-such")
+    assert require_writable_project(make_memory_service(tenant), inbox.id, "q").slug == "q"
 
 
-def test_write_to_an_inaccessible_agent_raises_not_found(mail: Mailbox, tenant: Tenant) -> None:
-    put(mail, "k")
-    foreign = make_memory_agent(make_tenant(mail.database))
+def test_write_to_an_inaccessible_agent_raises_not_found(inbox: AgentInbox, tenant: Tenant) -> None:
+    put(inbox, "k")
+    foreign = make_memory_agent(make_tenant(inbox.database))
     put(foreign, "k")
     without = make_memory_agent(tenant, "q")
     removed = make_memory_agent(tenant)
     removed.set_limits(status="removed")
-    unknown = replace(mail, agent=replace(mail.agent, id=b"\0" * 16))
+    unknown = replace(inbox, agent=replace(inbox.agent, id=b"\0" * 16))
     for other in (foreign, without, removed, unknown):
         for writer in (make_memory_service(tenant), writer_in(tenant, "p")):
             with pytest.raises(NotFound):
                 put(other, "k", by=writer, expect=version(9))
     assert get(foreign, "k").version == 1
     query = select(func.count()).select_from(agent_memory)
-    assert mail.run(lambda s: s.execute(query).scalar_one()) == 2
+    assert inbox.run(lambda s: s.execute(query).scalar_one()) == 2
 
 
-def test_read_requires_scope_for_the_project(mail: Mailbox) -> None:
-    put(mail, "k")
+def test_read_requires_scope_for_the_project(inbox: AgentInbox) -> None:
+    put(inbox, "k")
     for slug in ("p", "no-such"):
         with pytest.raises(InsufficientScope):
-            get(mail.only("q"), "k", slug)
+            get(inbox.only("q"), "k", slug)
 
 
-def test_entry_records_its_writer(mail: Mailbox, tenant: Tenant) -> None:
+def test_entry_records_its_writer(inbox: AgentInbox, tenant: Tenant) -> None:
     service = make_memory_service(tenant)
-    write(mail, "k", Put(b"1"), by=service)
-    row = mail.run(lambda s: s.execute(select(memory_entry)).one())
+    write(inbox, "k", Put(b"1"), by=service)
+    row = inbox.run(lambda s: s.execute(select(memory_entry)).one())
     assert (row.writer, row.entry_key, row.value_bytes) == (service.public_id, "k", 1)

@@ -18,14 +18,14 @@ from restante.errors import InboxFull, QuotaExceeded, TurnConflict
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.lifecycle import State
 from restante.reporting.stats.usage import UsageMeter
-from testkit.factories import Mailbox, Tenant
+from testkit.factories import AgentInbox, Tenant
 from tests.restante.coordination.memory_helpers import key_write, make_memory_agent, run_turn
 
 both_quotas = pytest.mark.parametrize("quota", [Quota.PENDING_EVENTS, Quota.STORED_BYTES])
 
 
 @pytest.fixture
-def inbox(tenant: Tenant) -> Mailbox:
+def inbox(tenant: Tenant) -> AgentInbox:
     """An agent with three pending events of 100 bytes each."""
     inbox = make_memory_agent(tenant)
     inbox.publish_many(inbox.publication(payload=payload_of(100)) for _ in range(3))
@@ -36,23 +36,23 @@ def payload_of(size: int) -> bytes:
     return b'{"a":"' + b"x" * (size - 8) + b'"}'
 
 
-def measure(inbox: Mailbox, quota: Quota) -> int:
+def measure(inbox: AgentInbox, quota: Quota) -> int:
     UsageMeter(inbox.database).measure()
     return inbox.run(lambda session: load_report(session, inbox.tenant.id)).usage[quota]
 
 
-def leave_room(inbox: Mailbox, quota: Quota, room: int) -> None:
+def leave_room(inbox: AgentInbox, quota: Quota, room: int) -> None:
     limits = {quota: measure(inbox, quota) + room}
     inbox.run(lambda session: set_limits(session, inbox.tenant.id, limits, IN_PROCESS))
 
 
-def claim_for_ack(inbox: Mailbox) -> Ack:
+def claim_for_ack(inbox: AgentInbox) -> Ack:
     (event,) = inbox.take(limit=1)
     return Ack(event.id, event.generation)
 
 
 @both_quotas
-def test_turn_over_a_quota_may_add_only_what_its_acks_free(inbox: Mailbox, quota: Quota) -> None:
+def test_turn_over_a_quota_may_add_only_what_its_acks_free(inbox: AgentInbox, quota: Quota) -> None:
     leave_room(inbox, quota, -2)
     before = measure(inbox, quota)
     ack, reply = claim_for_ack(inbox), inbox.publication(payload=payload_of(100))
@@ -64,7 +64,7 @@ def test_turn_over_a_quota_may_add_only_what_its_acks_free(inbox: Mailbox, quota
 
 
 @both_quotas
-def test_releases_and_rejects_free_nothing(inbox: Mailbox, quota: Quota) -> None:
+def test_releases_and_rejects_free_nothing(inbox: AgentInbox, quota: Quota) -> None:
     leave_room(inbox, quota, 0)
     first, second = inbox.take(limit=2)
     with pytest.raises(QuotaExceeded):
@@ -76,7 +76,7 @@ def test_releases_and_rejects_free_nothing(inbox: Mailbox, quota: Quota) -> None
         )
 
 
-def test_repeated_ack_is_a_conflict_and_frees_nothing(inbox: Mailbox) -> None:
+def test_repeated_ack_is_a_conflict_and_frees_nothing(inbox: AgentInbox) -> None:
     leave_room(inbox, Quota.STORED_BYTES, -2)
     ack = claim_for_ack(inbox)._replace(result=payload_of(500))
     run_turn(inbox, ack=[ack])
@@ -85,7 +85,7 @@ def test_repeated_ack_is_a_conflict_and_frees_nothing(inbox: Mailbox) -> None:
 
 
 @pytest.mark.parametrize("room", [0, 200])
-def test_memory_and_events_of_a_turn_share_the_room(inbox: Mailbox, room: int) -> None:
+def test_memory_and_events_of_a_turn_share_the_room(inbox: AgentInbox, room: int) -> None:
     leave_room(inbox, Quota.STORED_BYTES, room)
     half = (100 + room) // 2
     parts = {"ack": [claim_for_ack(inbox)], "memory": [key_write(inbox, "key", "x" * (half - 2))]}
@@ -94,7 +94,7 @@ def test_memory_and_events_of_a_turn_share_the_room(inbox: Mailbox, room: int) -
     run_turn(inbox, **parts, publish=[inbox.publication(payload=payload_of(half))])
 
 
-def test_smaller_memory_makes_room_for_events(inbox: Mailbox) -> None:
+def test_smaller_memory_makes_room_for_events(inbox: AgentInbox) -> None:
     run_turn(inbox, memory=[key_write(inbox, key, "x" * 200) for key in "ab"])
     leave_room(inbox, Quota.STORED_BYTES, -2)
     run_turn(inbox, memory=[key_write(inbox, "a", None)], publish=[inbox.publication()])
@@ -102,7 +102,7 @@ def test_smaller_memory_makes_room_for_events(inbox: Mailbox) -> None:
     inbox.run(lambda session: write_one(session, inbox.agent, inbox.id, smaller, notify=True))
 
 
-def test_ack_frees_no_bytes_if_the_project_keeps_payloads(inbox: Mailbox) -> None:
+def test_ack_frees_no_bytes_if_the_project_keeps_payloads(inbox: AgentInbox) -> None:
     leave_room(inbox, Quota.STORED_BYTES, 0)
     keeping = replace(inbox.tenant.projects["p"], keep_payload_seconds=60)
     agent = replace(inbox.agent, projects={"p": keeping})
@@ -112,7 +112,7 @@ def test_ack_frees_no_bytes_if_the_project_keeps_payloads(inbox: Mailbox) -> Non
 
 
 @pytest.mark.parametrize("delay", [0, 60])
-def test_superseding_a_waiting_event_adds_no_pending_event(inbox: Mailbox, delay: int) -> None:
+def test_superseding_a_waiting_event_adds_no_pending_event(inbox: AgentInbox, delay: int) -> None:
     inbox.publish(supersedes_key="price", delay_seconds=delay)
     leave_room(inbox, Quota.PENDING_EVENTS, 0)
     inbox.publish_many(inbox.publication(supersedes_key="price") for _ in range(2))
@@ -124,7 +124,7 @@ def test_superseding_a_waiting_event_adds_no_pending_event(inbox: Mailbox, delay
         inbox.publish(supersedes_key="price")
 
 
-def test_max_pending_gives_room_for_the_claim_and_not_again_for_the_ack(inbox: Mailbox) -> None:
+def test_max_pending_gives_room_for_the_claim_and_not_again_for_the_ack(inbox: AgentInbox) -> None:
     inbox.set_limits(max_pending=3)
     ack = claim_for_ack(inbox)
     with pytest.raises(InboxFull):
@@ -132,7 +132,7 @@ def test_max_pending_gives_room_for_the_claim_and_not_again_for_the_ack(inbox: M
     run_turn(inbox, ack=[ack], publish=[inbox.publication()])
 
 
-def test_room_post_needs_room_for_itself_and_its_events(inbox: Mailbox, tenant: Tenant) -> None:
+def test_room_post_needs_room_for_itself_and_its_events(inbox: AgentInbox, tenant: Tenant) -> None:
     members = [inbox.id, tenant.agent().id]
     room = inbox.run(lambda s: create_room(s, inbox.agent, project="p", name="r", members=members))
     post = partial(add_post, author=inbox.agent, room_id=room, content=b"1234", max_bytes=999)

@@ -24,7 +24,7 @@ from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.lifecycle import State
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import new_id
-from testkit.factories import Event, Mailbox, Tenant, make_tenant, pass_time
+from testkit.factories import AgentInbox, Event, Tenant, make_tenant, pass_time
 from tests.restante.coordination.memory_helpers import (
     get,
     key_write,
@@ -38,27 +38,27 @@ from tests.restante.snapshot import snapshot
 
 
 @pytest.fixture
-def mail(tenant: Tenant) -> Mailbox:
+def inbox(tenant: Tenant) -> AgentInbox:
     return make_memory_agent(tenant)
 
 
-def publish_and_claim(mail: Mailbox, events: int = 1, **fields: Any) -> list[Event]:
+def publish_and_claim(inbox: AgentInbox, events: int = 1, **fields: Any) -> list[Event]:
     for _ in range(events):
-        mail.publish(**fields)
-    return mail.take(limit=events)
+        inbox.publish(**fields)
+    return inbox.take(limit=events)
 
 
-def test_turn_settles_writes_memory_and_publishes(mail: Mailbox, tenant: Tenant) -> None:
+def test_turn_settles_writes_memory_and_publishes(inbox: AgentInbox, tenant: Tenant) -> None:
     other = tenant.agent()
-    one, two, three = publish_and_claim(mail, 3)
-    put(mail, "old")
+    one, two, three = publish_and_claim(inbox, 3)
+    put(inbox, "old")
     done = run_turn(
-        mail,
+        inbox,
         ack=[Ack(one.id, one.generation, b'{"n":1}')],
         release=[Release(two.id, two.generation, 30.0, Failure("down", "no"))],
         reject=[Reject(three.id, three.generation, "nonsense")],
-        memory=[key_write(mail, "k", {"a": 1}), key_write(mail, "old", None)],
-        publish=[mail.publication(), other.publication(recipients=(other.id, mail.id))],
+        memory=[key_write(inbox, "k", {"a": 1}), key_write(inbox, "old", None)],
+        publish=[inbox.publication(), other.publication(recipients=(other.id, inbox.id))],
     )
     assert [
         [result["status"] for result in part] for part in (done.ack, done.release, done.reject)
@@ -72,136 +72,138 @@ def test_turn_settles_writes_memory_and_publishes(mail: Mailbox, tenant: Tenant)
         ("old", None, 3),
     ]
     assert [(e.recipient_id, e.sequence_number) for e in done.publish] == [
-        (mail.id, 4),
+        (inbox.id, 4),
         (other.id, 1),
-        (mail.id, 5),
+        (inbox.id, 5),
     ]
-    assert [mail.state(e.id) for e in (one, two, three)] == [
+    assert [inbox.state(e.id) for e in (one, two, three)] == [
         State.COMPLETED,
         State.DELAYED,
         State.QUARANTINED,
     ]
-    assert get(mail, "k").value == b'{"a":1}'
+    assert get(inbox, "k").value == b'{"a":1}'
     # The agent's own memory writes create no events.
-    assert mail.inbox_row().head == 5
+    assert inbox.inbox_row().head == 5
 
 
 @pytest.mark.parametrize("parts", [{}, {"memory": "k"}, {"publish": True}, {"ack": True}])
-def test_every_part_is_optional(mail: Mailbox, parts: dict[str, Any]) -> None:
-    (event,) = publish_and_claim(mail)
+def test_every_part_is_optional(inbox: AgentInbox, parts: dict[str, Any]) -> None:
+    (event,) = publish_and_claim(inbox)
     values: dict[str, Any] = {}
     if "memory" in parts:
-        values["memory"] = [key_write(mail, "k")]
+        values["memory"] = [key_write(inbox, "k")]
     if "publish" in parts:
-        values["publish"] = [mail.publication()]
+        values["publish"] = [inbox.publication()]
     if "ack" in parts:
         values["ack"] = [Ack(event.id, event.generation)]
-    done = run_turn(mail, **values)
+    done = run_turn(inbox, **values)
     assert [len(done.ack), len(done.memory), len(done.publish)] == [
         int(name in parts) for name in ("ack", "memory", "publish")
     ]
 
 
-def test_failure_of_any_part_rolls_back_the_turn(mail: Mailbox, tenant: Tenant) -> None:
-    foreign = make_tenant(mail.database).agent()
-    one, two = publish_and_claim(mail, 2)
-    put(mail, "k")
+def test_failure_of_any_part_rolls_back_the_turn(inbox: AgentInbox, tenant: Tenant) -> None:
+    foreign = make_tenant(inbox.database).agent()
+    one, two = publish_and_claim(inbox, 2)
+    put(inbox, "k")
     good: dict[str, list[Any]] = {
         "ack": [Ack(one.id, one.generation)],
         "release": [],
         "reject": [],
-        "memory": [key_write(mail, "new"), key_write(mail, "k", 2)],
-        "publish": [mail.publication()],
+        "memory": [key_write(inbox, "new"), key_write(inbox, "k", 2)],
+        "publish": [inbox.publication()],
     }
     bad: list[tuple[str, Any, type[Exception]]] = [
         ("ack", Ack(two.id, two.generation + 1), StaleClaim),
         ("ack", Ack(new_id(), 1), NotFound),
         ("release", Release(two.id, two.generation - 1), StaleClaim),
         ("reject", Reject(new_id(), 1, "no"), NotFound),
-        ("memory", key_write(mail, "k2", expect=version(1)), VersionConflict),
-        ("memory", key_write(mail, "k3", expect=Precondition(present=True)), VersionConflict),
+        ("memory", key_write(inbox, "k2", expect=version(1)), VersionConflict),
+        ("memory", key_write(inbox, "k3", expect=Precondition(present=True)), VersionConflict),
         ("publish", foreign.publication(), RecipientRefused),
-        ("publish", mail.publication(reply_to=new_id()), RecipientRefused),
+        ("publish", inbox.publication(reply_to=new_id()), RecipientRefused),
     ]
-    before = snapshot(mail.database)
+    before = snapshot(inbox.database)
     for part, order, error in bad:
         parts = {**good, part: [*good[part], order]}
         with pytest.raises(TurnConflict) as conflict:
-            run_turn(mail, **parts)
+            run_turn(inbox, **parts)
         assert [(p, i, type(e)) for p, i, e in conflict.value.failures] == [
             (part, len(good[part]), error)
         ]
-        assert snapshot(mail.database) == before
-    run_turn(mail, **good)
+        assert snapshot(inbox.database) == before
+    run_turn(inbox, **good)
 
 
-def test_conflict_lists_all_failures_in_order(mail: Mailbox) -> None:
-    (event,) = publish_and_claim(mail)
-    put(mail, "k")
+def test_conflict_lists_all_failures_in_order(inbox: AgentInbox) -> None:
+    (event,) = publish_and_claim(inbox)
+    put(inbox, "k")
     with pytest.raises(TurnConflict) as conflict:
         run_turn(
-            mail,
+            inbox,
             ack=[Ack(new_id(), 1)],
             reject=[Reject(event.id, 7, "no")],
-            memory=[key_write(mail, "x"), key_write(mail, "k", expect=version(9))],
-            publish=[mail.publication(), mail.publication(recipients=(new_id(),))],
+            memory=[key_write(inbox, "x"), key_write(inbox, "k", expect=version(9))],
+            publish=[inbox.publication(), inbox.publication(recipients=(new_id(),))],
         )
     values = [(part, index) for part, index, _ in conflict.value.failures]
     assert values == [("ack", 0), ("reject", 0), ("memory", 1), ("publish", 1)]
 
 
-def test_expired_lease_is_a_conflict(mail: Mailbox) -> None:
-    (event,) = publish_and_claim(mail)
-    pass_time(mail.database, 61)
+def test_expired_lease_is_a_conflict(inbox: AgentInbox) -> None:
+    (event,) = publish_and_claim(inbox)
+    pass_time(inbox.database, 61)
     with pytest.raises(TurnConflict) as conflict:
-        run_turn(mail, ack=[Ack(event.id, event.generation)], memory=[key_write(mail, "k")])
+        run_turn(inbox, ack=[Ack(event.id, event.generation)], memory=[key_write(inbox, "k")])
     ((_, _, error),) = conflict.value.failures
     assert isinstance(error, StaleClaim)
     assert error.members["reason"] == "lease_expired"
     with pytest.raises(NotFound):
-        get(mail, "k")
+        get(inbox, "k")
 
 
-def test_repeated_ack_does_not_repeat_side_effects(mail: Mailbox) -> None:
+def test_repeated_ack_does_not_repeat_side_effects(inbox: AgentInbox) -> None:
     """A repeated ack succeeds alone, but is stale if the turn also writes or publishes."""
-    (event,) = publish_and_claim(mail)
+    (event,) = publish_and_claim(inbox)
     ack = Ack(event.id, event.generation)
-    first = run_turn(mail, ack=[ack], publish=[mail.publication()])
-    assert run_turn(mail, ack=[ack]).ack == first.ack
-    for more in ({"publish": [mail.publication()]}, {"memory": [key_write(mail, "k")]}):
+    first = run_turn(inbox, ack=[ack], publish=[inbox.publication()])
+    assert run_turn(inbox, ack=[ack]).ack == first.ack
+    for more in ({"publish": [inbox.publication()]}, {"memory": [key_write(inbox, "k")]}):
         with pytest.raises(TurnConflict) as conflict:
-            run_turn(mail, ack=[ack], **more)
+            run_turn(inbox, ack=[ack], **more)
         assert conflict.value.failures[0][2].members["reason"] == "completed"
-    assert mail.inbox_row().head == 2
+    assert inbox.inbox_row().head == 2
 
 
-def test_too_many_keys_is_a_conflict(mail: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_many_keys_is_a_conflict(inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memory, "MAX_KEYS", 2)
     with pytest.raises(TurnConflict) as conflict:
-        run_turn(mail, memory=[key_write(mail, key) for key in ("a", "b", "c", "d")])
+        run_turn(inbox, memory=[key_write(inbox, key) for key in ("a", "b", "c", "d")])
     assert [(i, type(e)) for _, i, e in conflict.value.failures] == [
         (2, TooManyMemoryKeys),
         (3, TooManyMemoryKeys),
     ]
-    assert since(mail).entries == []
+    assert since(inbox).entries == []
 
 
-def test_full_inbox_raises_inbox_full_instead_of_conflict(mail: Mailbox, tenant: Tenant) -> None:
+def test_full_inbox_raises_inbox_full_instead_of_conflict(
+    inbox: AgentInbox, tenant: Tenant
+) -> None:
     other = tenant.agent()
     other.publish()
     other.set_limits(max_pending=1)
-    (event,) = publish_and_claim(mail)
+    (event,) = publish_and_claim(inbox)
     with pytest.raises(InboxFull):
-        run_turn(mail, ack=[Ack(event.id, event.generation)], publish=[other.publication()])
-    assert mail.state(event.id) is State.CLAIMED
+        run_turn(inbox, ack=[Ack(event.id, event.generation)], publish=[other.publication()])
+    assert inbox.state(event.id) is State.CLAIMED
 
 
-def test_turn_supports_create_only_writes_and_deletes(mail: Mailbox) -> None:
+def test_turn_supports_create_only_writes_and_deletes(inbox: AgentInbox) -> None:
     absent = Precondition(present=False)
-    run_turn(mail, memory=[key_write(mail, "k", expect=absent), key_write(mail, "never", None)])
+    run_turn(inbox, memory=[key_write(inbox, "k", expect=absent), key_write(inbox, "never", None)])
     with pytest.raises(TurnConflict):
-        run_turn(mail, memory=[key_write(mail, "k", expect=absent)])
-    assert [(e.key, e.value) for e in since(mail).entries] == [("k", b"1"), ("never", None)]
+        run_turn(inbox, memory=[key_write(inbox, "k", expect=absent)])
+    assert [(e.key, e.value) for e in since(inbox).entries] == [("k", b"1"), ("never", None)]
 
 
 def test_turn_requires_the_scope_of_every_part(tenant: Tenant) -> None:
@@ -221,9 +223,9 @@ def test_turn_requires_the_scope_of_every_part(tenant: Tenant) -> None:
             require_scopes(claimer, **values)
 
 
-def test_event_outside_the_token_projects_is_not_found(mail: Mailbox) -> None:
-    (event,) = publish_and_claim(mail, project="q")
-    narrow = mail.only("p")
+def test_event_outside_the_token_projects_is_not_found(inbox: AgentInbox) -> None:
+    (event,) = publish_and_claim(inbox, project="q")
+    narrow = inbox.only("p")
     with pytest.raises(TurnConflict) as conflict:
         run_turn(narrow, ack=[Ack(event.id, event.generation)])
     assert isinstance(conflict.value.failures[0][2], NotFound)

@@ -12,7 +12,7 @@ from restante.inbox import indexes
 from restante.lifecycle import State
 from restante.storage.mysql.statements import MAX_DELETE_KEYS
 from restante.storage.tables.inbox import lease_entry, queue_entry, timer_entry
-from testkit.factories import Mailbox
+from testkit.factories import AgentInbox
 from tests.support.databases import TestDatabase
 
 DUE_AT = datetime(2030, 1, 1)
@@ -37,13 +37,13 @@ def make_events(
 
 
 def test_plain_event_has_no_timer_and_leaves_no_entries(
-    mail: Mailbox, database: TestDatabase
+    inbox: AgentInbox, database: TestDatabase
 ) -> None:
-    mail.publish()
+    inbox.publish()
     assert count_entries(database) == [1, 0, 0]
-    event = mail.take_one()
+    event = inbox.take_one()
     assert count_entries(database) == [0, 1, 0]
-    mail.ack(event)
+    inbox.ack(event)
     assert count_entries(database) == [0, 0, 0]
 
 

@@ -6,163 +6,163 @@ import pytest
 
 from restante.inbox.leasing.commit import commit_through
 from restante.lifecycle import State
-from testkit.factories import Mailbox, Tenant, pass_time
+from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.restante.snapshot import only_changing
 
 
-def publish_three(mail: Mailbox, **members: object) -> list[bytes]:
-    return [mail.publish(ordering_key="k", **members).event_id for _ in range(3)]
+def publish_three(inbox: AgentInbox, **members: object) -> list[bytes]:
+    return [inbox.publish(ordering_key="k", **members).event_id for _ in range(3)]
 
 
-def states(mail: Mailbox, ids: list[bytes]) -> list[State | None]:
-    return [mail.state(event) for event in ids]
+def states(inbox: AgentInbox, ids: list[bytes]) -> list[State | None]:
+    return [inbox.state(event) for event in ids]
 
 
-def test_one_claim_returns_at_most_one_event_of_a_key(mail: Mailbox) -> None:
-    ids = publish_three(mail)
-    other = mail.publish(ordering_key="l").event_id
-    free = mail.publish().event_id
-    assert [e.id for e in mail.take()] == [ids[0], other, free]
-    assert mail.take() == []
-    assert states(mail, ids) == [State.CLAIMED, State.WAITING, State.WAITING]
+def test_one_claim_returns_at_most_one_event_of_a_key(inbox: AgentInbox) -> None:
+    ids = publish_three(inbox)
+    other = inbox.publish(ordering_key="l").event_id
+    free = inbox.publish().event_id
+    assert [e.id for e in inbox.take()] == [ids[0], other, free]
+    assert inbox.take() == []
+    assert states(inbox, ids) == [State.CLAIMED, State.WAITING, State.WAITING]
 
 
-def test_key_order_ignores_priority(mail: Mailbox) -> None:
-    ids = [mail.publish(ordering_key="k", priority=p).event_id for p in (0, 5, 100)]
+def test_key_order_ignores_priority(inbox: AgentInbox) -> None:
+    ids = [inbox.publish(ordering_key="k", priority=p).event_id for p in (0, 5, 100)]
     order = []
     for number in (1, 2, 3):
-        event = mail.take_one()
+        event = inbox.take_one()
         assert event.told["ordering_sequence"] == number
         order.append(event.id)
-        mail.ack(event)
+        inbox.ack(event)
     assert order == ids
 
 
 @pytest.mark.parametrize("end", ["ack", "reject", "cancel", "commit", "expire", "lease", "retain"])
-def test_finishing_the_head_promotes_the_next_event(mail: Mailbox, end: str) -> None:
+def test_finishing_the_head_promotes_the_next_event(inbox: AgentInbox, end: str) -> None:
     members = {"expire": {"expires_in_seconds": 500}, "lease": {"max_attempts": 1}}.get(end, {})
-    ids = [mail.publish(ordering_key="k", **members).event_id]
-    pass_time(mail.database, 100)
-    ids += [mail.publish(ordering_key="k").event_id for _ in range(2)]
+    ids = [inbox.publish(ordering_key="k", **members).event_id]
+    pass_time(inbox.database, 100)
+    ids += [inbox.publish(ordering_key="k").event_id for _ in range(2)]
     changed = ids[:2]
     if end in ("ack", "reject", "lease"):
-        event = mail.take_one(lease_seconds=5)
+        event = inbox.take_one(lease_seconds=5)
     match end:
         case "ack":
-            with only_changing(mail.database, *changed):
-                mail.ack(event)
+            with only_changing(inbox.database, *changed):
+                inbox.ack(event)
         case "reject":
-            with only_changing(mail.database, *changed):
-                mail.reject(event)
+            with only_changing(inbox.database, *changed):
+                inbox.reject(event)
         case "cancel":
-            with only_changing(mail.database, *changed):
-                mail.cancel(ids[0])
+            with only_changing(inbox.database, *changed):
+                inbox.cancel(ids[0])
         case "commit":
-            with only_changing(mail.database, *changed):
-                mail.run(lambda s: commit_through(s, mail.agent, 1, None))
+            with only_changing(inbox.database, *changed):
+                inbox.run(lambda s: commit_through(s, inbox.agent, 1, None))
         case "expire" | "lease":
-            pass_time(mail.database, 500)
-            with only_changing(mail.database, *changed):
-                mail.run_due()
+            pass_time(inbox.database, 500)
+            with only_changing(inbox.database, *changed):
+                inbox.run_due()
         case "retain":
-            pass_time(mail.database, days=30, seconds=-50)
-            with only_changing(mail.database, *changed):
-                assert mail.retain() == 1
-    assert states(mail, ids)[1:] == [State.CLAIMABLE, State.WAITING]
-    head = mail.take_one()
+            pass_time(inbox.database, days=30, seconds=-50)
+            with only_changing(inbox.database, *changed):
+                assert inbox.retain() == 1
+    assert states(inbox, ids)[1:] == [State.CLAIMABLE, State.WAITING]
+    head = inbox.take_one()
     assert (head.id, head.told["ordering_sequence"]) == (ids[1], 2)
 
 
-def test_finishing_a_waiting_event_does_not_affect_the_head(mail: Mailbox) -> None:
+def test_finishing_a_waiting_event_does_not_affect_the_head(inbox: AgentInbox) -> None:
     ids = [
-        mail.publish(ordering_key="k", **m).event_id
+        inbox.publish(ordering_key="k", **m).event_id
         for m in ({}, {"expires_in_seconds": 5}, {}, {})
     ]
-    head = mail.take_one(lease_seconds=100)
-    mail.cancel(ids[2])
-    pass_time(mail.database, 6)
-    mail.run_due()
-    assert states(mail, ids) == [State.CLAIMED, State.EXPIRED, State.CANCELLED, State.WAITING]
-    mail.ack(head)
-    assert mail.take_one().id == ids[3]
+    head = inbox.take_one(lease_seconds=100)
+    inbox.cancel(ids[2])
+    pass_time(inbox.database, 6)
+    inbox.run_due()
+    assert states(inbox, ids) == [State.CLAIMED, State.EXPIRED, State.CANCELLED, State.WAITING]
+    inbox.ack(head)
+    assert inbox.take_one().id == ids[3]
 
 
 @pytest.mark.parametrize("back", ["release", "delay", "fail", "lease"])
-def test_released_head_remains_the_head(mail: Mailbox, back: str) -> None:
-    ids = publish_three(mail, backoff=(0.0, 0.0))
-    event = mail.take_one(lease_seconds=20)
+def test_released_head_remains_the_head(inbox: AgentInbox, back: str) -> None:
+    ids = publish_three(inbox, backoff=(0.0, 0.0))
+    event = inbox.take_one(lease_seconds=20)
     match back:
         case "release":
-            mail.release(event)
+            inbox.release(event)
         case "delay":
-            mail.release(event, delay=20)
-            assert mail.take() == []
-            pass_time(mail.database, 20)
+            inbox.release(event, delay=20)
+            assert inbox.take() == []
+            pass_time(inbox.database, 20)
         case "fail":
-            mail.fail(event)
+            inbox.fail(event)
         case "lease":
-            pass_time(mail.database, 20)
-    again = mail.take_one()
+            pass_time(inbox.database, 20)
+    again = inbox.take_one()
     assert (again.id, again.generation, again.told["fence"]) == (ids[0], 2, 2)
-    assert states(mail, ids)[1:] == [State.WAITING, State.WAITING]
+    assert states(inbox, ids)[1:] == [State.WAITING, State.WAITING]
 
 
-def test_scheduled_event_joins_its_key_when_due(mail: Mailbox) -> None:
-    early = mail.publish(ordering_key="k", delay_seconds=10).event_id
-    late = mail.publish(ordering_key="k").event_id
-    assert mail.state(late) is State.CLAIMABLE
-    pass_time(mail.database, 10)
-    head = mail.take_one()
-    assert (head.id, mail.state(early)) == (late, State.WAITING)
-    mail.ack(head)
-    joined = mail.take_one()
+def test_scheduled_event_joins_its_key_when_due(inbox: AgentInbox) -> None:
+    early = inbox.publish(ordering_key="k", delay_seconds=10).event_id
+    late = inbox.publish(ordering_key="k").event_id
+    assert inbox.state(late) is State.CLAIMABLE
+    pass_time(inbox.database, 10)
+    head = inbox.take_one()
+    assert (head.id, inbox.state(early)) == (late, State.WAITING)
+    inbox.ack(head)
+    joined = inbox.take_one()
     assert (joined.id, joined.told["ordering_sequence"]) == (early, 2)
 
 
-def test_keys_are_exact_and_scoped_to_inbox_and_project(mail: Mailbox, tenant: Tenant) -> None:
+def test_keys_are_exact_and_scoped_to_inbox_and_project(inbox: AgentInbox, tenant: Tenant) -> None:
     keys = ["k", "K", "k ", "\u00e9", "e\u0301", "x" * 200]
     for key in keys:
-        mail.publish(ordering_key=key)
-    mail.publish(ordering_key="k", project="q")
+        inbox.publish(ordering_key=key)
+    inbox.publish(ordering_key="k", project="q")
     other = tenant.agent()
     other.publish(ordering_key="k")
-    assert len(mail.take()) == len(keys) + 1
+    assert len(inbox.take()) == len(keys) + 1
     assert len(other.take()) == 1
 
 
-def test_fences_grow_with_every_claim_of_the_key(mail: Mailbox) -> None:
-    publish_three(mail, backoff=(0.0, 0.0))
+def test_fences_grow_with_every_claim_of_the_key(inbox: AgentInbox) -> None:
+    publish_three(inbox, backoff=(0.0, 0.0))
     fences = []
-    while taken := mail.take(limit=1, lease_seconds=9):
+    while taken := inbox.take(limit=1, lease_seconds=9):
         fences.append(taken[0].told["fence"])
         match len(fences) % 4:
             case 0:
-                mail.ack(taken[0])
+                inbox.ack(taken[0])
             case 1:
-                mail.release(taken[0])
+                inbox.release(taken[0])
             case 2:
-                pass_time(mail.database, 9)
+                pass_time(inbox.database, 9)
             case _:
-                mail.fail(taken[0])
-    mail.publish(ordering_key="k")
-    fences.append(mail.take_one().told["fence"])
+                inbox.fail(taken[0])
+    inbox.publish(ordering_key="k")
+    fences.append(inbox.take_one().told["fence"])
     assert fences == list(range(1, 14))
 
 
-def test_waiting_events_are_read_and_counted_as_pending(mail: Mailbox) -> None:
-    publish_three(mail)
-    page = mail.page()
+def test_waiting_events_are_read_and_counted_as_pending(inbox: AgentInbox) -> None:
+    publish_three(inbox)
+    page = inbox.page()
     assert (len(page.events), page.claimable) == (3, 1)
-    assert [mail.read(p)["status"] for p in [mail.publish(ordering_key="k").event_id]] == [
+    assert [inbox.read(p)["status"] for p in [inbox.publish(ordering_key="k").event_id]] == [
         "pending"
     ]
 
 
-def test_fan_out_orders_each_inbox_separately(mail: Mailbox, tenant: Tenant) -> None:
+def test_fan_out_orders_each_inbox_separately(inbox: AgentInbox, tenant: Tenant) -> None:
     other = tenant.agent()
-    both = (mail.id, other.id)
-    mail.publish(ordering_key="k")
-    mail.publish_many(mail.publication(recipients=both, ordering_key="k") for _ in range(2))
-    assert len(mail.take()) == len(other.take()) == 1
-    rows = [mail.page(), other.page()]
+    both = (inbox.id, other.id)
+    inbox.publish(ordering_key="k")
+    inbox.publish_many(inbox.publication(recipients=both, ordering_key="k") for _ in range(2))
+    assert len(inbox.take()) == len(other.take()) == 1
+    rows = [inbox.page(), other.page()]
     assert [len(page.events) for page in rows] == [3, 2]

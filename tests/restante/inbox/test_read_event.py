@@ -5,13 +5,13 @@ import pytest
 from restante.errors import InsufficientScope, NotFound
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import new_id
-from testkit.factories import Mailbox, Tenant
+from testkit.factories import AgentInbox, Tenant
 from tests.restante.snapshot import unchanged
 
 
-def test_every_state_can_be_read_by_its_id(mail: Mailbox, gallery: dict[str, bytes]) -> None:
-    with unchanged(mail.database):
-        bodies = {name: mail.read(event) for name, event in gallery.items()}
+def test_every_state_can_be_read_by_its_id(inbox: AgentInbox, gallery: dict[str, bytes]) -> None:
+    with unchanged(inbox.database):
+        bodies = {name: inbox.read(event) for name, event in gallery.items()}
     assert {name: t["status"] for name, t in bodies.items()} == {
         "archived": "completed",
         "expired": "expired",
@@ -39,11 +39,11 @@ def test_every_state_can_be_read_by_its_id(mail: Mailbox, gallery: dict[str, byt
     assert bodies["waiting"]["ordering_sequence"] == 2
 
 
-def test_inaccessible_event_cannot_be_read(mail: Mailbox, tenant: Tenant) -> None:
-    mine = mail.publish(project="q").event_id
+def test_inaccessible_event_cannot_be_read(inbox: AgentInbox, tenant: Tenant) -> None:
+    mine = inbox.publish(project="q").event_id
     other = tenant.agent()
     theirs = other.publish().event_id
-    for reader, event in ((mail.only("p"), mine), (mail, theirs), (mail, new_id())):
+    for reader, event in ((inbox.only("p"), mine), (inbox, theirs), (inbox, new_id())):
         with pytest.raises(NotFound):
             reader.read(event)
     claimer = tenant.agent("p", verbs=[ScopeAction.CLAIM])

@@ -7,39 +7,41 @@ import pytest
 
 from restante.lifecycle import State
 from restante.storage.ids import Prefix, encode_id
-from testkit.factories import Mailbox, Tenant, pass_time
+from testkit.factories import AgentInbox, Tenant, pass_time
 
 ALL = frozenset({"quarantined", "expired", "cancelled"})
 
 
 @pytest.fixture
-def producer(tenant: Tenant) -> Mailbox:
+def producer(tenant: Tenant) -> AgentInbox:
     return tenant.agent()
 
 
-def reports(producer: Mailbox) -> list[dict[str, object]]:
+def reports(producer: AgentInbox) -> list[dict[str, object]]:
     return [orjson.loads(text) for text in producer.page(limit=50).events]
 
 
 @pytest.mark.parametrize("end", ["quarantined", "expired", "cancelled", "retention", "scheduled"])
-def test_unsuccessful_outcome_is_reported(mail: Mailbox, producer: Mailbox, end: str) -> None:
+def test_unsuccessful_outcome_is_reported(
+    inbox: AgentInbox, producer: AgentInbox, end: str
+) -> None:
     members = {"expires_in_seconds": 5} if end == "expired" else {}
     if end == "scheduled":
         members = {"delay_seconds": 50}
-    event = mail.publish(
+    event = inbox.publish(
         producer=producer.agent, report=ALL, correlation_id="c", **members
     ).event_id
     match end:
         case "quarantined":
-            mail.reject(mail.take_one())
+            inbox.reject(inbox.take_one())
         case "expired":
-            pass_time(mail.database, 5)
-            mail.run_due()
+            pass_time(inbox.database, 5)
+            inbox.run_due()
         case "cancelled" | "scheduled":
-            mail.cancel(event, "no longer")
+            inbox.cancel(event, "no longer")
         case "retention":
-            pass_time(mail.database, days=31)
-            mail.retain()
+            pass_time(inbox.database, days=31)
+            inbox.retain()
     (report,) = reports(producer)
     status = {"retention": "expired", "scheduled": "cancelled"}.get(end, end)
     reason = {
@@ -60,32 +62,34 @@ def test_unsuccessful_outcome_is_reported(mail: Mailbox, producer: Mailbox, end:
         status,
         reason,
     )
-    assert payload["recipient_id"] == mail.agent.public_id
+    assert payload["recipient_id"] == inbox.agent.public_id
     assert producer.take_one().told["payload"] == payload
 
 
-def test_only_requested_outcomes_are_reported_to_agents(mail: Mailbox, producer: Mailbox) -> None:
+def test_only_requested_outcomes_are_reported_to_agents(
+    inbox: AgentInbox, producer: AgentInbox
+) -> None:
     only = frozenset({"expired"})
-    mail.publish(producer=producer.agent, report=only)
-    mail.reject(mail.take_one())
-    mail.publish(producer=producer.agent, report=ALL)
-    mail.ack(mail.take_one())
-    mail.publish(report=ALL)
-    mail.reject(mail.take_one())
+    inbox.publish(producer=producer.agent, report=only)
+    inbox.reject(inbox.take_one())
+    inbox.publish(producer=producer.agent, report=ALL)
+    inbox.ack(inbox.take_one())
+    inbox.publish(report=ALL)
+    inbox.reject(inbox.take_one())
     assert reports(producer) == []
 
 
-def test_removed_producer_gets_no_report(mail: Mailbox, producer: Mailbox) -> None:
-    event = mail.publish(producer=producer.agent, report=ALL).event_id
+def test_removed_producer_gets_no_report(inbox: AgentInbox, producer: AgentInbox) -> None:
+    event = inbox.publish(producer=producer.agent, report=ALL).event_id
     producer.run(producer.removing())
-    mail.cancel(event)
+    inbox.cancel(event)
     assert producer.inbox_row().head == 0
-    assert mail.state(event) is State.CANCELLED
+    assert inbox.state(event) is State.CANCELLED
 
 
-def test_agent_can_report_to_itself(mail: Mailbox) -> None:
-    event = mail.publish(producer=mail.agent, report=ALL).event_id
-    mail.reject(mail.take_one())
-    (report,) = mail.take()
+def test_agent_can_report_to_itself(inbox: AgentInbox) -> None:
+    event = inbox.publish(producer=inbox.agent, report=ALL).event_id
+    inbox.reject(inbox.take_one())
+    (report,) = inbox.take()
     assert report.told["payload"]["event_id"] == encode_id(Prefix.EVENT, event)
-    mail.ack(report)
+    inbox.ack(report)

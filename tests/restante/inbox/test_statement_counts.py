@@ -18,7 +18,7 @@ from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.inbox.publishing.requests import publish_requests
 from restante.storage.transaction import Database
-from testkit.factories import Mailbox, Tenant
+from testkit.factories import AgentInbox, Tenant
 from tests.support.databases import refuse_returning
 from tests.support.groups import exchange_request, publish_request, run_group
 
@@ -62,12 +62,12 @@ SIZES = pytest.mark.parametrize("size", [1, 100])
 
 
 @SIZES
-def test_publish_statements(mail: Mailbox, size: int) -> None:
-    many = [mail.publication() for _ in range(size)]
-    mail.publish()
-    sent = record_statements(mail.database, lambda: mail.publish_many(many))
+def test_publish_statements(inbox: AgentInbox, size: int) -> None:
+    many = [inbox.publication() for _ in range(size)]
+    inbox.publish()
+    sent = record_statements(inbox.database, lambda: inbox.publish_many(many))
     content = ["INSERT restante_event_content"]
-    if mail.database.dialect == "mysql" and size == 100:
+    if inbox.database.dialect == "mysql" and size == 100:
         content = ["SET", *content, "SET"]  # the envelope that all have in common, sent once
     rows = ["INSERT restante_agent_inbox", *content, "INSERT restante_queue_entry"]
     assert sent == [
@@ -80,9 +80,9 @@ def test_publish_statements(mail: Mailbox, size: int) -> None:
 
 
 @SIZES
-def test_claim_statements(mail: Mailbox, size: int) -> None:
-    mail.publish_many(mail.publication() for _ in range(size))
-    sent = record_statements(mail.database, lambda: mail.take("p", limit=size))
+def test_claim_statements(inbox: AgentInbox, size: int) -> None:
+    inbox.publish_many(inbox.publication() for _ in range(size))
+    sent = record_statements(inbox.database, lambda: inbox.take("p", limit=size))
     assert sent == [
         SUMMARY_QUERY,
         "SELECT restante_queue_entry",
@@ -93,22 +93,22 @@ def test_claim_statements(mail: Mailbox, size: int) -> None:
     ]
 
 
-def test_claim_id_adds_one_statement(mail: Mailbox) -> None:
-    mail.publish()
-    sent = record_statements(mail.database, lambda: mail.take("p", claim_id="n" * 16))
+def test_claim_id_adds_one_statement(inbox: AgentInbox) -> None:
+    inbox.publish()
+    sent = record_statements(inbox.database, lambda: inbox.take("p", claim_id="n" * 16))
     assert sent[1] == "INSERT restante_claim_record"
     assert len(sent) == 7
 
 
-def test_empty_claim_sends_only_the_summary_query(mail: Mailbox) -> None:
-    assert record_statements(mail.database, mail.take) == [SUMMARY_QUERY]
+def test_empty_claim_sends_only_the_summary_query(inbox: AgentInbox) -> None:
+    assert record_statements(inbox.database, inbox.take) == [SUMMARY_QUERY]
 
 
 @SIZES
-def test_ack_statements(mail: Mailbox, size: int) -> None:
-    mail.publish_many(mail.publication() for _ in range(size))
-    orders = [Ack(e.id, e.generation) for e in mail.take(limit=size)]
-    sent = record_statements(mail.database, lambda: mail.settle(*orders))
+def test_ack_statements(inbox: AgentInbox, size: int) -> None:
+    inbox.publish_many(inbox.publication() for _ in range(size))
+    orders = [Ack(e.id, e.generation) for e in inbox.take(limit=size)]
+    sent = record_statements(inbox.database, lambda: inbox.settle(*orders))
     assert sent == [
         "SELECT restante_agent_inbox",
         "UPDATE restante_agent_inbox",
@@ -118,20 +118,22 @@ def test_ack_statements(mail: Mailbox, size: int) -> None:
 
 
 @pytest.mark.parametrize("settlement", [Release, partial(Reject, reason="no")])
-def test_batch_of_nacks_sends_as_many_statements_as_one(mail: Mailbox, settlement: Any) -> None:
+def test_batch_of_nacks_sends_as_many_statements_as_one(inbox: AgentInbox, settlement: Any) -> None:
     def record(size: int) -> list[str]:
-        inbox = mail.tenant.agent()
-        inbox.publish_many(inbox.publication() for _ in range(size))
-        settlements = [settlement(event.id, event.generation) for event in inbox.take(limit=size)]
-        return record_statements(inbox.database, lambda: inbox.settle(*settlements))
+        recipient = inbox.tenant.agent()
+        recipient.publish_many(recipient.publication() for _ in range(size))
+        settlements = [
+            settlement(event.id, event.generation) for event in recipient.take(limit=size)
+        ]
+        return record_statements(recipient.database, lambda: recipient.settle(*settlements))
 
     assert record(100) == record(1)
 
 
 @SIZES
-def test_read_statements(mail: Mailbox, size: int) -> None:
-    mail.publish_many(mail.publication() for _ in range(size))
-    sent = record_statements(mail.database, lambda: mail.page(limit=size))
+def test_read_statements(inbox: AgentInbox, size: int) -> None:
+    inbox.publish_many(inbox.publication() for _ in range(size))
+    sent = record_statements(inbox.database, lambda: inbox.page(limit=size))
     assert sent == [
         SUMMARY_QUERY,
         "SELECT restante_agent_inbox",
@@ -140,11 +142,11 @@ def test_read_statements(mail: Mailbox, size: int) -> None:
     ]
 
 
-def test_ordering_key_statements(mail: Mailbox) -> None:
-    first = record_statements(mail.database, lambda: mail.publish(ordering_key="k"))
+def test_ordering_key_statements(inbox: AgentInbox) -> None:
+    first = record_statements(inbox.database, lambda: inbox.publish(ordering_key="k"))
     assert first.count("SELECT restante_ordering_key") == 1
-    head = mail.take_one()
-    sent = record_statements(mail.database, lambda: mail.ack(head))
+    head = inbox.take_one()
+    sent = record_statements(inbox.database, lambda: inbox.ack(head))
     assert sent == [
         "SELECT restante_agent_inbox",
         "SELECT restante_ordering_key",

@@ -31,7 +31,7 @@ from restante.storage.tables.notifications import notification
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.tables.search import search_entry
 from testkit.entries import find_wrong_entries
-from testkit.factories import Mailbox, Tenant, pass_time
+from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.restante.a2a.support import A2ATasks
 from tests.restante.event_states import STATUS_CHANGES, create_event_in_every_state
 from tests.restante.quarantine.factories import work_off
@@ -247,8 +247,8 @@ def check_derived_rows(event: PlainEvent, target: Status) -> None:
     assert [STATUS_BY_STATE[state] for state in indexed] == [target] * has_entry
 
 
-def test_change_outside_the_table_is_refused(mail: Mailbox) -> None:
-    event_id = mail.publish().event_id
+def test_change_outside_the_table_is_refused(inbox: AgentInbox) -> None:
+    event_id = inbox.publish().event_id
 
     def ack_without_claim(session: Any) -> None:
         locked = locks.lock_by_id(session, [event_id])
@@ -256,36 +256,36 @@ def test_change_outside_the_table_is_refused(mail: Mailbox) -> None:
         transitions.change_states(session, [change], locked.keys, locked.now)
 
     with pytest.raises(ValueError, match="cannot change CLAIMABLE to COMPLETED"):
-        mail.run(ack_without_claim)
+        inbox.run(ack_without_claim)
 
 
-def status(mail: Mailbox, event: bytes) -> Status:
-    return Status(mail.read(event)["status"])
+def status(inbox: AgentInbox, event: bytes) -> Status:
+    return Status(inbox.read(event)["status"])
 
 
 @pytest.mark.slow
 def test_triggers_outside_the_table_change_no_status(tenant: Tenant) -> None:
     starts = {verb: {s for s, v, _ in STATUS_CHANGES if v is verb} for verb in Trigger}
-    mail = tenant.agent()
-    events = create_event_in_every_state(mail)
+    inbox = tenant.agent()
+    events = create_event_in_every_state(inbox)
     acts: dict[Trigger, Callable[[bytes], Any]] = {
-        Trigger.ACK: lambda e: mail.settle(Ack(e, 1)),
-        Trigger.RELEASE: lambda e: mail.settle(Release(e, 1)),
-        Trigger.REJECT: lambda e: mail.settle(Reject(e, 1, "never")),
-        Trigger.CANCEL: mail.cancel,
-        Trigger.REDRIVE: mail.redrive,
-        Trigger.DISCARD: mail.discard,
-        Trigger.DUE: lambda _: mail.run_due(),
-        Trigger.RETENTION: lambda _: mail.retain(),
+        Trigger.ACK: lambda e: inbox.settle(Ack(e, 1)),
+        Trigger.RELEASE: lambda e: inbox.settle(Release(e, 1)),
+        Trigger.REJECT: lambda e: inbox.settle(Reject(e, 1, "never")),
+        Trigger.CANCEL: inbox.cancel,
+        Trigger.REDRIVE: inbox.redrive,
+        Trigger.DISCARD: inbox.discard,
+        Trigger.DUE: lambda _: inbox.run_due(),
+        Trigger.RETENTION: lambda _: inbox.retain(),
     }
     wrong = []
     for name, event in events.items():
         for verb, act in acts.items():
-            before = status(mail, event)
+            before = status(inbox, event)
             if before in starts[verb]:
                 continue
             with suppress(RestanteError):
                 act(event)
-            if status(mail, event) != before:
+            if status(inbox, event) != before:
                 wrong.append((name, verb))
     assert not wrong

@@ -10,7 +10,7 @@ from restante.notifications.hub import Hub
 from restante.notifications.notify import Notification
 from restante.session import Session
 from restante.storage.tables.notifications import notification
-from testkit.factories import Mailbox, Tenant, pass_time
+from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.support.databases import TestDatabase
 
 
@@ -27,75 +27,75 @@ def wakes(database: TestDatabase) -> int:
 
 
 def test_publish_notifies_each_recipient_once(
-    database: TestDatabase, hub: Hub, tenant: Tenant, mail: Mailbox
+    database: TestDatabase, hub: Hub, tenant: Tenant, inbox: AgentInbox
 ) -> None:
     other, stranger = tenant.agent(), tenant.agent()
     p = tenant.projects["p"].id
-    bells = [hub.subscribe(who.id, [p]) for who in (mail, other, stranger)]
-    mail.publish_many([mail.publication(recipients=(mail.id, other.id)) for _ in range(3)])
+    bells = [hub.subscribe(who.id, [p]) for who in (inbox, other, stranger)]
+    inbox.publish_many([inbox.publication(recipients=(inbox.id, other.id)) for _ in range(3)])
     assert [bell.consume() for bell in bells] == [True, True, False]
     assert [bell.head for bell in bells] == [3, 3, 0]
     assert hub.wake_count == 2
     assert wakes(database) == 2
 
 
-def test_rollback_does_not_notify(database: TestDatabase, hub: Hub, mail: Mailbox) -> None:
-    bell = hub.subscribe(mail.id, [p.id for p in mail.tenant.projects.values()])
+def test_rollback_does_not_notify(database: TestDatabase, hub: Hub, inbox: AgentInbox) -> None:
+    bell = hub.subscribe(inbox.id, [p.id for p in inbox.tenant.projects.values()])
 
     def work(session: Session) -> None:
-        publish(session, mail.tenant.service, [mail.publication()])
+        publish(session, inbox.tenant.service, [inbox.publication()])
         raise RuntimeError("changed my mind")
 
     with pytest.raises(RuntimeError):
         database.run(work)
     assert not bell.notified
     assert wakes(database) == 0
-    assert mail.inbox_row().head == 0
+    assert inbox.inbox_row().head == 0
 
 
-def test_event_becoming_claimable_again_notifies(hub: Hub, mail: Mailbox) -> None:
-    bell = hub.subscribe(mail.id, [mail.tenant.projects["p"].id])
-    mail.publish()
+def test_event_becoming_claimable_again_notifies(hub: Hub, inbox: AgentInbox) -> None:
+    bell = hub.subscribe(inbox.id, [inbox.tenant.projects["p"].id])
+    inbox.publish()
     assert bell.consume()
-    event = mail.take_one()
+    event = inbox.take_one()
     assert not bell.notified
-    mail.release(event)
+    inbox.release(event)
     assert bell.consume()
-    mail.fail(mail.take_one(), delay=60)
+    inbox.fail(inbox.take_one(), delay=60)
     assert not bell.notified
-    pass_time(mail.database, 61)
-    mail.run_due()
+    pass_time(inbox.database, 61)
+    inbox.run_due()
     assert bell.consume()
-    mail.take_one(lease_seconds=10)
-    pass_time(mail.database, 11)
-    mail.run_due()
-    pass_time(mail.database, 10)
-    mail.run_due()
+    inbox.take_one(lease_seconds=10)
+    pass_time(inbox.database, 11)
+    inbox.run_due()
+    pass_time(inbox.database, 10)
+    inbox.run_due()
     assert bell.consume()
 
 
-def test_scheduled_event_notifies_when_due(hub: Hub, mail: Mailbox) -> None:
-    bell = hub.subscribe(mail.id, [mail.tenant.projects["p"].id])
-    mail.publish(delay_seconds=60.0)
+def test_scheduled_event_notifies_when_due(hub: Hub, inbox: AgentInbox) -> None:
+    bell = hub.subscribe(inbox.id, [inbox.tenant.projects["p"].id])
+    inbox.publish(delay_seconds=60.0)
     assert not bell.notified
-    pass_time(mail.database, 61)
-    mail.run_due()
+    pass_time(inbox.database, 61)
+    inbox.run_due()
     assert bell.consume()
     assert bell.head == 1
 
 
-def test_settling_key_head_notifies_for_next_event(hub: Hub, mail: Mailbox) -> None:
-    mail.publish_many([mail.publication(ordering_key="k") for _ in range(2)])
-    first = mail.take_one()
-    bell = hub.subscribe(mail.id, [mail.tenant.projects["p"].id])
-    mail.ack(first)
+def test_settling_key_head_notifies_for_next_event(hub: Hub, inbox: AgentInbox) -> None:
+    inbox.publish_many([inbox.publication(ordering_key="k") for _ in range(2)])
+    first = inbox.take_one()
+    bell = hub.subscribe(inbox.id, [inbox.tenant.projects["p"].id])
+    inbox.ack(first)
     assert bell.consume()
 
 
-def test_notification_has_inbox_project_and_head(database: TestDatabase, mail: Mailbox) -> None:
+def test_notification_has_inbox_project_and_head(database: TestDatabase, inbox: AgentInbox) -> None:
     told: list[Notification] = []
     database.context.on_notify = told.extend
-    mail.publish()
-    mail.publish(project="q")
-    p, q = (mail.tenant.projects[slug].id for slug in "pq")
-    assert told == [Notification(mail.id, p, 1), Notification(mail.id, q, 2)]
+    inbox.publish()
+    inbox.publish(project="q")
+    p, q = (inbox.tenant.projects[slug].id for slug in "pq")
+    assert told == [Notification(inbox.id, p, 1), Notification(inbox.id, q, 2)]

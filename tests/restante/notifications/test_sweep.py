@@ -7,62 +7,62 @@ from sqlalchemy import event
 
 from restante.notifications.tailer import SWEEP_BATCH_SIZE, SweepResult, sweep_inboxes
 from restante.storage.ids import new_id
-from testkit.factories import Mailbox, Tenant, pass_time
+from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.support.databases import TestDatabase
 
 
-def sweep_result(mail: Mailbox, slug: str = "p") -> SweepResult | None:
-    pair = (mail.id, mail.tenant.projects[slug].id)
-    return mail.run(lambda session: sweep_inboxes(session, {pair})).get(pair)
+def sweep_result(inbox: AgentInbox, slug: str = "p") -> SweepResult | None:
+    pair = (inbox.id, inbox.tenant.projects[slug].id)
+    return inbox.run(lambda session: sweep_inboxes(session, {pair})).get(pair)
 
 
-def test_empty_inbox_has_no_work(mail: Mailbox) -> None:
-    assert sweep_result(mail) == SweepResult(0, has_work=False)
+def test_empty_inbox_has_no_work(inbox: AgentInbox) -> None:
+    assert sweep_result(inbox) == SweepResult(0, has_work=False)
 
 
-def test_claimable_event_is_work_in_its_project_until_claimed(mail: Mailbox) -> None:
-    mail.publish()
-    assert sweep_result(mail) == SweepResult(1, has_work=True)
-    assert sweep_result(mail, "q") == SweepResult(1, has_work=False)
-    event = mail.take_one(lease_seconds=60)
-    assert sweep_result(mail) == SweepResult(1, has_work=False)
-    mail.release(event)
-    assert sweep_result(mail) == SweepResult(1, has_work=True)
+def test_claimable_event_is_work_in_its_project_until_claimed(inbox: AgentInbox) -> None:
+    inbox.publish()
+    assert sweep_result(inbox) == SweepResult(1, has_work=True)
+    assert sweep_result(inbox, "q") == SweepResult(1, has_work=False)
+    event = inbox.take_one(lease_seconds=60)
+    assert sweep_result(inbox) == SweepResult(1, has_work=False)
+    inbox.release(event)
+    assert sweep_result(inbox) == SweepResult(1, has_work=True)
 
 
-def test_overdue_timer_counts_as_work(mail: Mailbox) -> None:
-    mail.publish()
-    mail.take_one(lease_seconds=10)
-    pass_time(mail.database, 9)
-    assert sweep_result(mail) == SweepResult(1, has_work=False)
-    pass_time(mail.database, 2)
-    assert sweep_result(mail) == SweepResult(1, has_work=True)
+def test_overdue_timer_counts_as_work(inbox: AgentInbox) -> None:
+    inbox.publish()
+    inbox.take_one(lease_seconds=10)
+    pass_time(inbox.database, 9)
+    assert sweep_result(inbox) == SweepResult(1, has_work=False)
+    pass_time(inbox.database, 2)
+    assert sweep_result(inbox) == SweepResult(1, has_work=True)
 
 
-def test_scheduled_event_counts_as_work_once_due(mail: Mailbox) -> None:
-    mail.publish(delay_seconds=60.0)
-    assert sweep_result(mail) == SweepResult(0, has_work=False)
-    pass_time(mail.database, 61)
-    assert sweep_result(mail) == SweepResult(0, has_work=True)
-    assert sweep_result(mail, "q") == SweepResult(0, has_work=False)
+def test_scheduled_event_counts_as_work_once_due(inbox: AgentInbox) -> None:
+    inbox.publish(delay_seconds=60.0)
+    assert sweep_result(inbox) == SweepResult(0, has_work=False)
+    pass_time(inbox.database, 61)
+    assert sweep_result(inbox) == SweepResult(0, has_work=True)
+    assert sweep_result(inbox, "q") == SweepResult(0, has_work=False)
 
 
-def test_key_blocked_and_expiring_events_are_not_work(mail: Mailbox) -> None:
-    mail.publish_many([mail.publication(ordering_key="k") for _ in range(2)])
-    mail.take_one(lease_seconds=600)
-    assert sweep_result(mail) == SweepResult(2, has_work=False)
+def test_key_blocked_and_expiring_events_are_not_work(inbox: AgentInbox) -> None:
+    inbox.publish_many([inbox.publication(ordering_key="k") for _ in range(2)])
+    inbox.take_one(lease_seconds=600)
+    assert sweep_result(inbox) == SweepResult(2, has_work=False)
 
 
 @pytest.mark.parametrize(
     "count", [1, 9, SWEEP_BATCH_SIZE, SWEEP_BATCH_SIZE + 1, 2 * SWEEP_BATCH_SIZE + 50]
 )
 def test_inboxes_are_swept_in_batches(
-    tenant: Tenant, mail: Mailbox, database: TestDatabase, count: int
+    tenant: Tenant, inbox: AgentInbox, database: TestDatabase, count: int
 ) -> None:
     p, q = tenant.projects["p"].id, tenant.projects["q"].id
     other = tenant.agent()
     other.publish(project="q")
-    pairs = {(new_id(), p) for _ in range(count)} | {(mail.id, p), (other.id, q), (other.id, p)}
+    pairs = {(new_id(), p) for _ in range(count)} | {(inbox.id, p), (other.id, q), (other.id, p)}
     statements: list[str] = []
 
     def note(_c: object, _cursor: object, statement: str, *_rest: object) -> None:
@@ -75,7 +75,7 @@ def test_inboxes_are_swept_in_batches(
     finally:
         event.remove(database.engine, "before_cursor_execute", note)
     assert found == {
-        (mail.id, p): SweepResult(0, has_work=False),
+        (inbox.id, p): SweepResult(0, has_work=False),
         (other.id, q): SweepResult(1, has_work=True),
         (other.id, p): SweepResult(1, has_work=False),
     }

@@ -19,7 +19,7 @@ from restante.storage.tables.accounts import tenant
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.policies import POLICIES, Owner
 from restante.storage.transaction import Database
-from testkit.factories import Mailbox, make_tenant, pass_time
+from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.support.jobs import make_job
 
 SECRET = b"do-not-export"
@@ -77,14 +77,14 @@ class FullTenant:
 
     database: Database
     marker: str
-    mail: Mailbox
+    inbox: AgentInbox
     quarantined_id: bytes = b""
     ids: dict[Column[Any], Any] = field(default_factory=dict)
     _filled: set[Table] = field(default_factory=set)
 
     @property
     def id(self) -> bytes:
-        return self.mail.tenant.id
+        return self.inbox.tenant.id
 
     @property
     def public_id(self) -> str:
@@ -126,7 +126,7 @@ class FullTenant:
 
     def _generate(self, column: Column[Any], now: datetime) -> Any:
         kind, length = column.type.python_type, getattr(column.type, "length", None)
-        known = {"tenant_id": self.id, "agent_id": self.mail.id, "principal_id": self.mail.id}
+        known = {"tenant_id": self.id, "agent_id": self.inbox.id, "principal_id": self.inbox.id}
         if column.name in known and not (column.primary_key and len(column.table.primary_key) == 1):
             return known[column.name]
         if column is open_stream.c.node_id:
@@ -163,25 +163,25 @@ def start_full_tenant(database: Database, marker: str) -> FullTenant:
 
 
 def _add_events(full: FullTenant) -> None:
-    mail, marker = full.mail, full.marker
+    inbox, marker = full.inbox, full.marker
     fields: dict[str, Any] = {"payload": b'"%s"' % marker.encode(), "correlation_id": marker}
-    archived = mail.publish(ordering_key="old", **fields)
-    mail.fail(mail.take_one())
-    mail.ack(mail.take_one(), result=fields["payload"])
+    archived = inbox.publish(ordering_key="old", **fields)
+    inbox.fail(inbox.take_one())
+    inbox.ack(inbox.take_one(), result=fields["payload"])
     pass_time(full.database, days=31)
-    mail.retain()
-    full.quarantined_id = mail.publish(ordering_key="quarantined", **fields).event_id
-    mail.reject(mail.take_one(), marker)
-    leased = mail.publish(ordering_key=marker, **fields)
-    mail.take_one()
-    mail.publish(ordering_key=marker, payload=BIG_NUMBERS)
-    mail.publish(type="expiring", expires_in_seconds=3_600, **fields)
-    scheduled = mail.publish(delay_seconds=3_600, **fields)
+    inbox.retain()
+    full.quarantined_id = inbox.publish(ordering_key="quarantined", **fields).event_id
+    inbox.reject(inbox.take_one(), marker)
+    leased = inbox.publish(ordering_key=marker, **fields)
+    inbox.take_one()
+    inbox.publish(ordering_key=marker, payload=BIG_NUMBERS)
+    inbox.publish(type="expiring", expires_in_seconds=3_600, **fields)
+    scheduled = inbox.publish(delay_seconds=3_600, **fields)
     make_job("search_index", full.database).run_once()
     for name, column, value in (
         ("tenant", "tenant_id", full.id),
-        ("project", "project_id", mail.tenant.projects["p"].id),
-        ("principal", "principal_id", mail.id),
+        ("project", "project_id", inbox.tenant.projects["p"].id),
+        ("principal", "principal_id", inbox.id),
         ("agent_inbox", "event_id", leased.event_id),
         ("scheduled_event", "event_id", scheduled.event_id),
         ("archived_event", "event_id", archived.event_id),

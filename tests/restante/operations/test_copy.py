@@ -53,11 +53,11 @@ def move(old: TestDatabase, new: TestDatabase) -> dict[str, Any]:
 def test_events_in_every_state_are_copied_and_usable(
     old: TestDatabase, database: TestDatabase
 ) -> None:
-    mail = make_tenant(old).agent()
-    hung = create_event_in_every_state(mail)
-    held = mail.take_one("q", lease_seconds=40_000)
-    mail.redrive(hung["quarantined"])
-    key = mail.publish(idempotency_key="once", ordering_key="k").event_id
+    inbox = make_tenant(old).agent()
+    hung = create_event_in_every_state(inbox)
+    held = inbox.take_one("q", lease_seconds=40_000)
+    inbox.redrive(hung["quarantined"])
+    key = inbox.publish(idempotency_key="once", ordering_key="k").event_id
     before = snapshot(old)
     counts = move(old, database)
     assert snapshot(database) == before
@@ -65,8 +65,8 @@ def test_events_in_every_state_are_copied_and_usable(
         [key for table, key in before if table == "restante_agent_inbox"]
     )
     database.clock_offset = old.clock_offset
-    there = mail.on(database)
-    seen = mail.page(limit=3)
+    there = inbox.on(database)
+    seen = inbox.page(limit=3)
     assert there.page(after_cursor=seen.next_cursor).events
     # the old claim settles, a new claim gets the next event, and the key is still known
     assert there.ack(held)["status"] == "completed"
@@ -132,9 +132,9 @@ def test_interrupted_copy_blocks_serving_and_resumes(
     fill(old)
     monkeypatch.setattr(copying, "BATCH_SIZE", 2)
     monkeypatch.setattr(copying, "BLOB_BATCH_SIZE", 2)
-    mail = make_tenant(old).agent()
+    inbox = make_tenant(old).agent()
     for _ in range(5):
-        mail.publish()
+        inbox.publish()
     real, rows_there = copying._insert, []
 
     def broken(session: Session, table: Any, rows: list[Any]) -> None:
@@ -157,8 +157,8 @@ def test_interrupted_copy_blocks_serving_and_resumes(
 def test_non_empty_target_is_rejected_and_unchanged(
     old: TestDatabase, database: TestDatabase
 ) -> None:
-    mail = make_tenant(database).agent()
-    mail.publish()
+    inbox = make_tenant(database).agent()
+    inbox.publish()
     before = snapshot(database)
     with pytest.raises(CopyError, match="restante_agent_inbox"):
         move(old, database)
@@ -175,8 +175,8 @@ def test_partial_copy_of_another_source_is_rejected(
 
 
 def test_row_added_during_copy_is_detected(old: TestDatabase, database: TestDatabase) -> None:
-    mail = make_tenant(old).agent()
-    mail.publish()
+    inbox = make_tenant(old).agent()
+    inbox.publish()
     old.run(lambda session: copy(session, database, lambda _: None))
     gone = delete(event_content)
     database.run(lambda session: session.execute(gone))
@@ -187,10 +187,10 @@ def test_row_added_during_copy_is_detected(old: TestDatabase, database: TestData
 
 
 def test_activity_checksum_detects_writes(old: TestDatabase) -> None:
-    mail = make_tenant(old).agent()
+    inbox = make_tenant(old).agent()
     before = old.run(copying.checksum_activity)
     assert old.run(copying.checksum_activity) == before
-    mail.publish()
+    inbox.publish()
     assert old.run(copying.checksum_activity) != before
 
 
@@ -198,8 +198,8 @@ def test_activity_checksum_detects_writes(old: TestDatabase) -> None:
 def test_copy_back_from_server_to_sqlite(
     old: TestDatabase, database: TestDatabase, tmp_path: Path
 ) -> None:
-    mail = make_tenant(database).agent()
-    create_event_in_every_state(mail)
+    inbox = make_tenant(database).agent()
+    create_event_in_every_state(inbox)
     fill(database)
     database.run(incarnation.current)
     before = snapshot(database)

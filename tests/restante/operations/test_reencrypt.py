@@ -31,7 +31,7 @@ from restante.storage.ids import new_id
 from restante.storage.tables import metadata
 from restante.storage.tables.accounts import credential, oidc_transaction, server_key
 from restante.storage.tables.auth import signing_key
-from testkit.factories import Mailbox, make_tenant
+from testkit.factories import AgentInbox, make_tenant
 from tests.support.databases import TestDatabase
 
 OLD, NEW, LOST = (letter * 20 + "-secret-of-tests" for letter in "onl")
@@ -43,21 +43,21 @@ JOURNEYS = BY_NAME["restante_oidc_transaction.verifier_encrypted"]
 
 
 @pytest.fixture
-def mail(database: TestDatabase) -> Mailbox:
+def inbox(database: TestDatabase) -> AgentInbox:
     return make_tenant(database).agent()
 
 
-def create_encrypted_key(mail: Mailbox, secret_key: str) -> str:
+def create_encrypted_key(inbox: AgentInbox, secret_key: str) -> str:
     """Create a signing key encrypted under a secret key and return its ID."""
 
     def work(session: Session) -> str:
         credential_id = new_id()
-        row = {"credential_id": credential_id, "principal_id": mail.id, "kind": "client_secret"}
+        row = {"credential_id": credential_id, "principal_id": inbox.id, "kind": "client_secret"}
         session.execute(insert(credential), row | {"created_at": database_now(session)})
         keys = SigningKeys([secret_key])
-        return keys.mint(session, mail.id, credential_id=credential_id).key_id
+        return keys.mint(session, inbox.id, credential_id=credential_id).key_id
 
-    return mail.run(work)
+    return inbox.run(work)
 
 
 def begin_sign_in(database: TestDatabase, secret_key: str) -> LoginSecrets:
@@ -111,12 +111,12 @@ def test_server_keys_are_reencrypted(database: TestDatabase) -> None:
     assert reencrypt_all(database, TOKEN_KEYS) == ReencryptResult(None, 0, 2, ())
 
 
-def test_signing_keys_are_reencrypted(database: TestDatabase, mail: Mailbox) -> None:
-    before, after = create_encrypted_key(mail, OLD), create_encrypted_key(mail, NEW)
-    known = database.run(lambda s: SigningKeys(BOTH).load_verifying_keys(s, mail.id))
+def test_signing_keys_are_reencrypted(database: TestDatabase, inbox: AgentInbox) -> None:
+    before, after = create_encrypted_key(inbox, OLD), create_encrypted_key(inbox, NEW)
+    known = database.run(lambda s: SigningKeys(BOTH).load_verifying_keys(s, inbox.id))
     assert set(known) == {before, after}
     assert reencrypt_all(database, SIGNING_KEYS) == ReencryptResult(None, 1, 1, ())
-    left = database.run(lambda s: SigningKeys([NEW]).load_verifying_keys(s, mail.id))
+    left = database.run(lambda s: SigningKeys([NEW]).load_verifying_keys(s, inbox.id))
     assert set(left) == {before, after}
     signature = known[before].verifier.sign(b"content")
     assert left[before].verifies(signature, b"content")
@@ -134,8 +134,10 @@ def test_pending_sign_ins_are_reencrypted(database: TestDatabase) -> None:
     assert found.verifier == ticket.verifier
 
 
-def test_undecryptable_row_is_reported_and_unchanged(database: TestDatabase, mail: Mailbox) -> None:
-    lost, retained = create_encrypted_key(mail, LOST), create_encrypted_key(mail, OLD)
+def test_undecryptable_row_is_reported_and_unchanged(
+    database: TestDatabase, inbox: AgentInbox
+) -> None:
+    lost, retained = create_encrypted_key(inbox, LOST), create_encrypted_key(inbox, OLD)
     column = select(signing_key.c.secret_encrypted).order_by(signing_key.c.key_id)
     before = database.run(lambda s: s.execute(column).scalars().all())
     assert reencrypt_all(database, SIGNING_KEYS) == ReencryptResult(None, 1, 0, (lost,))
@@ -143,7 +145,7 @@ def test_undecryptable_row_is_reported_and_unchanged(database: TestDatabase, mai
     assert before[0] == after[0]
     assert before[1] != after[1]
     assert reencrypt_all(database, SIGNING_KEYS, NEW, LOST) == ReencryptResult(None, 1, 1, ())
-    found = database.run(lambda s: SigningKeys([NEW]).load_verifying_keys(s, mail.id))
+    found = database.run(lambda s: SigningKeys([NEW]).load_verifying_keys(s, inbox.id))
     assert set(found) == {lost, retained}
 
 

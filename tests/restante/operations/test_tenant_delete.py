@@ -65,7 +65,7 @@ def check_deleted(database: TestDatabase, full: FullTenant, others: Dump) -> Non
     assert dump_tenants(database) == others
     everything = repr(dump(database).values())
     assert full.marker not in everything
-    assert full.mail.id.hex() not in everything
+    assert full.inbox.id.hex() not in everything
     assert database.run(verify) is None
 
 
@@ -126,7 +126,7 @@ def test_rows_that_are_written_during_or_after_the_deletion_do_not_stay(
     sqlite_database.run(lambda session: record_entry(session, refusal))
     left = {table.name for table, rows in dump_tenants(sqlite_database).items() if rows}
     assert left == {"restante_sample"}  # These are the totals of the installation.
-    assert full.mail.id.hex() not in repr(dump(sqlite_database).values())
+    assert full.inbox.id.hex() not in repr(dump(sqlite_database).values())
 
 
 def test_delete_needs_a_suspended_tenant_which_then_cannot_be_resumed(

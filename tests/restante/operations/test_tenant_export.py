@@ -43,7 +43,7 @@ def test_export_has_all_rows_of_the_tenant_and_no_secrets(
 ) -> None:
     monkeypatch.setattr(tenant_rows, "BATCH_SIZE", 1)
     full, path = make_full_tenant(database, "exported"), tmp_path / "export.jsonl"
-    full.mail.cancel(full.mail.publish(delay_seconds=60).event_id)  # Its due_at is NULL.
+    full.inbox.cancel(full.inbox.publish(delay_seconds=60).event_id)  # Its due_at is NULL.
     expected = {record_type(t): len(r) for t, r in dump(database).items() if POLICIES[t].exported}
     expected["audit_entry"] += 1  # The export itself.
     make_full_tenant(database, "bystander")
@@ -66,7 +66,7 @@ def test_export_has_all_rows_of_the_tenant_and_no_secrets(
     ]
     assert numbers in list_values("event_content", "payload")
     assert set(list_values("callback", "url")) == {"https://exported.example"}
-    assert {full.mail.agent.public_id, full.mail.tenant.service.public_id} == set(
+    assert {full.inbox.agent.public_id, full.inbox.tenant.service.public_id} == set(
         list_values("granted_scope", "principal_id")
     )
     assert "quarantined" in list_values("agent_inbox", "state")

@@ -17,8 +17,8 @@ from restante.quarantine.jobs import JobState, TriageAction
 from restante.quarantine.redrive import DEDUP_HORIZON
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import tenant
-from restante.storage.tables.inbox import inbox
-from testkit.factories import Mailbox, pass_time, set_rules
+from restante.storage.tables.inbox import inbox as inbox_table
+from testkit.factories import AgentInbox, pass_time, set_rules
 from tests.restante.quarantine.factories import (
     EVERYTHING,
     admin_of,
@@ -63,11 +63,11 @@ def test_patch_is_applied_or_rejected_with_reason(
     assert refused.value.why is after
 
 
-def mixed(mail: Mailbox) -> Sequence[bytes]:
+def mixed(inbox: AgentInbox) -> Sequence[bytes]:
     """Create four events: two patchable, one left unchanged and one made too large."""
-    set_rules(mail.database, max_payload_bytes=60)
+    set_rules(inbox.database, max_payload_bytes=60)
     return [
-        poison(mail, 1, payload=payload)[0]
+        poison(inbox, 1, payload=payload)[0]
         for payload in (
             b'{"price":1}',
             b'{"currency":"EUR"}',
@@ -77,11 +77,11 @@ def mixed(mail: Mailbox) -> Sequence[bytes]:
     ]
 
 
-def test_dry_run_previews_patch_results(mail: Mailbox) -> None:
-    ids = mixed(mail)
-    with unchanged(mail.database):
-        result = mail.run(
-            lambda s: jobs.preview_job(s, admin_of(mail.tenant), patch_of(EVERYTHING))
+def test_dry_run_previews_patch_results(inbox: AgentInbox) -> None:
+    ids = mixed(inbox)
+    with unchanged(inbox.database):
+        result = inbox.run(
+            lambda s: jobs.preview_job(s, admin_of(inbox.tenant), patch_of(EVERYTHING))
         )
     fit = result.fit
     assert (result.action, result.matched, result.total) == (TriageAction.AMEND, 4, 4)
@@ -89,156 +89,161 @@ def test_dry_run_previews_patch_results(mail: Mailbox) -> None:
     assert fit.first == ids[0]
 
 
-def test_job_patches_each_payload_and_counts_skips(mail: Mailbox) -> None:
-    ids = mixed(mail)
-    job_id = start(mail, patch_of(EVERYTHING))
-    work_off(mail)
-    job = read(mail, job_id)
+def test_job_patches_each_payload_and_counts_skips(inbox: AgentInbox) -> None:
+    ids = mixed(inbox)
+    job_id = start(inbox, patch_of(EVERYTHING))
+    work_off(inbox)
+    job = read(inbox, job_id)
     assert (job.action, job.state) == (TriageAction.AMEND, JobState.COMPLETED)
     assert (job.done, job.skipped, job.unpatched) == (2, 2, 2)
-    assert [mail.state(e) for e in ids] == [
+    assert [inbox.state(e) for e in ids] == [
         State.CANCELLED,
         State.QUARANTINED,
         State.QUARANTINED,
         State.CANCELLED,
     ]
-    result = [event.told for event in mail.take()]
+    result = [event.told for event in inbox.take()]
     assert [item["payload"] for item in result] == [{"currency": "EUR"}] * 2
     assert [item["corrects"] for item in result] == [
         encode_id(Prefix.EVENT, ids[n]) for n in (0, 3)
     ]
-    page = mail.run(lambda s: list_entries(s, mail.tenant.id, limit=10))
+    page = inbox.run(lambda s: list_entries(s, inbox.tenant.id, limit=10))
     entry = page.items[0]
     assert (entry.action, entry.reason) == ("event.amend", "4 events: the disk is larger now")
 
 
-def test_event_that_left_quarantine_is_skipped_not_unpatched(mail: Mailbox) -> None:
-    ids = poison(mail, 2)
-    job_id = start(mail, patch_of(EVERYTHING, stagger_seconds=60))
-    work_off(mail)
-    start(mail, order([ids[1]], TriageAction.DISCARD))
-    pass_time(mail.database, 61)
-    work_off(mail)
-    assert (read(mail, job_id).skipped, read(mail, job_id).unpatched) == (1, 0)
+def test_event_that_left_quarantine_is_skipped_not_unpatched(inbox: AgentInbox) -> None:
+    ids = poison(inbox, 2)
+    job_id = start(inbox, patch_of(EVERYTHING, stagger_seconds=60))
+    work_off(inbox)
+    start(inbox, order([ids[1]], TriageAction.DISCARD))
+    pass_time(inbox.database, 61)
+    work_off(inbox)
+    assert (read(inbox, job_id).skipped, read(inbox, job_id).unpatched) == (1, 0)
 
 
-def test_cancelled_job_stops_and_deletes_its_patch(mail: Mailbox) -> None:
-    ids = poison(mail, 2)
-    job_id = start(mail, patch_of(EVERYTHING, stagger_seconds=60))
-    work_off(mail)
-    mail.run(lambda s: jobs.cancel_job(s, admin_of(mail.tenant), job_id))
-    pass_time(mail.database, 61)
-    assert (work_off(mail), mail.state(ids[1])) == (0, State.QUARANTINED)
-    row = mail.run(lambda s: jobs.find_job_row(s, mail.tenant.id, job_id))
+def test_cancelled_job_stops_and_deletes_its_patch(inbox: AgentInbox) -> None:
+    ids = poison(inbox, 2)
+    job_id = start(inbox, patch_of(EVERYTHING, stagger_seconds=60))
+    work_off(inbox)
+    inbox.run(lambda s: jobs.cancel_job(s, admin_of(inbox.tenant), job_id))
+    pass_time(inbox.database, 61)
+    assert (work_off(inbox), inbox.state(ids[1])) == (0, State.QUARANTINED)
+    row = inbox.run(lambda s: jobs.find_job_row(s, inbox.tenant.id, job_id))
     assert (row.merge_patch, row.action) == (None, "patch")
 
 
 @pytest.mark.parametrize("ends", ["completes", "fails"])
-def test_amended_canary_decides_whether_the_rest_proceed(mail: Mailbox, ends: str) -> None:
-    ids = poison(mail, 3)
-    job_id = start(mail, patch_of(EVERYTHING, canary=True))
-    work_off(mail)
-    assert [mail.state(e) for e in ids] == [State.CANCELLED] + [State.QUARANTINED] * 2
-    event = mail.take_one()
-    assert read(mail, job_id).canary_id == event.id
+def test_amended_canary_decides_whether_the_rest_proceed(inbox: AgentInbox, ends: str) -> None:
+    ids = poison(inbox, 3)
+    job_id = start(inbox, patch_of(EVERYTHING, canary=True))
+    work_off(inbox)
+    assert [inbox.state(e) for e in ids] == [State.CANCELLED] + [State.QUARANTINED] * 2
+    event = inbox.take_one()
+    assert read(inbox, job_id).canary_id == event.id
     completes = ends == "completes"
     if completes:
-        mail.ack(event)
+        inbox.ack(event)
     else:
-        mail.release(event, delay=0, error=Failure("boom", "still"))
-    pass_time(mail.database, 2)
-    work_off(mail)
+        inbox.release(event, delay=0, error=Failure("boom", "still"))
+    pass_time(inbox.database, 2)
+    work_off(inbox)
     left = State.CANCELLED if completes else State.QUARANTINED
-    assert [mail.state(e) for e in ids[1:]] == [left] * 2
-    assert read(mail, job_id).stop_reason == (None if completes else "canary_failed")
+    assert [inbox.state(e) for e in ids[1:]] == [left] * 2
+    assert read(inbox, job_id).stop_reason == (None if completes else "canary_failed")
 
 
 @pytest.mark.parametrize("by_ids", [False, True])
-def test_assignment_events_are_excluded_and_counted(mail: Mailbox, *, by_ids: bool) -> None:
-    (plain,), (work,) = poison(mail, 1), poison(mail, 1, type="work_assignment")
+def test_assignment_events_are_excluded_and_counted(inbox: AgentInbox, *, by_ids: bool) -> None:
+    (plain,), (work,) = poison(inbox, 1), poison(inbox, 1, type="work_assignment")
     wanted = patch_of([plain, work] if by_ids else EVERYTHING)
-    result = mail.run(lambda s: jobs.preview_job(s, admin_of(mail.tenant), wanted))
+    result = inbox.run(lambda s: jobs.preview_job(s, admin_of(inbox.tenant), wanted))
     assert (result.matched, result.assigned, result.total, result.fit.looked_at) == (2, 1, 1, 1)
-    job_id = start(mail, wanted)
-    work_off(mail)
-    job = read(mail, job_id)
+    job_id = start(inbox, wanted)
+    work_off(inbox)
+    job = read(inbox, job_id)
     assert (job.total, job.done, job.skipped) == (1, 1, 0)
-    assert (mail.state(plain), mail.state(work)) == (State.CANCELLED, State.QUARANTINED)
+    assert (inbox.state(plain), inbox.state(work)) == (State.CANCELLED, State.QUARANTINED)
     assert (
-        mail.run(lambda s: jobs.preview_job(s, admin_of(mail.tenant), order(EVERYTHING))).total == 1
+        inbox.run(lambda s: jobs.preview_job(s, admin_of(inbox.tenant), order(EVERYTHING))).total
+        == 1
     )
 
 
-def test_preview_omits_events_that_the_patch_skips(mail: Mailbox) -> None:
-    poison(mail, 1, payload=b'{"currency":"EUR"}')
-    (goes,) = poison(mail, 1)
-    result = mail.run(lambda s: jobs.preview_job(s, admin_of(mail.tenant), patch_of(EVERYTHING)))
-    assert result.inboxes == ((mail.agent.public_id, 1),)
+def test_preview_omits_events_that_the_patch_skips(inbox: AgentInbox) -> None:
+    poison(inbox, 1, payload=b'{"currency":"EUR"}')
+    (goes,) = poison(inbox, 1)
+    result = inbox.run(lambda s: jobs.preview_job(s, admin_of(inbox.tenant), patch_of(EVERYTHING)))
+    assert result.inboxes == ((inbox.agent.public_id, 1),)
     assert result.first_event_id == encode_id(Prefix.EVENT, goes)
 
 
 @pytest.mark.parametrize("action", [TriageAction.AMEND, TriageAction.PATCH])
-def test_amending_out_of_order_needs_force(mail: Mailbox, action: TriageAction) -> None:
-    first = mail.publish(ordering_key="k").event_id
-    mail.publish(ordering_key="k")
-    mail.reject(mail.take_one())
-    mail.ack(mail.take_one())
+def test_amending_out_of_order_needs_force(inbox: AgentInbox, action: TriageAction) -> None:
+    first = inbox.publish(ordering_key="k").event_id
+    inbox.publish(ordering_key="k")
+    inbox.reject(inbox.take_one())
+    inbox.ack(inbox.take_one())
     content = {"amended_payload": PATCH} if action is TriageAction.AMEND else {"merge_patch": PATCH}
     for force in (False, True):
         wanted = order([first], action, force=force, **content)
-        result = mail.run(lambda s, w=wanted: jobs.preview_job(s, admin_of(mail.tenant), w))
+        result = inbox.run(lambda s, w=wanted: jobs.preview_job(s, admin_of(inbox.tenant), w))
         assert (result.matched, result.later_settled, result.total) == (1, 1, int(force))
-        job_id = start(mail, wanted)
-        work_off(mail)
-        assert (read(mail, job_id).total, read(mail, job_id).done) == (force, force)
-        assert mail.state(first) is (State.CANCELLED if force else State.QUARANTINED)
+        job_id = start(inbox, wanted)
+        work_off(inbox)
+        assert (read(inbox, job_id).total, read(inbox, job_id).done) == (force, force)
+        assert inbox.state(first) is (State.CANCELLED if force else State.QUARANTINED)
 
 
-def test_event_that_became_out_of_order_is_skipped(mail: Mailbox) -> None:
-    first = mail.publish(ordering_key="k").event_id
-    mail.publish(ordering_key="k")
-    mail.reject(mail.take_one())
-    job_id = start(mail, patch_of(EVERYTHING))
-    mail.ack(mail.take_one())
-    work_off(mail)
-    assert (read(mail, job_id).done, read(mail, job_id).skipped) == (0, 1)
-    assert mail.state(first) is State.QUARANTINED
+def test_event_that_became_out_of_order_is_skipped(inbox: AgentInbox) -> None:
+    first = inbox.publish(ordering_key="k").event_id
+    inbox.publish(ordering_key="k")
+    inbox.reject(inbox.take_one())
+    job_id = start(inbox, patch_of(EVERYTHING))
+    inbox.ack(inbox.take_one())
+    work_off(inbox)
+    assert (read(inbox, job_id).done, read(inbox, job_id).skipped) == (0, 1)
+    assert inbox.state(first) is State.QUARANTINED
 
 
-def test_amended_event_does_not_make_its_key_out_of_order(mail: Mailbox) -> None:
-    ids = poison(mail, 2, ordering_key="k")
-    start(mail, patch_of(EVERYTHING, canary=True))
-    work_off(mail)
-    mail.ack(mail.take_one())
-    pass_time(mail.database, 2)
-    work_off(mail)
-    assert [mail.state(e) for e in ids] == [State.CANCELLED] * 2
+def test_amended_event_does_not_make_its_key_out_of_order(inbox: AgentInbox) -> None:
+    ids = poison(inbox, 2, ordering_key="k")
+    start(inbox, patch_of(EVERYTHING, canary=True))
+    work_off(inbox)
+    inbox.ack(inbox.take_one())
+    pass_time(inbox.database, 2)
+    work_off(inbox)
+    assert [inbox.state(e) for e in ids] == [State.CANCELLED] * 2
 
 
-def test_amending_beyond_dedup_horizon_needs_force(mail: Mailbox) -> None:
-    poison(mail, 1)
-    moved = inbox.update().where(inbox.c.recipient_id == mail.id).values(head=DEDUP_HORIZON + 2)
-    mail.run(lambda s: s.execute(moved))
+def test_amending_beyond_dedup_horizon_needs_force(inbox: AgentInbox) -> None:
+    poison(inbox, 1)
+    moved = (
+        inbox_table.update()
+        .where(inbox_table.c.recipient_id == inbox.id)
+        .values(head=DEDUP_HORIZON + 2)
+    )
+    inbox.run(lambda s: s.execute(moved))
     for force in (False, True):
         wanted = patch_of(EVERYTHING, force=force)
-        result = mail.run(lambda s, w=wanted: jobs.preview_job(s, admin_of(mail.tenant), w))
+        result = inbox.run(lambda s, w=wanted: jobs.preview_job(s, admin_of(inbox.tenant), w))
         assert (result.beyond_dedup_horizon, result.total) == (1, int(force))
 
 
-def test_caller_cannot_patch_values_redacted_for_them(mail: Mailbox) -> None:
-    ids = poison(mail, 1)
-    ruled = tenant.update().where(tenant.c.tenant_id == mail.tenant.id)
+def test_caller_cannot_patch_values_redacted_for_them(inbox: AgentInbox) -> None:
+    ids = poison(inbox, 1)
+    ruled = tenant.update().where(tenant.c.tenant_id == inbox.tenant.id)
     ruled = ruled.values(redacted_paths='["/customer/iban"]')
-    mail.run(lambda s: s.execute(ruled))
-    operator = replace(admin_of(mail.tenant), role=Role.OPERATOR)
+    inbox.run(lambda s: s.execute(ruled))
+    operator = replace(admin_of(inbox.tenant), role=Role.OPERATOR)
     guess = patch_of(EVERYTHING, b'{"customer":{"iban":"DE02"}}')
     whole = order(ids, TriageAction.AMEND, amended_payload=b"{}")
     for wanted in (guess, whole):
         for verb in (jobs.preview_job, jobs.start_job):
-            with unchanged(mail.database), pytest.raises(PermissionDenied) as refused:
-                mail.run(lambda s, v=verb, w=wanted: v(s, operator, w))
+            with unchanged(inbox.database), pytest.raises(PermissionDenied) as refused:
+                inbox.run(lambda s, v=verb, w=wanted: v(s, operator, w))
             assert "/customer/iban" in refused.value.detail
             assert "You need the tenant admin role to" in refused.value.detail
-        mail.run(lambda s, w=wanted: jobs.preview_job(s, admin_of(mail.tenant), w))
+        inbox.run(lambda s, w=wanted: jobs.preview_job(s, admin_of(inbox.tenant), w))
     beside = patch_of(EVERYTHING, b'{"customer":{"name":"x"}}')
-    assert mail.run(lambda s: jobs.preview_job(s, operator, beside)).fit.fits == 1
+    assert inbox.run(lambda s: jobs.preview_job(s, operator, beside)).fit.fits == 1

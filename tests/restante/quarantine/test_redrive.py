@@ -19,25 +19,25 @@ from restante.quarantine.redrive import (
     redrive,
 )
 from restante.storage.ids import new_id
-from restante.storage.tables.inbox import inbox
-from testkit.factories import Mailbox, make_tenant, pass_time
+from restante.storage.tables.inbox import inbox as inbox_table
+from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
 
 def test_redrive_keeps_identity_and_resets_attempts(
-    mail: Mailbox, gallery: dict[str, bytes]
+    inbox: AgentInbox, gallery: dict[str, bytes]
 ) -> None:
     event = gallery["quarantined"]
-    before = mail.row(event)
-    with only_changing(mail.database, event):
-        mail.redrive(event, actor="opr_1", reason="the disk is larger now")
-    row = mail.row(event)
+    before = inbox.row(event)
+    with only_changing(inbox.database, event):
+        inbox.redrive(event, actor="opr_1", reason="the disk is larger now")
+    row = inbox.row(event)
     assert (row.state, row.attempts, row.releases, row.redriven) == (State.CLAIMABLE, 0, 0, True)
     assert (row.sequence_number, row.claim_generation) == (
         before.sequence_number,
         before.claim_generation,
     )
-    read = mail.read(event)
+    read = inbox.read(event)
     assert (read["redriven"], read["payload"]) == (True, {"a": 1, "b": "é"})
     entry = read["timeline"][-1]
     assert (entry["kind"], entry["actor"], entry["reason"]) == (
@@ -45,186 +45,188 @@ def test_redrive_keeps_identity_and_resets_attempts(
         "opr_1",
         "the disk is larger now",
     )
-    taken = [e for e in mail.take("q") if e.id == event]
+    taken = [e for e in inbox.take("q") if e.id == event]
     assert taken[0].generation == before.claim_generation + 1
     assert taken[0].told["redriven"] is True
 
 
-def test_a_discard_is_final_and_keeps_the_payload(mail: Mailbox, gallery: dict[str, bytes]) -> None:
+def test_a_discard_is_final_and_keeps_the_payload(
+    inbox: AgentInbox, gallery: dict[str, bytes]
+) -> None:
     event = gallery["quarantined"]
-    with only_changing(mail.database, event):
-        mail.discard(event, "a test of ours")
-    read = mail.read(event)
+    with only_changing(inbox.database, event):
+        inbox.discard(event, "a test of ours")
+    read = inbox.read(event)
     assert (read["status"], read["payload"]) == ("cancelled", {"a": 1, "b": "é"})
     assert [e["kind"] for e in read["timeline"]][-1] == "discarded"
 
 
-def test_event_must_be_in_quarantine(mail: Mailbox, gallery: dict[str, bytes]) -> None:
+def test_event_must_be_in_quarantine(inbox: AgentInbox, gallery: dict[str, bytes]) -> None:
     for name, event in gallery.items():
         if name == "quarantined":
             continue
-        for verb in (mail.redrive, mail.discard):
-            with unchanged(mail.database), pytest.raises(NotQuarantined):
+        for verb in (inbox.redrive, inbox.discard):
+            with unchanged(inbox.database), pytest.raises(NotQuarantined):
                 verb(event)
 
 
-def test_other_tenants_event_is_not_found(mail: Mailbox, gallery: dict[str, bytes]) -> None:
-    foreign = make_tenant(mail.database)
+def test_other_tenants_event_is_not_found(inbox: AgentInbox, gallery: dict[str, bytes]) -> None:
+    foreign = make_tenant(inbox.database)
     for verb in (redrive, discard):
         for event in (gallery["quarantined"], new_id()):
-            with unchanged(mail.database), pytest.raises(NotFound):
-                mail.run(
+            with unchanged(inbox.database), pytest.raises(NotFound):
+                inbox.run(
                     lambda s, v=verb, e=event: v(s, foreign.id, e, actor="opr_x", reason="mine")
                 )
 
 
-def test_redrive_clears_past_expiry_and_keeps_future_expiry(mail: Mailbox) -> None:
-    passed = mail.publish(max_attempts=1, expires_in_seconds=5).event_id
-    coming = mail.publish(max_attempts=1, expires_in_seconds=500).event_id
-    for event in mail.take():
-        mail.fail(event)
-    pass_time(mail.database, 10)
+def test_redrive_clears_past_expiry_and_keeps_future_expiry(inbox: AgentInbox) -> None:
+    passed = inbox.publish(max_attempts=1, expires_in_seconds=5).event_id
+    coming = inbox.publish(max_attempts=1, expires_in_seconds=500).event_id
+    for event in inbox.take():
+        inbox.fail(event)
+    pass_time(inbox.database, 10)
     for event in (passed, coming):
-        mail.redrive(event)
-    assert mail.row(passed).expires_at is mail.row(passed).due_at is None
-    row = mail.row(coming)
+        inbox.redrive(event)
+    assert inbox.row(passed).expires_at is inbox.row(passed).due_at is None
+    row = inbox.row(coming)
     assert row.due_at == row.expires_at is not None
-    pass_time(mail.database, 500)
-    mail.run_due()
-    assert (mail.state(passed), mail.state(coming)) == (State.CLAIMABLE, State.EXPIRED)
+    pass_time(inbox.database, 500)
+    inbox.run_due()
+    assert (inbox.state(passed), inbox.state(coming)) == (State.CLAIMABLE, State.EXPIRED)
 
 
-def quarantine_head(mail: Mailbox) -> bytes:
-    event = mail.take_one()
-    mail.reject(event)
+def quarantine_head(inbox: AgentInbox) -> bytes:
+    event = inbox.take_one()
+    inbox.reject(event)
     return event.id
 
 
-def test_a_redriven_event_of_a_key_joins_the_waiting_ones(mail: Mailbox) -> None:
-    ids = [mail.publish(ordering_key="k").event_id for _ in range(4)]
-    assert quarantine_head(mail) == ids[0]
-    with only_changing(mail.database, ids[0]):
-        mail.redrive(ids[0])
-    assert [mail.state(e) for e in ids] == [2, 1, 2, 2]
-    mail.ack(mail.take_one())
-    assert [mail.state(e) for e in ids] == [1, 6, 2, 2]
-    head = mail.take_one()
+def test_a_redriven_event_of_a_key_joins_the_waiting_ones(inbox: AgentInbox) -> None:
+    ids = [inbox.publish(ordering_key="k").event_id for _ in range(4)]
+    assert quarantine_head(inbox) == ids[0]
+    with only_changing(inbox.database, ids[0]):
+        inbox.redrive(ids[0])
+    assert [inbox.state(e) for e in ids] == [2, 1, 2, 2]
+    inbox.ack(inbox.take_one())
+    assert [inbox.state(e) for e in ids] == [1, 6, 2, 2]
+    head = inbox.take_one()
     assert (head.id, head.told["redriven"], head.told["ordering_sequence"]) == (ids[0], True, 1)
-    assert mail.take() == []
+    assert inbox.take() == []
 
 
-def test_out_of_order_redrive_needs_force(mail: Mailbox) -> None:
-    ids = [mail.publish(ordering_key="k").event_id for _ in range(3)]
-    quarantine_head(mail)
-    mail.ack(mail.take_one())
-    with unchanged(mail.database), pytest.raises(LaterSettled):
-        mail.redrive(ids[0])
-    mail.redrive(ids[0], force=True)
-    assert [mail.state(e) for e in ids] == [2, 6, 1]
+def test_out_of_order_redrive_needs_force(inbox: AgentInbox) -> None:
+    ids = [inbox.publish(ordering_key="k").event_id for _ in range(3)]
+    quarantine_head(inbox)
+    inbox.ack(inbox.take_one())
+    with unchanged(inbox.database), pytest.raises(LaterSettled):
+        inbox.redrive(ids[0])
+    inbox.redrive(ids[0], force=True)
+    assert [inbox.state(e) for e in ids] == [2, 6, 1]
 
 
-def test_quarantined_successors_do_not_count_as_settled(mail: Mailbox) -> None:
+def test_quarantined_successors_do_not_count_as_settled(inbox: AgentInbox) -> None:
     """A key's events that failed together are redriven in sequence order without force."""
-    ids = [mail.publish(ordering_key="k").event_id for _ in range(3)]
+    ids = [inbox.publish(ordering_key="k").event_id for _ in range(3)]
     for _ in ids:
-        quarantine_head(mail)
+        quarantine_head(inbox)
     for event in ids:
-        mail.redrive(event)
-    assert [mail.state(e) for e in ids] == [1, 2, 2]
+        inbox.redrive(event)
+    assert [inbox.state(e) for e in ids] == [1, 2, 2]
 
 
-def test_redriven_event_gets_a_higher_fence(mail: Mailbox) -> None:
+def test_redriven_event_gets_a_higher_fence(inbox: AgentInbox) -> None:
     for _ in range(2):
-        mail.publish(ordering_key="k")
+        inbox.publish(ordering_key="k")
     fences = []
-    first = mail.take_one()
+    first = inbox.take_one()
     fences.append(first.told["fence"])
-    mail.release(first)
-    first = mail.take_one()
+    inbox.release(first)
+    first = inbox.take_one()
     fences.append(first.told["fence"])
-    mail.reject(first)
-    second = mail.take_one()
+    inbox.reject(first)
+    second = inbox.take_one()
     fences.append(second.told["fence"])
-    mail.redrive(first.id)
-    mail.ack(second)
-    fences.append(mail.take_one().told["fence"])
+    inbox.redrive(first.id)
+    inbox.ack(second)
+    fences.append(inbox.take_one().told["fence"])
     assert fences == [1, 2, 3, 4]
 
 
 def test_a_project_may_hold_the_key_until_the_head_is_redriven(database) -> None:
-    mail = make_tenant(database, "p", on_quarantine="hold").agent()
-    ids = [mail.publish(ordering_key="k").event_id for _ in range(2)]
+    inbox = make_tenant(database, "p", on_quarantine="hold").agent()
+    ids = [inbox.publish(ordering_key="k").event_id for _ in range(2)]
     fences = []
     for _ in range(2):
-        event = mail.take_one()
+        event = inbox.take_one()
         fences.append(event.told["fence"])
-        mail.release(event)
-    event = mail.take_one()
+        inbox.release(event)
+    event = inbox.take_one()
     fences.append(event.told["fence"])
-    mail.reject(event)
-    assert (mail.take(), mail.state(ids[1])) == ([], State.WAITING)
-    mail.redrive(ids[0])
-    again = mail.take_one()
+    inbox.reject(event)
+    assert (inbox.take(), inbox.state(ids[1])) == ([], State.WAITING)
+    inbox.redrive(ids[0])
+    again = inbox.take_one()
     fences.append(again.told["fence"])
-    assert (again.id, mail.state(ids[1])) == (ids[0], State.WAITING)
-    mail.ack(again)
-    fences.append(mail.take_one().told["fence"])
+    assert (again.id, inbox.state(ids[1])) == (ids[0], State.WAITING)
+    inbox.ack(again)
+    fences.append(inbox.take_one().told["fence"])
     assert fences == [1, 2, 3, 4, 5]
 
 
 def test_a_held_key_goes_on_when_its_head_is_discarded(database) -> None:
     for end in ("discard", "cancel"):
-        mail = make_tenant(database, "p", on_quarantine="hold").agent()
-        ids = [mail.publish(ordering_key="k").event_id for _ in range(2)]
-        quarantine_head(mail)
-        assert mail.take() == []
-        getattr(mail, end)(ids[0])
-        head = mail.take_one()
+        inbox = make_tenant(database, "p", on_quarantine="hold").agent()
+        ids = [inbox.publish(ordering_key="k").event_id for _ in range(2)]
+        quarantine_head(inbox)
+        assert inbox.take() == []
+        getattr(inbox, end)(ids[0])
+        head = inbox.take_one()
         assert (head.id, head.told["fence"]) == (ids[1], 2)
 
 
-def test_quarantined_events_count_as_pending_again_once_redriven(mail: Mailbox) -> None:
-    mail.set_limits(max_pending=4)
-    mail.publish_many(mail.publication(max_attempts=1) for _ in range(3))
-    poisoned = mail.take()
+def test_quarantined_events_count_as_pending_again_once_redriven(inbox: AgentInbox) -> None:
+    inbox.set_limits(max_pending=4)
+    inbox.publish_many(inbox.publication(max_attempts=1) for _ in range(3))
+    poisoned = inbox.take()
     for event in poisoned:
-        mail.fail(event)
+        inbox.fail(event)
     for _ in range(2):
-        mail.publish()
+        inbox.publish()
     for event in poisoned:
-        mail.redrive(event.id)
+        inbox.redrive(event.id)
     with pytest.raises(InboxFull):
-        mail.publish()
+        inbox.publish()
 
 
-def test_redrive_beyond_dedup_horizon_needs_force(mail: Mailbox) -> None:
-    event = mail.publish().event_id
-    quarantine_head(mail)
-    far = inbox.update().where(inbox.c.recipient_id == mail.id)
-    mail.run(lambda s: s.execute(far.values(head=DEDUP_HORIZON + 2)))
-    with unchanged(mail.database), pytest.raises(BeyondDedupHorizon):
-        mail.redrive(event)
-    mail.redrive(event, force=True)
-    assert mail.state(event) is State.CLAIMABLE
+def test_redrive_beyond_dedup_horizon_needs_force(inbox: AgentInbox) -> None:
+    event = inbox.publish().event_id
+    quarantine_head(inbox)
+    far = inbox_table.update().where(inbox_table.c.recipient_id == inbox.id)
+    inbox.run(lambda s: s.execute(far.values(head=DEDUP_HORIZON + 2)))
+    with unchanged(inbox.database), pytest.raises(BeyondDedupHorizon):
+        inbox.redrive(event)
+    inbox.redrive(event, force=True)
+    assert inbox.state(event) is State.CLAIMABLE
 
 
-def test_redrive_within_dedup_horizon_needs_no_force(mail: Mailbox) -> None:
-    event = mail.publish().event_id
-    quarantine_head(mail)
-    near = inbox.update().where(inbox.c.recipient_id == mail.id)
-    mail.run(lambda s: s.execute(near.values(head=DEDUP_HORIZON + 1)))
-    mail.redrive(event)
-    assert mail.state(event) is State.CLAIMABLE
+def test_redrive_within_dedup_horizon_needs_no_force(inbox: AgentInbox) -> None:
+    event = inbox.publish().event_id
+    quarantine_head(inbox)
+    near = inbox_table.update().where(inbox_table.c.recipient_id == inbox.id)
+    inbox.run(lambda s: s.execute(near.values(head=DEDUP_HORIZON + 1)))
+    inbox.redrive(event)
+    assert inbox.state(event) is State.CLAIMABLE
 
 
-def test_superseded_event_is_not_redriven(mail: Mailbox) -> None:
-    event = mail.publish().event_id
-    quarantine_head(mail)
-    mail.run(lambda s: failures.mark_superseded(s, event, new_id()))
+def test_superseded_event_is_not_redriven(inbox: AgentInbox) -> None:
+    event = inbox.publish().event_id
+    quarantine_head(inbox)
+    inbox.run(lambda s: failures.mark_superseded(s, event, new_id()))
     for force in (False, True):
-        with unchanged(mail.database), pytest.raises(Superseded):
-            mail.redrive(event, force=force)
-    by = Actor(ActorKind.SERVICE, mail.tenant.service.public_id)
-    with unchanged(mail.database), pytest.raises(Superseded):
-        mail.run(lambda s: amend(s, mail.tenant.id, event, b"{}", by=by, reason="it was wrong"))
-    mail.discard(event)
+        with unchanged(inbox.database), pytest.raises(Superseded):
+            inbox.redrive(event, force=force)
+    by = Actor(ActorKind.SERVICE, inbox.tenant.service.public_id)
+    with unchanged(inbox.database), pytest.raises(Superseded):
+        inbox.run(lambda s: amend(s, inbox.tenant.id, event, b"{}", by=by, reason="it was wrong"))
+    inbox.discard(event)

@@ -20,7 +20,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.notifications import node, open_stream
 from restante.webhooks.callbacks import CallbackTransition, Status, count_callbacks, list_for_review
-from testkit.factories import Mailbox, Tenant, make_tenant
+from testkit.factories import AgentInbox, Tenant, make_tenant
 from tests.restante.coordination.memory_helpers import delete, make_memory_agent, put
 from tests.restante.webhooks.fakes import VERBS, Hooks
 
@@ -31,17 +31,17 @@ def operator(tenant: Tenant) -> Administrator:
     return Administrator(tenant.id, BY, role=Role.OPERATOR)
 
 
-def machine(mail: Mailbox) -> Client:
-    public_id = encode_id(Prefix.AGENT, mail.id)
-    return mail.run(lambda s: find_client(s, mail.tenant.id, PrincipalKind.AGENT, public_id))
+def machine(inbox: AgentInbox) -> Client:
+    public_id = encode_id(Prefix.AGENT, inbox.id)
+    return inbox.run(lambda s: find_client(s, inbox.tenant.id, PrincipalKind.AGENT, public_id))
 
 
-def remembered(mail: Mailbox, **said: Any) -> list[MemoryKeyInfo]:
-    agent, who = machine(mail), operator(mail.tenant)
+def remembered(inbox: AgentInbox, **said: Any) -> list[MemoryKeyInfo]:
+    agent, who = machine(inbox), operator(inbox.tenant)
     found: list[MemoryKeyInfo] = []
     token = None
     while True:
-        rows, token = mail.run(
+        rows, token = inbox.run(
             lambda s, token=token: list_memory(s, who, agent, limit=2, token=token, **said)
         )
         found += rows
@@ -50,39 +50,39 @@ def remembered(mail: Mailbox, **said: Any) -> list[MemoryKeyInfo]:
 
 
 def test_memory_is_listed_most_recently_written_first(tenant: Tenant) -> None:
-    mail, other = make_memory_agent(tenant), make_memory_agent(tenant)
+    inbox, other = make_memory_agent(tenant), make_memory_agent(tenant)
     put(other, "not-its-own")
     for key in ("a", "b", "c"):
-        put(mail, key, {"of": key})
-    put(mail, "a", 22)
-    delete(mail, "b")
-    found = remembered(mail)
+        put(inbox, key, {"of": key})
+    put(inbox, "a", 22)
+    delete(inbox, "b")
+    found = remembered(inbox)
     assert [(one.key, one.deleted, one.version) for one in found] == [
         ("b", True, 5),
         ("a", False, 4),
         ("c", False, 3),
     ]
     assert found[1].value_bytes == 2
-    assert [one.key for one in remembered(mail, key="c")] == ["c"]
-    assert remembered(mail, project="q") == []
-    agent, who = machine(mail), operator(tenant)
-    value = mail.run(lambda s: read_value(s, who, agent, project="p", key="c"))
+    assert [one.key for one in remembered(inbox, key="c")] == ["c"]
+    assert remembered(inbox, project="q") == []
+    agent, who = machine(inbox), operator(tenant)
+    value = inbox.run(lambda s: read_value(s, who, agent, project="p", key="c"))
     assert value.read() == b'{"of":"c"}'
     for project, key in (("p", "b"), ("p", "C"), ("q", "c"), ("none", "c")):
         with pytest.raises(NotFound):
-            mail.run(lambda s, p=project, k=key: read_value(s, who, agent, project=p, key=k))
-    token = mail.run(lambda s: list_memory(s, who, agent, limit=1))[1]
+            inbox.run(lambda s, p=project, k=key: read_value(s, who, agent, project=p, key=k))
+    token = inbox.run(lambda s: list_memory(s, who, agent, limit=1))[1]
     others = machine(other)
     with pytest.raises(PageTokenInvalid):
-        mail.run(lambda s: list_memory(s, who, others, limit=1, token=token))
+        inbox.run(lambda s: list_memory(s, who, others, limit=1, token=token))
 
 
 def test_streams_of_live_processes_are_listed(tenant: Tenant) -> None:
-    mail, other = tenant.agent(), tenant.agent()
+    inbox, other = tenant.agent(), tenant.agent()
 
     def opened(session: Any) -> None:
         now, connection = database_now(session), session.connection()
-        for recipient, seen_at in ((mail, now), (other, now), (mail, now.replace(year=2020))):
+        for recipient, seen_at in ((inbox, now), (other, now), (inbox, now.replace(year=2020))):
             node_id = new_id()
             connection.execute(insert(node).values(node_id=node_id, seen_at=seen_at))
             connection.execute(
@@ -91,9 +91,9 @@ def test_streams_of_live_processes_are_listed(tenant: Tenant) -> None:
                 )
             )
 
-    mail.run(opened)
-    agent, who = machine(mail), operator(tenant)
-    assert len(mail.run(lambda s: list_streams(s, who, agent))) == 1
+    inbox.run(opened)
+    agent, who = machine(inbox), operator(tenant)
+    assert len(inbox.run(lambda s: list_streams(s, who, agent))) == 1
 
 
 def test_callbacks_awaiting_approval_are_listed_separately(tenant: Tenant) -> None:
@@ -101,7 +101,7 @@ def test_callbacks_awaiting_approval_are_listed_separately(tenant: Tenant) -> No
     one, other = tenant.agent("p", verbs=VERBS), tenant.agent("q", verbs=VERBS)
     stranger = make_tenant(tenant.database).agent("p", verbs=(*VERBS, ScopeAction.READ))
     active = [
-        hooks.active(mail, url=f"https://{n}.example.com/") for n, mail in enumerate((one, other))
+        hooks.active(inbox, url=f"https://{n}.example.com/") for n, inbox in enumerate((one, other))
     ]
     hooks.active(stranger, url="https://s.example.com/")
     suspended = hooks.decide(active[1], CallbackTransition.SUSPEND)

@@ -26,48 +26,48 @@ from restante.reporting.stats.slots import RETENTION_BY_SPAN, slot_start
 from restante.storage.clock import database_now
 from restante.storage.tables.inbox import presence
 from restante.storage.tables.stats import inbox_history
-from testkit.factories import Mailbox, make_tenant, pass_time
+from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import poison
 from tests.restante.reporting.test_inbox_list import operator
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 
 
-def table(mail: Mailbox, **asked) -> InboxOverviewPage:
-    who = operator(mail.tenant.id)
-    return mail.run(lambda s: list_inboxes(s, who, **{"limit": 100} | asked))
+def table(inbox: AgentInbox, **asked) -> InboxOverviewPage:
+    who = operator(inbox.tenant.id)
+    return inbox.run(lambda s: list_inboxes(s, who, **{"limit": 100} | asked))
 
 
 def ids(page: InboxOverviewPage) -> list[bytes]:
     return [line.agent.id for line in page.lines]
 
 
-def seen(mail: Mailbox, ago: timedelta) -> None:
+def seen(inbox: AgentInbox, ago: timedelta) -> None:
     values = {
-        "recipient_id": mail.id,
-        "tenant_id": mail.tenant.id,
-        "last_seen_at": mail.run(database_now) - ago,
+        "recipient_id": inbox.id,
+        "tenant_id": inbox.tenant.id,
+        "last_seen_at": inbox.run(database_now) - ago,
     }
-    mail.run(lambda s: s.execute(insert(presence), values))
+    inbox.run(lambda s: s.execute(insert(presence), values))
 
 
 @pytest.fixture
-def five(mail: Mailbox) -> list[Mailbox]:
+def five_inboxes(inbox: AgentInbox) -> list[AgentInbox]:
     """Create five inboxes with 2, 0, 1, 2 and 0 pending events. The fourth has waited longest."""
-    agents = [mail, *(mail.tenant.agent() for _ in range(4))]
+    agents = [inbox, *(inbox.tenant.agent() for _ in range(4))]
     agents.sort(key=lambda one: one.agent.name)
     first, second, third, fourth, _ = agents
     fourth.publish_many([fourth.publication()] * 2)
-    pass_time(mail.database, 10)
+    pass_time(inbox.database, 10)
     third.publish()
-    pass_time(mail.database, 10)
+    pass_time(inbox.database, 10)
     first.publish_many([first.publication()] * 2)
     poison(second, 1)
     second.publish()
     second.take_one()
     seen(third, timedelta(hours=1))
     seen(first, timedelta(days=1))
-    make_job("sampler", mail.database).run_once()
+    make_job("sampler", inbox.database).run_once()
     return agents
 
 
@@ -83,25 +83,25 @@ def five(mail: Mailbox) -> list[Mailbox]:
     ],
 )
 def test_table_sorts_and_pages_by_each_column(
-    five: list[Mailbox], by: InboxSort, forwards: str, backwards: str
+    five_inboxes: list[AgentInbox], by: InboxSort, forwards: str, backwards: str
 ) -> None:
     """Rows without a value come last in both directions. Ties are sorted by name."""
-    mail = five[0]
+    inbox = five_inboxes[0]
     for turned, expected in ((False, forwards), (True, backwards)):
         found: list[bytes] = []
         token = None
         while True:
-            page = table(mail, limit=2, token=token, sort_by=by, reverse=turned)
+            page = table(inbox, limit=2, token=token, sort_by=by, reverse=turned)
             found += ids(page)
             if (token := page.next_page_token) is None:
                 break
             with pytest.raises(PageTokenInvalid):
-                table(mail, token=token, sort_by=by, reverse=not turned)
-        assert found == [five[int(number)].id for number in expected], turned
+                table(inbox, token=token, sort_by=by, reverse=not turned)
+        assert found == [five_inboxes[int(number)].id for number in expected], turned
 
 
-def test_table_filters_by_category_and_name(five: list[Mailbox]) -> None:
-    first, second, third, fourth, fifth = five
+def test_table_filters_by_category_and_name(five_inboxes: list[AgentInbox]) -> None:
+    first, second, third, fourth, fifth = five_inboxes
     seen(second, timedelta(0))
     third.set_limits(paused=True)
     fourth.set_limits(status="disabled", max_pending=2)
@@ -122,25 +122,27 @@ def test_table_filters_by_category_and_name(five: list[Mailbox]) -> None:
     assert ids(table(first, name_part="%")) == []
 
 
-def test_unsampled_inboxes_are_sorted_by_name(mail: Mailbox) -> None:
-    agents = sorted([mail, mail.tenant.agent()], key=lambda one: one.agent.name)
+def test_unsampled_inboxes_are_sorted_by_name(inbox: AgentInbox) -> None:
+    agents = sorted([inbox, inbox.tenant.agent()], key=lambda one: one.agent.name)
     for by in InboxSort:
-        page = table(mail, sort_by=by)
+        page = table(inbox, sort_by=by)
         assert (ids(page), page.slot_at) == ([one.id for one in agents], None)
 
 
-def test_table_excludes_other_tenants(five: list[Mailbox], database: TestDatabase) -> None:
+def test_table_excludes_other_tenants(
+    five_inboxes: list[AgentInbox], database: TestDatabase
+) -> None:
     rival = make_tenant(database).agent()
     for by in InboxSort:
         assert ids(table(rival, sort_by=by)) == [rival.id]
-        assert rival.id not in ids(table(five[0], sort_by=by))
+        assert rival.id not in ids(table(five_inboxes[0], sort_by=by))
     assert rival.run(lambda s: list_nearly_full_inboxes(s, operator(rival.tenant.id))) == []
 
 
 def test_nearly_full_counts_current_and_scheduled_events(
-    five: list[Mailbox],
+    five_inboxes: list[AgentInbox],
 ) -> None:
-    first, _, third, fourth, _ = five
+    first, _, third, fourth, _ = five_inboxes
     who = operator(first.tenant.id)
     third.publish_many([third.publication(delay_seconds=600)] * 4)
     third.set_limits(max_pending=5)
@@ -155,69 +157,71 @@ def test_nearly_full_counts_current_and_scheduled_events(
     ]
 
 
-def test_alerts_pick_deepest_inboxes_not_busiest(mail: Mailbox) -> None:
+def test_alerts_pick_deepest_inboxes_not_busiest(inbox: AgentInbox) -> None:
     """The bound only grows, but the sample has the current depth."""
-    others = [mail.tenant.agent() for _ in range(MAX_INBOXES)]
+    others = [inbox.tenant.agent() for _ in range(MAX_INBOXES)]
     for other in others:
         other.publish_many([other.publication()] * 3)
         for event in other.take(limit=2):
             other.ack(event)
-    mail.publish_many([mail.publication()] * 2)
-    make_job("sampler", mail.database).run_once()
-    found = mail.run(lambda s: load_alerts(s, operator(mail.tenant.id)))
-    assert found.inboxes[0].agent.id == mail.id
+    inbox.publish_many([inbox.publication()] * 2)
+    make_job("sampler", inbox.database).run_once()
+    found = inbox.run(lambda s: load_alerts(s, operator(inbox.tenant.id)))
+    assert found.inboxes[0].agent.id == inbox.id
 
 
-def test_expired_leases_are_reported_until_reclaimed(mail: Mailbox) -> None:
-    who: Administrator = operator(mail.tenant.id)
+def test_expired_leases_are_reported_until_reclaimed(inbox: AgentInbox) -> None:
+    who: Administrator = operator(inbox.tenant.id)
 
     def told() -> list[tuple[bytes, int]]:
-        found = mail.run(lambda s: load_alerts(s, who)).stalled
+        found = inbox.run(lambda s: load_alerts(s, who)).stalled
         return [(item.inbox.agent.id, item.count) for item in found]
 
-    mail.publish_many([mail.publication(project=slug) for slug in "pqp"])
-    mail.take(limit=3, lease_seconds=30)
-    pass_time(mail.database, 31)
+    inbox.publish_many([inbox.publication(project=slug) for slug in "pqp"])
+    inbox.take(limit=3, lease_seconds=30)
+    pass_time(inbox.database, 31)
     assert told() == []
-    pass_time(mail.database, STALL_THRESHOLD.total_seconds())
-    assert told() == [(mail.id, 3)], "nobody has rewritten their rows"
-    mail.run_due()
-    pass_time(mail.database, STALL_THRESHOLD.total_seconds() + 900)  # after any backoff
-    mail.run_due()
-    assert told() == [(mail.id, 3)]
-    rival = operator(make_tenant(mail.database).id)
-    assert mail.run(lambda s: load_alerts(s, rival)).stalled == []
-    mail.take(limit=2)
-    assert told() == [(mail.id, 1)]
+    pass_time(inbox.database, STALL_THRESHOLD.total_seconds())
+    assert told() == [(inbox.id, 3)], "nobody has rewritten their rows"
+    inbox.run_due()
+    pass_time(inbox.database, STALL_THRESHOLD.total_seconds() + 900)  # after any backoff
+    inbox.run_due()
+    assert told() == [(inbox.id, 3)]
+    rival = operator(make_tenant(inbox.database).id)
+    assert inbox.run(lambda s: load_alerts(s, rival)).stalled == []
+    inbox.take(limit=2)
+    assert told() == [(inbox.id, 1)]
 
 
-def test_inbox_history_covers_a_day_in_half_hours(mail: Mailbox, database: TestDatabase) -> None:
-    quiet, sampler = mail.tenant.agent(), make_job("sampler", database)
-    both = [mail.id, quiet.id]
+def test_inbox_history_covers_a_day_in_half_hours(
+    inbox: AgentInbox, database: TestDatabase
+) -> None:
+    quiet, sampler = inbox.tenant.agent(), make_job("sampler", database)
+    both = [inbox.id, quiet.id]
 
-    def trail(agent: Mailbox) -> list[int | None]:
-        return list(mail.run(lambda s: load_pending_history(s, mail.tenant.id, both))[agent.id])
+    def trail(agent: AgentInbox) -> list[int | None]:
+        return list(inbox.run(lambda s: load_pending_history(s, inbox.tenant.id, both))[agent.id])
 
-    now = mail.run(database_now)
+    now = inbox.run(database_now)
     pass_time(
         database, (slot_start(now, SLOT.seconds) + SLOT - now).total_seconds()
     )  # to a slot's beginning
-    mail.publish()
+    inbox.publish()
     sampler.run_once()
-    assert (trail(mail)[-2:], trail(quiet)[-2:]) == ([None, 1], [None, 0])
+    assert (trail(inbox)[-2:], trail(quiet)[-2:]) == ([None, 1], [None, 0])
     pass_time(database, SLOT.total_seconds())
-    mail.publish()
+    inbox.publish()
     sampler.run_once()
-    mail.take(limit=2)
+    inbox.take(limit=2)
     pass_time(database, 15)
     sampler.run_once()  # a slot keeps its last sample
-    assert (trail(mail)[-3:], trail(quiet)[-3:]) == ([None, 1, 0], [None, 0, 0])
-    assert len(trail(mail)) == SLOTS
+    assert (trail(inbox)[-3:], trail(quiet)[-3:]) == ([None, 1, 0], [None, 0, 0])
+    assert len(trail(inbox)) == SLOTS
     rows = select(inbox_history.c.recipient_id)
-    assert {row.recipient_id for row in mail.run(lambda s: s.execute(rows).all())} == {mail.id}
+    assert {row.recipient_id for row in inbox.run(lambda s: s.execute(rows).all())} == {inbox.id}
     pass_time(database, max(RETENTION_BY_SPAN.values()).total_seconds() + 1)
-    assert trail(mail)[-1] is None, "nobody is there to tell"
+    assert trail(inbox)[-1] is None, "nobody is there to tell"
     while make_job("pruner", database).run_once()["inbox_history"]:
         pass
-    assert mail.run(lambda s: s.execute(rows).all()) == []
-    assert mail.run(lambda s: write_depth_history(s, database_now(s), [])) == 0
+    assert inbox.run(lambda s: s.execute(rows).all()) == []
+    assert inbox.run(lambda s: write_depth_history(s, database_now(s), [])) == 0

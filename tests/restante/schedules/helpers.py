@@ -13,7 +13,7 @@ from restante.permissions.principal import Principal
 from restante.schedules.manage import Schedule, create_schedule, get_schedule
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
-from testkit.factories import Mailbox
+from testkit.factories import AgentInbox
 from tests.support.jobs import make_job
 
 HOURLY = "0 * * * *"
@@ -26,7 +26,7 @@ def set_clock(database: Database, moment: datetime) -> None:
 
 
 def add_schedule(
-    mail: Mailbox,
+    inbox: AgentInbox,
     cron: str = HOURLY,
     *,
     creator: Principal | None = None,
@@ -35,14 +35,14 @@ def add_schedule(
     **fields: Any,
 ) -> bytes:
     """Create a schedule for this inbox. The default creator is the tenant's service."""
-    by, event = creator or mail.tenant.service, mail.publication(**fields)
+    by, event = creator or inbox.tenant.service, inbox.publication(**fields)
     timing: dict[str, Any] = {"cron": cron, "timezone": timezone, "coalesce": coalesce}
-    return mail.run(lambda s: create_schedule(s, by, IN_PROCESS, event, name="tick", **timing))
+    return inbox.run(lambda s: create_schedule(s, by, IN_PROCESS, event, name="tick", **timing))
 
 
-def load_schedule(mail: Mailbox, schedule_id: bytes) -> Schedule:
+def load_schedule(inbox: AgentInbox, schedule_id: bytes) -> Schedule:
     """Return a schedule of the tenant's service."""
-    return mail.run(lambda s: get_schedule(s, mail.tenant.service, schedule_id))
+    return inbox.run(lambda s: get_schedule(s, inbox.tenant.service, schedule_id))
 
 
 def run_job(database: Database) -> Mapping[str, int]:
@@ -50,7 +50,7 @@ def run_job(database: Database) -> Mapping[str, int]:
     return make_job("schedules", database).run_once()
 
 
-def list_origins(mail: Mailbox) -> list[tuple[str, str]]:
+def list_origins(inbox: AgentInbox) -> list[tuple[str, str]]:
     """Return the schedule's id and the occurrence's time, to the minute, of each event."""
-    origins = (orjson.loads(text)["schedule"] for text in mail.page(limit=1000).events)
+    origins = (orjson.loads(text)["schedule"] for text in inbox.page(limit=1000).events)
     return [(origin["schedule_id"], origin["occurrence_at"][:16]) for origin in origins]

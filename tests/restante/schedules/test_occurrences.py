@@ -22,7 +22,7 @@ from restante.storage.tables.audit import audit_entry
 from restante.storage.tables.inbox import agent_inbox
 from restante.storage.tables.schedules import schedule
 from restante_server.jobs import occurrences as job
-from testkit.factories import PAYLOAD, Mailbox, Tenant, make_tenant, pass_time
+from testkit.factories import PAYLOAD, AgentInbox, Tenant, make_tenant, pass_time
 from tests.restante.schedules.helpers import (
     START,
     add_schedule,
@@ -42,148 +42,148 @@ def _start_at_half_past(database: TestDatabase) -> None:
     set_clock(database, START)
 
 
-def tick(mail: Mailbox, hours: float = 1) -> int:
+def tick(inbox: AgentInbox, hours: float = 1) -> int:
     """Advance the clock, run the job, and return the number of published occurrences."""
-    pass_time(mail.database, hours * HOUR)
-    return run_job(mail.database)["published"]
+    pass_time(inbox.database, hours * HOUR)
+    return run_job(inbox.database)["published"]
 
 
-def list_statuses(mail: Mailbox) -> list[str]:
-    query = select(agent_inbox.c.event_id).where(agent_inbox.c.recipient_id == mail.id)
-    ids = mail.run(lambda s: s.execute(query).scalars().all())
-    return [mail.read(event_id)["status"] for event_id in sorted(ids)]
+def list_statuses(inbox: AgentInbox) -> list[str]:
+    query = select(agent_inbox.c.event_id).where(agent_inbox.c.recipient_id == inbox.id)
+    ids = inbox.run(lambda s: s.execute(query).scalars().all())
+    return [inbox.read(event_id)["status"] for event_id in sorted(ids)]
 
 
-def execute(mail: Mailbox, statement: Any) -> None:
-    mail.run(lambda s: s.execute(statement))
+def execute(inbox: AgentInbox, statement: Any) -> None:
+    inbox.run(lambda s: s.execute(statement))
 
 
 def as_admin(tenant: Tenant, role: Role = Role.TENANT_ADMIN) -> Administrator:
     return Administrator(tenant.id, IN_PROCESS, role=role)
 
 
-def test_each_occurrence_is_published_once_with_the_creator_as_producer(mail: Mailbox) -> None:
-    creator = mail.tenant.service
-    schedule_id = add_schedule(mail, creator=creator.as_signer())
-    assert run_job(mail.database) == IDLE
-    assert [tick(mail), tick(mail, 0), tick(mail)] == [1, 0, 1]
-    found = load_schedule(mail, schedule_id)
+def test_each_occurrence_is_published_once_with_the_creator_as_producer(inbox: AgentInbox) -> None:
+    creator = inbox.tenant.service
+    schedule_id = add_schedule(inbox, creator=creator.as_signer())
+    assert run_job(inbox.database) == IDLE
+    assert [tick(inbox), tick(inbox, 0), tick(inbox)] == [1, 0, 1]
+    found = load_schedule(inbox, schedule_id)
     assert found.next_at == datetime(2031, 1, 1, 3)
-    assert list_origins(mail) == [(found.public_id, f"2031-01-01T0{hour}:00") for hour in (1, 2)]
-    text = mail.page().events[0]
+    assert list_origins(inbox) == [(found.public_id, f"2031-01-01T0{hour}:00") for hour in (1, 2)]
+    text = inbox.page().events[0]
     assert text.endswith(b'"payload":' + PAYLOAD + b"}")
     producer = {"kind": "service", "id": creator.public_id, "name": creator.name, "signed": False}
     assert orjson.loads(text)["producer"] == producer
 
 
 def test_downtime_gives_one_occurrence_with_one_search(
-    mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    schedule_id = add_schedule(mail)
+    schedule_id = add_schedule(inbox)
     searches, find_next = [], Recurrence.find_next
     monkeypatch.setattr(Recurrence, "find_next", lambda *a: searches.append(a) or find_next(*a))
-    assert [tick(mail, 365 * 24), tick(mail, 0), len(searches)] == [1, 0, 1]
-    assert [at for _, at in list_origins(mail)] == ["2031-01-01T01:00"]
-    assert load_schedule(mail, schedule_id).next_at == datetime(2032, 1, 1, 1)
+    assert [tick(inbox, 365 * 24), tick(inbox, 0), len(searches)] == [1, 0, 1]
+    assert [at for _, at in list_origins(inbox)] == ["2031-01-01T01:00"]
+    assert load_schedule(inbox, schedule_id).next_at == datetime(2032, 1, 1, 1)
 
 
-def test_clock_that_steps_back_repeats_no_occurrence(mail: Mailbox) -> None:
-    schedule_id, by = add_schedule(mail), mail.tenant.service
-    pass_time(mail.database, HOUR)
-    (batch,) = mail.run(lambda s: occurrences.list_due(s, limit=10))
-    set_clock(mail.database, START)
-    mail.run(lambda s: occurrences.publish_occurrences(s, batch))
-    assert load_schedule(mail, schedule_id).next_at == datetime(2031, 1, 1, 2)
+def test_clock_that_steps_back_repeats_no_occurrence(inbox: AgentInbox) -> None:
+    schedule_id, by = add_schedule(inbox), inbox.tenant.service
+    pass_time(inbox.database, HOUR)
+    (batch,) = inbox.run(lambda s: occurrences.list_due(s, limit=10))
+    set_clock(inbox.database, START)
+    inbox.run(lambda s: occurrences.publish_occurrences(s, batch))
+    assert load_schedule(inbox, schedule_id).next_at == datetime(2031, 1, 1, 2)
 
-    mail.run(lambda s: manage.pause_schedule(s, by, IN_PROCESS, schedule_id))
-    resumed = mail.run(lambda s: manage.resume_schedule(s, by, IN_PROCESS, schedule_id))
+    inbox.run(lambda s: manage.pause_schedule(s, by, IN_PROCESS, schedule_id))
+    resumed = inbox.run(lambda s: manage.resume_schedule(s, by, IN_PROCESS, schedule_id))
     assert resumed.next_at == datetime(2031, 1, 1, 2)
 
 
-def test_resume_skips_the_paused_period(mail: Mailbox) -> None:
-    schedule_id, by = add_schedule(mail), mail.tenant.service
-    mail.run(lambda s: manage.pause_schedule(s, by, IN_PROCESS, schedule_id))
-    assert tick(mail, 5) == 0
-    mail.run(lambda s: manage.resume_schedule(s, by, IN_PROCESS, schedule_id))
-    assert tick(mail, 0) == 0
-    pass_time(mail.database, HOUR)
+def test_resume_skips_the_paused_period(inbox: AgentInbox) -> None:
+    schedule_id, by = add_schedule(inbox), inbox.tenant.service
+    inbox.run(lambda s: manage.pause_schedule(s, by, IN_PROCESS, schedule_id))
+    assert tick(inbox, 5) == 0
+    inbox.run(lambda s: manage.resume_schedule(s, by, IN_PROCESS, schedule_id))
+    assert tick(inbox, 0) == 0
+    pass_time(inbox.database, HOUR)
     # Resuming a running schedule must not drop the occurrence that is due.
-    mail.run(lambda s: manage.resume_schedule(s, by, IN_PROCESS, schedule_id))
-    assert tick(mail, 0) == 1
-    assert [at for _, at in list_origins(mail)] == ["2031-01-01T06:00"]
+    inbox.run(lambda s: manage.resume_schedule(s, by, IN_PROCESS, schedule_id))
+    assert tick(inbox, 0) == 1
+    assert [at for _, at in list_origins(inbox)] == ["2031-01-01T06:00"]
 
 
-def test_coalesce_supersedes_only_its_own_unclaimed_events(mail: Mailbox) -> None:
-    schedule_id = add_schedule(mail, coalesce=True)
-    tick(mail)
-    mail.take_one(lease_seconds=12 * HOUR)
-    mail.publish(supersedes_key=load_schedule(mail, schedule_id).public_id)
-    tick(mail)
-    add_schedule(mail, coalesce=True)
-    tick(mail)
-    assert list_statuses(mail) == ["claimed", "pending", "cancelled", "pending", "pending"]
+def test_coalesce_supersedes_only_its_own_unclaimed_events(inbox: AgentInbox) -> None:
+    schedule_id = add_schedule(inbox, coalesce=True)
+    tick(inbox)
+    inbox.take_one(lease_seconds=12 * HOUR)
+    inbox.publish(supersedes_key=load_schedule(inbox, schedule_id).public_id)
+    tick(inbox)
+    add_schedule(inbox, coalesce=True)
+    tick(inbox)
+    assert list_statuses(inbox) == ["claimed", "pending", "cancelled", "pending", "pending"]
 
 
-def test_producer_cannot_use_the_key_of_a_schedule(mail: Mailbox) -> None:
-    add_schedule(mail, coalesce=True)
-    row = mail.run(lambda s: s.execute(select(schedule)).one())
+def test_producer_cannot_use_the_key_of_a_schedule(inbox: AgentInbox) -> None:
+    add_schedule(inbox, coalesce=True)
+    row = inbox.run(lambda s: s.execute(select(schedule)).one())
     key = occurrences._build_publication(row).supersedes_key
     with pytest.raises(ValidationFailed, match="supersedes_key"):
         message(["agent"], project="p", type="t", payload={}, supersedes_key=key)
 
 
-def test_coalesce_replaces_the_event_that_fills_the_inbox(mail: Mailbox) -> None:
-    mail.set_limits(max_pending=1)
-    add_schedule(mail, coalesce=True, ordering_key="k")
-    assert [tick(mail), tick(mail)] == [1, 1]
-    assert list_statuses(mail) == ["cancelled", "pending"]
-    assert mail.take_one().told["schedule"]["occurrence_at"].startswith("2031-01-01T02:00")
+def test_coalesce_replaces_the_event_that_fills_the_inbox(inbox: AgentInbox) -> None:
+    inbox.set_limits(max_pending=1)
+    add_schedule(inbox, coalesce=True, ordering_key="k")
+    assert [tick(inbox), tick(inbox)] == [1, 1]
+    assert list_statuses(inbox) == ["cancelled", "pending"]
+    assert inbox.take_one().told["schedule"]["occurrence_at"].startswith("2031-01-01T02:00")
 
 
-def test_full_inbox_delays_only_its_own_schedule(tenant: Tenant, mail: Mailbox) -> None:
+def test_full_inbox_delays_only_its_own_schedule(tenant: Tenant, inbox: AgentInbox) -> None:
     other = tenant.agent()
-    mail.set_limits(max_pending=1)
-    mail.publish()
-    delayed_id, _ = add_schedule(mail), add_schedule(other)
-    assert tick(mail) == 1
-    found = load_schedule(mail, delayed_id)
+    inbox.set_limits(max_pending=1)
+    inbox.publish()
+    delayed_id, _ = add_schedule(inbox), add_schedule(other)
+    assert tick(inbox) == 1
+    found = load_schedule(inbox, delayed_id)
     assert (found.paused, found.next_at) == (False, datetime(2031, 1, 1, 1))
-    assert f"inbox is full: {mail.agent.public_id}" in str(found.delayed_reason)
-    set_clock(mail.database, datetime(2031, 1, 1, 1, 29))
-    assert run_job(mail.database) == IDLE  # The next attempt is not due yet.
-    mail.ack(mail.take_one())
-    assert tick(mail, 0.1) == 1
-    assert load_schedule(mail, delayed_id).delayed_reason is None
-    assert (mail.inbox_row().head, other.inbox_row().head) == (2, 1)
+    assert f"inbox is full: {inbox.agent.public_id}" in str(found.delayed_reason)
+    set_clock(inbox.database, datetime(2031, 1, 1, 1, 29))
+    assert run_job(inbox.database) == IDLE  # The next attempt is not due yet.
+    inbox.ack(inbox.take_one())
+    assert tick(inbox, 0.1) == 1
+    assert load_schedule(inbox, delayed_id).delayed_reason is None
+    assert (inbox.inbox_row().head, other.inbox_row().head) == (2, 1)
 
 
 def test_delayed_schedules_get_few_attempts_per_pass(
-    tenant: Tenant, mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+    tenant: Tenant, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    mail.set_limits(max_pending=1)
-    mail.publish()
+    inbox.set_limits(max_pending=1)
+    inbox.publish()
     for _ in range(5):
-        add_schedule(mail)
-    pass_time(mail.database, HOUR)
-    assert run_job(mail.database) == {**IDLE, "failed": 5}
+        add_schedule(inbox)
+    pass_time(inbox.database, HOUR)
+    assert run_job(inbox.database) == {**IDLE, "failed": 5}
     add_schedule(tenant.agent())
     monkeypatch.setattr(job, "MAX_OCCURRENCES_PER_PASS", 1)
     monkeypatch.setattr(job, "MAX_RETRIES_PER_PASS", 2)
-    pass_time(mail.database, HOUR)
-    assert run_job(mail.database) == {"published": 1, "failed": 2, "more": 1}
+    pass_time(inbox.database, HOUR)
+    assert run_job(inbox.database) == {"published": 1, "failed": 2, "more": 1}
 
 
 def test_unexpected_error_is_logged_and_delays_only_its_own_schedule(
-    mail: Mailbox, caplog: pytest.LogCaptureFixture
+    inbox: AgentInbox, caplog: pytest.LogCaptureFixture
 ) -> None:
     measured: list[Measurement] = []
-    mail.database.context.on_metrics = measured.extend
-    broken_id, _ = add_schedule(mail), add_schedule(mail)
+    inbox.database.context.on_metrics = measured.extend
+    broken_id, _ = add_schedule(inbox), add_schedule(inbox)
     # This fails after the event was written, so the event must be rolled back.
-    execute(mail, update(schedule).where(schedule.c.schedule_id == broken_id).values(cron="x"))
-    assert tick(mail) == 1
-    assert mail.inbox_row().head == 1
-    assert "server error" in str(load_schedule(mail, broken_id).delayed_reason)
+    execute(inbox, update(schedule).where(schedule.c.schedule_id == broken_id).values(cron="x"))
+    assert tick(inbox) == 1
+    assert inbox.inbox_row().head == 1
+    assert "server error" in str(load_schedule(inbox, broken_id).delayed_reason)
     assert [r.exc_info is not None for r in caplog.records if "occurrence" in r.message] == [True]
     outcomes = [m.labels for m in measured if m.metric is EngineMetric.SCHEDULE_TRIED]
     assert sorted(outcomes) == [("delayed",), ("published",)]
@@ -203,71 +203,74 @@ def test_unexpected_error_is_logged_and_delays_only_its_own_schedule(
     ],
 )
 def test_refused_occurrence_pauses_the_schedule(
-    tenant: Tenant, mail: Mailbox, who: str, change: str, reason: str
+    tenant: Tenant, inbox: AgentInbox, who: str, change: str, reason: str
 ) -> None:
-    agents = {"creator": tenant.agent(), "recipient": mail, "reply_to": tenant.agent()}
+    agents = {"creator": tenant.agent(), "recipient": inbox, "reply_to": tenant.agent()}
     schedule_id = add_schedule(
-        mail, creator=agents["creator"].agent, reply_to=agents["reply_to"].id
+        inbox, creator=agents["creator"].agent, reply_to=agents["reply_to"].id
     )
     if change == "revoked":
-        execute(mail, delete(granted_scope).where(granted_scope.c.principal_id == agents[who].id))
+        execute(inbox, delete(granted_scope).where(granted_scope.c.principal_id == agents[who].id))
     else:
         agents[who].set_limits(status=change)
-    assert [tick(mail), mail.inbox_row().head] == [0, 0]
+    assert [tick(inbox), inbox.inbox_row().head] == [0, 0]
     admin = as_admin(tenant)
-    (paused,) = mail.run(lambda s: manage.list_self_paused(s, admin, limit=10))
+    (paused,) = inbox.run(lambda s: manage.list_self_paused(s, admin, limit=10))
     assert (paused.id, paused.paused) == (schedule_id, True)
     assert reason in str(paused.paused_reason)
     query = select(audit_entry.c.actor_kind, audit_entry.c.target, audit_entry.c.reason).where(
         audit_entry.c.action == "schedule.pause"
     )
-    entries = mail.run(lambda s: s.execute(query).all())
+    entries = inbox.run(lambda s: s.execute(query).all())
     assert entries == [("server", paused.public_id, paused.paused_reason)]
-    resumed = mail.run(lambda s: manage.resume_schedule(s, admin, IN_PROCESS, schedule_id))
+    resumed = inbox.run(lambda s: manage.resume_schedule(s, admin, IN_PROCESS, schedule_id))
     assert (resumed.paused_reason, resumed.next_at) == (None, datetime(2031, 1, 1, 2))
 
 
-def test_corrected_event_that_no_longer_exists_pauses_the_schedule(mail: Mailbox) -> None:
-    original = mail.publish()
-    schedule_id = add_schedule(mail, corrects=original.event_id)
-    execute(mail, delete(agent_inbox))
-    assert tick(mail) == 0
+def test_corrected_event_that_no_longer_exists_pauses_the_schedule(inbox: AgentInbox) -> None:
+    original = inbox.publish()
+    schedule_id = add_schedule(inbox, corrects=original.event_id)
+    execute(inbox, delete(agent_inbox))
+    assert tick(inbox) == 0
     assert f"corrects is {original.public_id}" in str(
-        load_schedule(mail, schedule_id).paused_reason
+        load_schedule(inbox, schedule_id).paused_reason
     )
 
 
-def test_schedule_without_a_further_occurrence_pauses(mail: Mailbox) -> None:
-    schedule_id = add_schedule(mail)
-    execute(mail, update(schedule).values(cron="0 0 */30 * 1#2"))
-    assert tick(mail) == 1
-    assert "no further occurrence" in str(load_schedule(mail, schedule_id).paused_reason)
+def test_schedule_without_a_further_occurrence_pauses(inbox: AgentInbox) -> None:
+    schedule_id = add_schedule(inbox)
+    execute(inbox, update(schedule).values(cron="0 0 */30 * 1#2"))
+    assert tick(inbox) == 1
+    assert "no further occurrence" in str(load_schedule(inbox, schedule_id).paused_reason)
 
 
 def test_due_schedules_are_batched_by_count_and_size(
-    mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(occurrences, "MAX_BATCH_SCHEDULES", 3)
     monkeypatch.setattr(occurrences, "MAX_BATCH_BYTES", 10_000)
     for _ in range(4):
-        add_schedule(mail)
+        add_schedule(inbox)
     for _ in range(2):
-        add_schedule(mail, "1 * * * *", payload=orjson.dumps({"text": "x" * 9_000}))
-    pass_time(mail.database, HOUR)
-    batches = mail.run(lambda s: occurrences.list_due(s, limit=100))
+        add_schedule(inbox, "1 * * * *", payload=orjson.dumps({"text": "x" * 9_000}))
+    pass_time(inbox.database, HOUR)
+    batches = inbox.run(lambda s: occurrences.list_due(s, limit=100))
     assert list(map(len, batches)) == [3, 1, 1, 1]
-    assert tick(mail, 0) == len(set(list_origins(mail))) == 6
+    assert tick(inbox, 0) == len(set(list_origins(inbox))) == 6
 
 
-def test_only_an_admin_of_the_tenant_manages_the_schedules_of_others(mail: Mailbox) -> None:
-    schedule_id = add_schedule(mail)
-    operator, stranger = as_admin(mail.tenant, Role.OPERATOR), as_admin(make_tenant(mail.database))
+def test_only_an_admin_of_the_tenant_manages_the_schedules_of_others(inbox: AgentInbox) -> None:
+    schedule_id = add_schedule(inbox)
+    operator, stranger = (
+        as_admin(inbox.tenant, Role.OPERATOR),
+        as_admin(make_tenant(inbox.database)),
+    )
     with pytest.raises(PermissionDenied):
-        mail.run(lambda s: manage.delete_schedule(s, operator, IN_PROCESS, schedule_id))
+        inbox.run(lambda s: manage.delete_schedule(s, operator, IN_PROCESS, schedule_id))
     with pytest.raises(NotFound):
-        mail.run(lambda s: manage.delete_schedule(s, stranger, IN_PROCESS, schedule_id))
-    deleted = mail.run(
-        lambda s: manage.delete_schedule(s, as_admin(mail.tenant), IN_PROCESS, schedule_id)
+        inbox.run(lambda s: manage.delete_schedule(s, stranger, IN_PROCESS, schedule_id))
+    deleted = inbox.run(
+        lambda s: manage.delete_schedule(s, as_admin(inbox.tenant), IN_PROCESS, schedule_id)
     )
     assert [at.hour for at in deleted.list_next_occurrences(3)] == [1, 2, 3]
-    assert tick(mail) == 0
+    assert tick(inbox) == 0

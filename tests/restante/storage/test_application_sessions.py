@@ -23,7 +23,7 @@ from sqlalchemy.orm import (
 
 from restante.errors import InboxFull, UnsupportedSession
 from restante.inbox import producer_of, publish
-from testkit.factories import Mailbox
+from testkit.factories import AgentInbox
 
 JOIN_MODES = ["conditional_savepoint", "rollback_only", "control_fully", "create_savepoint"]
 
@@ -40,12 +40,12 @@ class Order(Base):
 class Shop:
     """An application with an ordinary engine of its own on Restante's database."""
 
-    def __init__(self, mail: Mailbox) -> None:
-        self.mail = mail
-        self.engine = create_engine(mail.database.engine.url)
+    def __init__(self, inbox: AgentInbox) -> None:
+        self.inbox = inbox
+        self.engine = create_engine(inbox.database.engine.url)
 
     def publish(self, session: Any) -> None:
-        publish(session, self.mail.tenant.service, [self.mail.publication()])
+        publish(session, self.inbox.tenant.service, [self.inbox.publication()])
 
     def order(self, session: Any) -> None:
         session.add(Order())
@@ -56,12 +56,12 @@ class Shop:
         """Return the numbers of committed orders and events."""
         with self.engine.begin() as connection:  # also commits whatever was left in the pool
             orders = connection.execute(select(func.count()).select_from(Order)).scalar_one()
-        return orders, self.mail.inbox_row().head
+        return orders, self.inbox.inbox_row().head
 
 
 @pytest.fixture
-def shop(mail: Mailbox) -> Iterator[Shop]:
-    shop = Shop(mail)
+def shop(inbox: AgentInbox) -> Iterator[Shop]:
+    shop = Shop(inbox)
     Base.metadata.create_all(shop.engine)
     yield shop
     Base.metadata.drop_all(shop.engine)
@@ -257,7 +257,7 @@ def test_failed_flush_in_a_savepoint_keeps_earlier_events(shop: Shop) -> None:
 
 
 def test_full_inbox_rolls_the_outer_transaction_back(shop: Shop) -> None:
-    shop.mail.set_limits(max_pending=1)
+    shop.inbox.set_limits(max_pending=1)
 
     def order_twice() -> None:
         with shop.engine.begin() as connection, Session(bind=connection) as session:
@@ -306,7 +306,7 @@ def test_flask_sqlalchemy_session(shop: Shop) -> None:
 def test_full_inbox_stops_the_commit_of_every_bind(shop: Shop) -> None:
     other = create_engine("sqlite://")
     Base.metadata.create_all(other)
-    shop.mail.set_limits(max_pending=1)
+    shop.inbox.set_limits(max_pending=1)
     with Session(shop.engine, binds={Order: other}) as session:
         shop.order(session)
         session.commit()

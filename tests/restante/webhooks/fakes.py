@@ -25,7 +25,7 @@ from restante.webhooks.registration import DEFAULT_IN_FLIGHT, CallbackConfig, ch
 from restante.webhooks.relay import Relay
 from restante.webhooks.scheduler import Capacity
 from restante.webhooks.secrets import CallbackSecrets
-from testkit.factories import Mailbox
+from testkit.factories import AgentInbox
 from testkit.serving import SECRET_KEY
 from tests.blueprints.support.callbacks import SECRET, URL, Receiver, right
 from tests.restante.egress.canned import PUBLIC, Clock, Names
@@ -59,7 +59,7 @@ class Hooks:
 
     def active(
         self,
-        mail: Mailbox,
+        inbox: AgentInbox,
         *,
         mode: CallbackMode = CallbackMode.DELIVER,
         projects: Iterable[str] | None = None,
@@ -74,7 +74,7 @@ class Hooks:
             None if projects is None else tuple(projects),
             max_in_flight,
         )
-        made, _ = self.challenger.register(mail.agent, wanted, secret=SECRET, audit=IN_PROCESS)
+        made, _ = self.challenger.register(inbox.agent, wanted, secret=SECRET, audit=IN_PROCESS)
         self.receiver.answering = answering
         self.receiver.requests.clear()
         return self.decide(made, CallbackTransition.APPROVE)

@@ -16,7 +16,7 @@ from restante.webhooks.delivery import Delivery
 from restante.webhooks.relay import LeaseProgress
 from restante.webhooks.scheduler import Capacity
 from restante_server.jobs.webhooks import WebhookJob
-from testkit.factories import Mailbox, make_tenant, pass_time
+from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.blueprints.support.callbacks import http
 from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
@@ -30,7 +30,7 @@ def hooks(database: TestDatabase) -> Hooks:
 
 
 @pytest.fixture
-def mail(database: TestDatabase) -> Mailbox:
+def inbox(database: TestDatabase) -> AgentInbox:
     return make_tenant(database).agent(verbs=VERBS)
 
 
@@ -58,9 +58,9 @@ def numbers(hooks: Hooks) -> list[int]:
     return [body["sequence_number"] for body in hooks.receiver.bodies]
 
 
-def server_events(mail: Mailbox) -> list[dict[str, Any]]:
+def server_events(inbox: AgentInbox) -> list[dict[str, Any]]:
     """Return the events that the server published to the inbox."""
-    events = map(orjson.loads, mail.page().events)
+    events = map(orjson.loads, inbox.page().events)
     return [event for event in events if event["producer"]["kind"] == "server"]
 
 
@@ -73,10 +73,10 @@ def suspend(hooks: Hooks, one: Callback) -> None:
     hooks.receiver.failing = None
 
 
-def test_recovery_delivers_in_order_with_slow_start(hooks: Hooks, mail: Mailbox) -> None:
-    callback = hooks.active(mail)
+def test_recovery_delivers_in_order_with_slow_start(hooks: Hooks, inbox: AgentInbox) -> None:
+    callback = hooks.active(inbox)
     for _ in range(20):
-        mail.publish()
+        inbox.publish()
     suspend(hooks, callback)
     assert hooks.receiver.requests == []
     hooks.decide(callback, CallbackTransition.RESUME)
@@ -85,35 +85,37 @@ def test_recovery_delivers_in_order_with_slow_start(hooks: Hooks, mail: Mailbox)
     assert rounds(hooks) == [1, 2, 4, 8, 6]
     assert numbers(hooks) == list(range(1, 22))
     assert hooks.row(callback).concurrency == 8
-    mail.publish()
+    inbox.publish()
     pass_time(hooks.database, 2)
     assert rounds(hooks) == [1]
 
 
-def test_max_in_flight_of_one_delivers_serially(hooks: Hooks, mail: Mailbox) -> None:
-    hooks.active(mail, max_in_flight=1)
+def test_max_in_flight_of_one_delivers_serially(hooks: Hooks, inbox: AgentInbox) -> None:
+    hooks.active(inbox, max_in_flight=1)
     for _ in range(4):
-        mail.publish()
+        inbox.publish()
     assert rounds(hooks) == [1] * 4
     assert numbers(hooks) == [1, 2, 3, 4]
 
 
-def test_events_of_a_key_are_delivered_serially_in_one_lease(hooks: Hooks, mail: Mailbox) -> None:
-    hooks.active(mail)
+def test_events_of_a_key_are_delivered_serially_in_one_lease(
+    hooks: Hooks, inbox: AgentInbox
+) -> None:
+    hooks.active(inbox)
     for _ in range(3):
-        mail.publish(ordering_key="k")
+        inbox.publish(ordering_key="k")
     assert rounds(hooks) == [1] * 3
     assert numbers(hooks) == [1, 2, 3]
 
 
 @pytest.mark.all_databases
-def test_eight_concurrent_failures_count_as_one(hooks: Hooks, mail: Mailbox) -> None:
-    callback = hooks.active(mail)
+def test_eight_concurrent_failures_count_as_one(hooks: Hooks, inbox: AgentInbox) -> None:
+    callback = hooks.active(inbox)
     for _ in range(15):
-        mail.publish()
+        inbox.publish()
     assert rounds(hooks)[:4] == [1, 2, 4, 8]
     for _ in range(15):
-        mail.publish()
+        inbox.publish()
     hooks.receiver.failing = FailureCause.CONNECT
     pass_time(hooks.database, 2)
     assert rounds(hooks) == [8]
@@ -157,11 +159,13 @@ def test_callbacks_without_free_slots_move_to_the_back(
     assert len(hooks.relay().acquire_leases(Capacity(free_degraded=1)).leases) == 1
 
 
-def test_suspension_event_is_published_in_the_same_transaction(hooks: Hooks, mail: Mailbox) -> None:
-    callback = hooks.active(mail, projects=["q"])
-    mail.publish(project="q")
+def test_suspension_event_is_published_in_the_same_transaction(
+    hooks: Hooks, inbox: AgentInbox
+) -> None:
+    callback = hooks.active(inbox, projects=["q"])
+    inbox.publish(project="q")
     suspend(hooks, callback)
-    (event,) = server_events(mail)
+    (event,) = server_events(inbox)
     at = event["payload"].pop("at")
     assert event["payload"] == {
         "type": "callback_suspended",
@@ -180,13 +184,13 @@ def test_suspension_event_is_published_in_the_same_transaction(hooks: Hooks, mai
     hooks.decide(callback, CallbackTransition.RESUME)
     assert hooks.now(callback).suspended_at is None
     hooks.decide(callback, CallbackTransition.SUSPEND)
-    assert [event["payload"]["reason"] for event in server_events(mail)][1:] == ["agreed"]
+    assert [event["payload"]["reason"] for event in server_events(inbox)][1:] == ["agreed"]
 
 
 def test_suspension_is_atomic_with_event_if_agent_can_read_it(
-    hooks: Hooks, mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+    hooks: Hooks, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    callback = hooks.active(mail, mode=CallbackMode.NOTIFY)
+    callback = hooks.active(inbox, mode=CallbackMode.NOTIFY)
 
     def breaks(*given: Any) -> None:
         raise RuntimeError
@@ -196,26 +200,28 @@ def test_suspension_is_atomic_with_event_if_agent_can_read_it(
         with pytest.raises(RuntimeError):
             hooks.decide(callback, CallbackTransition.SUSPEND)
     assert hooks.now(callback).status == "active"
-    mail.set_limits(status="disabled")
+    inbox.set_limits(status="disabled")
     hooks.decide(callback, CallbackTransition.SUSPEND)
     assert hooks.now(callback).status == "suspended"
-    assert server_events(mail) == []
+    assert server_events(inbox) == []
 
 
-def test_removal_while_connecting_releases_the_event_unsent(hooks: Hooks, mail: Mailbox) -> None:
-    mail.publish()
-    callback = hooks.active(mail)
+def test_removal_while_connecting_releases_the_event_unsent(
+    hooks: Hooks, inbox: AgentInbox
+) -> None:
+    inbox.publish()
+    callback = hooks.active(inbox)
     hooks.receiver.dialled = lambda: hooks.decide(callback, CallbackTransition.REJECT)
     assert hooks.pass_once() == 1
     assert hooks.receiver.requests == []
     assert hooks.attempts(callback) == []
     pass_time(hooks.database, 2)
-    assert [event.told["attempts"] for event in mail.take()] == [1]
+    assert [event.told["attempts"] for event in inbox.take()] == [1]
 
 
-def test_removal_during_response_still_settles_the_event(hooks: Hooks, mail: Mailbox) -> None:
-    event_id = mail.publish().event_id
-    callback = hooks.active(mail)
+def test_removal_during_response_still_settles_the_event(hooks: Hooks, inbox: AgentInbox) -> None:
+    event_id = inbox.publish().event_id
+    callback = hooks.active(inbox)
 
     def answering(_: Any) -> bytes:
         hooks.decide(callback, CallbackTransition.REJECT)
@@ -223,7 +229,7 @@ def test_removal_during_response_still_settles_the_event(hooks: Hooks, mail: Mai
 
     hooks.receiver.answering = answering
     assert hooks.pass_once() == 1
-    assert mail.read(event_id)["status"] == "completed"
+    assert inbox.read(event_id)["status"] == "completed"
     assert hooks.now(callback).status == "rejected"
     assert hooks.attempts(callback) == [("delivered", 200)]
 
@@ -244,10 +250,10 @@ class Busy:
 
 
 def test_busy_database_is_retried_without_counting_a_failure(
-    hooks: Hooks, mail: Mailbox, database: TestDatabase
+    hooks: Hooks, inbox: AgentInbox, database: TestDatabase
 ) -> None:
-    mail.publish()
-    callback = hooks.active(mail)
+    inbox.publish()
+    callback = hooks.active(inbox)
     busy = Busy(
         database, [False, *[True, False] * 3]
     )  # the lease, then each step on its second try
@@ -259,10 +265,10 @@ def test_busy_database_is_retried_without_counting_a_failure(
 
 
 def test_stalled_lease_is_abandoned_and_its_events_released(
-    hooks: Hooks, mail: Mailbox, database: TestDatabase
+    hooks: Hooks, inbox: AgentInbox, database: TestDatabase
 ) -> None:
-    event_id = mail.publish().event_id
-    callback = hooks.active(mail)
+    event_id = inbox.publish().event_id
+    callback = hooks.active(inbox)
     # the lease and claim succeed, the final check times out, then everything succeeds
     busy = Busy(database, [False, False, True, True])
     relay = hooks.relay(busy)
@@ -274,7 +280,7 @@ def test_stalled_lease_is_abandoned_and_its_events_released(
     service = WebhookJob(relay)
     assert service.run_once() == {"turns": 1, "sent": 0}
     assert hooks.receiver.requests == []
-    assert mail.read(event_id)["status"] == "pending"
+    assert inbox.read(event_id)["status"] == "pending"
     row = hooks.row(callback)
     assert (row.failures, row.circuit) == (0, "closed")
     pass_time(database, 2)

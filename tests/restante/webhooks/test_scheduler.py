@@ -13,7 +13,7 @@ from restante.webhooks import sending
 from restante.webhooks.callbacks import CallbackTransition
 from restante.webhooks.delivery import prepare_batch
 from restante.webhooks.scheduler import Capacity
-from testkit.factories import Mailbox, make_tenant, pass_time
+from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.blueprints.support.callbacks import http, right
 from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
@@ -27,7 +27,7 @@ def hooks(database: TestDatabase) -> Hooks:
 
 
 @pytest.fixture
-def mail(database: TestDatabase) -> Mailbox:
+def inbox(database: TestDatabase) -> AgentInbox:
     return make_tenant(database).agent(verbs=VERBS)
 
 
@@ -35,13 +35,15 @@ def answers(hooks: Hooks, status: int, fields: str = "") -> None:
     hooks.receiver.answering = lambda _: http(b"", status=status, fields=fields)
 
 
-def states(mail: Mailbox) -> list[tuple[str, int]]:
-    return [(event["status"], event["attempts"]) for event in map(orjson.loads, mail.page().events)]
+def states(inbox: AgentInbox) -> list[tuple[str, int]]:
+    return [
+        (event["status"], event["attempts"]) for event in map(orjson.loads, inbox.page().events)
+    ]
 
 
-def test_relays_share_work_and_take_over_from_a_dead_relay(hooks: Hooks, mail: Mailbox) -> None:
-    mail.publish()
-    hooks.active(mail)
+def test_relays_share_work_and_take_over_from_a_dead_relay(hooks: Hooks, inbox: AgentInbox) -> None:
+    inbox.publish()
+    hooks.active(inbox)
     first, second = hooks.relay(), hooks.relay()
     (turn,) = first.acquire_leases(Capacity()).leases
     assert second.acquire_leases(Capacity()).leases == []
@@ -50,14 +52,14 @@ def test_relays_share_work_and_take_over_from_a_dead_relay(hooks: Hooks, mail: M
     first.post(turn, parcel)  # the relay dies before it can ack
     pass_time(hooks.database, 61)
     # the next read expires the lease, which counts as a failed attempt
-    assert states(mail)[0][0] == "pending"
+    assert states(inbox)[0][0] == "pending"
     pass_time(hooks.database, 6)
     (again,) = second.acquire_leases(Capacity()).leases
     assert second.run_lease(again) == 1
     ids = [body["event_id"] for body in hooks.receiver.bodies]
     assert ids[0] == ids[1]
     assert [body["claim_generation"] for body in hooks.receiver.bodies] == [1, 2]
-    assert states(mail) == [("completed", 2)]
+    assert states(inbox) == [("completed", 2)]
     assert first.run_lease(turn) == 0
 
 
@@ -71,8 +73,8 @@ def test_the_tenants_take_turns(hooks: Hooks, database: TestDatabase) -> None:
     assert {turn.callback.tenant_id for turn in turns} == {loud.id, quiet.id}
 
 
-def test_active_callback_is_rechallenged_after_three_days(hooks: Hooks, mail: Mailbox) -> None:
-    callback = hooks.active(mail)
+def test_active_callback_is_rechallenged_after_three_days(hooks: Hooks, inbox: AgentInbox) -> None:
+    callback = hooks.active(inbox)
     relay = hooks.relay()
     assert relay.challenge_due(limit=5) == 0
     pass_time(hooks.database, days=3, seconds=1)
@@ -89,9 +91,9 @@ def test_active_callback_is_rechallenged_after_three_days(hooks: Hooks, mail: Ma
 
 
 def test_resume_challenges_only_if_last_challenge_is_old_or_failed(
-    hooks: Hooks, mail: Mailbox
+    hooks: Hooks, inbox: AgentInbox
 ) -> None:
-    callback, relay = hooks.active(mail), hooks.relay()
+    callback, relay = hooks.active(inbox), hooks.relay()
     hooks.receiver.answering = right()
 
     def resume() -> int:
@@ -104,34 +106,34 @@ def test_resume_challenges_only_if_last_challenge_is_old_or_failed(
     assert [resume(), resume()] == [1, 0]
     answers(hooks, 500)
     with pytest.raises(ChallengeFailed):
-        hooks.challenger.rechallenge(mail.agent, callback.id, audit=IN_PROCESS)
+        hooks.challenger.rechallenge(inbox.agent, callback.id, audit=IN_PROCESS)
     assert [resume(), resume()] == [1, 1]
 
 
 def test_unexpected_call_error_counts_only_against_the_callback(
-    hooks: Hooks, mail: Mailbox
+    hooks: Hooks, inbox: AgentInbox
 ) -> None:
-    event_id = mail.publish().event_id
-    callback = hooks.active(mail)
+    event_id = inbox.publish().event_id
+    callback = hooks.active(inbox)
     hooks.receiver.dialled = lambda: int("nobody foresaw this")
     assert hooks.pass_once() == 1
-    event = mail.read(event_id)
+    event = inbox.read(event_id)
     assert (event["status"], event["attempts"]) == ("pending", 0)
     assert hooks.attempts(callback) == [("failed", None)]
     assert hooks.now(callback).failures == 1
 
 
 def test_error_before_the_call_releases_the_event(
-    hooks: Hooks, mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+    hooks: Hooks, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    event_id = mail.publish().event_id
-    hooks.active(mail)
+    event_id = inbox.publish().event_id
+    hooks.active(inbox)
     monkeypatch.setattr(
         sending, "build_signed_headers", lambda *_, **__: int("nobody foresaw this")
     )
     with pytest.raises(ValueError, match="foresaw"):
         hooks.pass_once()
-    event = mail.read(event_id)
+    event = inbox.read(event_id)
     assert (event["status"], event["attempts"]) == ("pending", 0)
 
 

@@ -13,7 +13,7 @@ from restante.storage.ids import Prefix, encode_id
 from restante.webhooks.callbacks import CallbackMode
 from restante.webhooks.relay import Relay, untraced
 from restante_server.tracing import make_delivery_tracing
-from testkit.factories import Mailbox, make_tenant, pass_time
+from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.blueprints.support.callbacks import http
 from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
@@ -30,19 +30,19 @@ def hooks(database: TestDatabase) -> Hooks:
 
 
 @pytest.fixture
-def mail(database: TestDatabase) -> Mailbox:
+def inbox(database: TestDatabase) -> AgentInbox:
     return make_tenant(database).agent(verbs=VERBS)
 
 
 @pytest.fixture
-def kept() -> InMemorySpanExporter:
+def exporter() -> InMemorySpanExporter:
     return InMemorySpanExporter()
 
 
 @pytest.fixture
-def relay(hooks: Hooks, kept: InMemorySpanExporter) -> Relay:
+def relay(hooks: Hooks, exporter: InMemorySpanExporter) -> Relay:
     provider = TracerProvider()
-    provider.add_span_processor(SimpleSpanProcessor(kept))
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
     instance = hooks.relay()
     instance._tracing = make_delivery_tracing(provider)
     return instance
@@ -62,12 +62,12 @@ def span_attributes(span: ReadableSpan) -> dict[str, object]:
 
 
 def test_delivery_span_continues_and_propagates_event_trace(
-    hooks: Hooks, mail: Mailbox, relay: Relay, kept: InMemorySpanExporter
+    hooks: Hooks, inbox: AgentInbox, relay: Relay, exporter: InMemorySpanExporter
 ) -> None:
-    event_id = mail.publish(traceparent=SENT, payload=b'{"n":"planted"}').event_id
-    callback = hooks.active(mail)
+    event_id = inbox.publish(traceparent=SENT, payload=b'{"n":"planted"}').event_id
+    callback = hooks.active(inbox)
     assert hooks.pass_once(relay) == 1
-    (span,) = kept.get_finished_spans()
+    (span,) = exporter.get_finished_spans()
     assert (span.name, span.kind) == ("callback deliver", SpanKind.CLIENT)
     assert span.context.trace_id == int(TRACE, 16)
     assert span.parent is not None
@@ -75,7 +75,7 @@ def test_delivery_span_continues_and_propagates_event_trace(
     attributes = span.attributes or {}
     assert attributes["messaging.message.id"] == encode_id(Prefix.EVENT, event_id)
     assert attributes["restante.callback"] == callback.public_id
-    assert attributes["restante.agent"] == mail.agent.public_id
+    assert attributes["restante.agent"] == inbox.agent.public_id
     assert span_attributes(span) == {
         "attempt": 1,
         "outcome": "delivered",
@@ -89,10 +89,10 @@ def test_delivery_span_continues_and_propagates_event_trace(
 
 
 def test_each_attempt_has_a_span_and_failures_are_errors(
-    hooks: Hooks, mail: Mailbox, relay: Relay, kept: InMemorySpanExporter
+    hooks: Hooks, inbox: AgentInbox, relay: Relay, exporter: InMemorySpanExporter
 ) -> None:
-    mail.publish(traceparent=SENT)
-    callback = hooks.active(mail)
+    inbox.publish(traceparent=SENT)
+    callback = hooks.active(inbox)
     hooks.receiver.failing = FailureCause.CONNECT
     hooks.pass_once(relay)
     hooks.receiver.failing = None
@@ -104,7 +104,7 @@ def test_each_attempt_has_a_span_and_failures_are_errors(
     pass_time(hooks.database, 2)
     hooks.make_due(callback)
     hooks.pass_once(relay)
-    spans = kept.get_finished_spans()
+    spans = exporter.get_finished_spans()
     assert [span_attributes(span)["outcome"] for span in spans] == ["failed", "failed", "accepted"]
     assert [span_attributes(span).get("http.response.status_code") for span in spans] == [
         None,
@@ -117,23 +117,23 @@ def test_each_attempt_has_a_span_and_failures_are_errors(
 
 
 def test_notify_delivery_starts_a_new_trace(
-    hooks: Hooks, mail: Mailbox, relay: Relay, kept: InMemorySpanExporter
+    hooks: Hooks, inbox: AgentInbox, relay: Relay, exporter: InMemorySpanExporter
 ) -> None:
-    mail.publish(traceparent=SENT)
-    hooks.active(mail, mode=CallbackMode.NOTIFY)
+    inbox.publish(traceparent=SENT)
+    hooks.active(inbox, mode=CallbackMode.NOTIFY)
     assert hooks.pass_once(relay) == 1
-    (span,) = kept.get_finished_spans()
+    (span,) = exporter.get_finished_spans()
     assert (span.name, span.parent) == ("callback notify", None)
     assert head(hooks.receiver.requests[0])["traceparent"].split("-")[2] == (
         f"{span.context.span_id:016x}"
     )
 
 
-def test_event_trace_is_forwarded_when_tracing_is_off(hooks: Hooks, mail: Mailbox) -> None:
+def test_event_trace_is_forwarded_when_tracing_is_off(hooks: Hooks, inbox: AgentInbox) -> None:
     assert make_delivery_tracing(None) is untraced
-    mail.publish(traceparent=SENT)
-    mail.publish()
-    hooks.active(mail)
+    inbox.publish(traceparent=SENT)
+    inbox.publish()
+    hooks.active(inbox)
     assert hooks.pass_once() == 2
     fields = [head(sent).get("traceparent") for sent in hooks.receiver.requests]
     assert fields == [SENT, None]

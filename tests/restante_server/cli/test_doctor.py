@@ -54,9 +54,9 @@ def test_reports_server_key_that_cannot_be_decrypted(database: TestDatabase) -> 
 
 def test_reports_overdue_timers(database: TestDatabase) -> None:
     ours = settings(database)
-    mail = make_tenant(database).agent()
-    mail.publish()
-    mail.take_one(lease_seconds=10)
+    inbox = make_tenant(database).agent()
+    inbox.publish()
+    inbox.take_one(lease_seconds=10)
     rights = [] if database.kind == "sqlite" else ["database_user"]  # tests connect as root
     assert subjects(doctor.check_database_load(ours, database)) == rights
     pass_time(database, 60)

@@ -10,24 +10,24 @@ from restante.errors import Overloaded
 from restante.inbox.timers import TIMER_COLUMNS
 from restante_server.jobs.base import Job
 from restante_server.jobs.due_work import DueWorkPoller
-from testkit.factories import Mailbox, pass_time
+from testkit.factories import AgentInbox, pass_time
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 
 
 @pytest.mark.parametrize("timer", ["delay", "lease"])
 def test_only_jobs_with_due_rows_are_woken(
-    database: TestDatabase, mail: Mailbox, timer: str
+    database: TestDatabase, inbox: AgentInbox, timer: str
 ) -> None:
     timers, triage = (
         Mock(due_columns=make_job(name, database).due_columns) for name in ("timers", "triage")
     )
     due_work = Job(database, "due_work", 0, DueWorkPoller([timers, triage]).run)
     if timer == "delay":
-        mail.publish(delay_seconds=600)
+        inbox.publish(delay_seconds=600)
     else:
-        mail.publish()
-        mail.take_one(lease_seconds=600)
+        inbox.publish()
+        inbox.take_one(lease_seconds=600)
     assert due_work.run_once() == {"woken": 0}
     pass_time(database, 601)
     assert due_work.run_once() == {"woken": 1}

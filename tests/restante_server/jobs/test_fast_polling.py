@@ -18,7 +18,7 @@ from restante_server.jobs.notifications import (
     NotificationPollJob,
 )
 from restante_server.run_dir import HostLock
-from testkit.factories import Mailbox
+from testkit.factories import AgentInbox
 from testkit.plans import statements_of
 from tests.restante_server.conftest import Clock
 from tests.support.databases import TestDatabase
@@ -39,8 +39,8 @@ class Process:
             database, self.hub, self.deduplicator, host, clock=clock, sleep=self._sleep
         )
 
-    def subscribe(self, mail: Mailbox) -> Subscription:
-        return self.hub.subscribe(mail.id, [p.id for p in mail.tenant.projects.values()])
+    def subscribe(self, inbox: AgentInbox) -> Subscription:
+        return self.hub.subscribe(inbox.id, [p.id for p in inbox.tenant.projects.values()])
 
     def polls_fast(self) -> bool:
         """Run one pass, and return whether it polled quickly."""
@@ -60,10 +60,10 @@ def host(database: TestDatabase, tmp_path: Path, clock: Clock) -> list[Process]:
 
 
 def test_commit_after_a_long_pause_is_found_by_the_next_fast_poll(
-    host: Sequence[Process], mail: Mailbox, clock: Clock
+    host: Sequence[Process], inbox: AgentInbox, clock: Clock
 ) -> None:
     process, seen = host[0], []
-    subscription = process.subscribe(mail)
+    subscription = process.subscribe(inbox)
     process.job.run_once()
     subscription.consume()
     clock.now += 3_600
@@ -71,54 +71,54 @@ def test_commit_after_a_long_pause_is_found_by_the_next_fast_poll(
     def publish_in_the_third_pause() -> None:
         seen.append(subscription.consume())
         if len(seen) == 3:
-            mail.publish()
+            inbox.publish()
 
     process.during_pause = publish_in_the_third_pause
     assert process.polls_fast()
     assert seen[:5] == [False, False, False, True, False]
 
 
-def test_fast_poll_is_one_statement(host: Sequence[Process], mail: Mailbox) -> None:
-    host[0].subscribe(mail)
+def test_fast_poll_is_one_statement(host: Sequence[Process], inbox: AgentInbox) -> None:
+    host[0].subscribe(inbox)
     host[0].job.run_once()
-    with statements_of(mail.database.engine) as statements:
+    with statements_of(inbox.database.engine) as statements:
         assert host[0].polls_fast()
     assert len(statements) == FAST_POLLS_PER_PASS
 
 
 def test_fast_poller_forwards_what_did_not_arrive_directly(
-    host: Sequence[Process], mail: Mailbox
+    host: Sequence[Process], inbox: AgentInbox
 ) -> None:
-    process, other = host[0], mail.tenant.agent()
-    process.subscribe(mail)
+    process, other = host[0], inbox.tenant.agent()
+    process.subscribe(inbox)
     process.job.run_once()
     other.publish()
-    mail.database.context.on_notify = process.deduplicator.record_direct
-    mail.publish()
+    inbox.database.context.on_notify = process.deduplicator.record_direct
+    inbox.publish()
     process.job.run_once()
-    assert process.forwarded == [Notification(other.id, mail.tenant.projects["p"].id, 1)]
+    assert process.forwarded == [Notification(other.id, inbox.tenant.projects["p"].id, 1)]
 
 
 def test_repeated_datagram_does_not_hide_a_later_row_from_the_host(
-    host: Sequence[Process], mail: Mailbox
+    host: Sequence[Process], inbox: AgentInbox
 ) -> None:
-    process, notification = host[0], Notification(mail.id, mail.tenant.projects["p"].id, 1)
+    process, notification = host[0], Notification(inbox.id, inbox.tenant.projects["p"].id, 1)
     process.job.run_once()
     process.deduplicator.record_direct([notification])
-    process.subscribe(mail)
+    process.subscribe(inbox)
     process.job.run_once()
-    mail.publish()
+    inbox.publish()
     process.job.run_once()
     assert process.forwarded == [notification]
 
 
 def test_other_processes_repair_a_lost_datagram_within_a_second(
-    host: Sequence[Process], mail: Mailbox, clock: Clock
+    host: Sequence[Process], inbox: AgentInbox, clock: Clock
 ) -> None:
-    _, subscription = (process.subscribe(mail) for process in host)
+    _, subscription = (process.subscribe(inbox) for process in host)
     assert [process.polls_fast() for process in host] == [True, False]
     subscription.consume()
-    mail.publish()
+    inbox.publish()
     assert host[1].job.run_once() == {}
     clock.now += SLOW_POLL_SECONDS
     host[1].job.run_once()
@@ -126,22 +126,22 @@ def test_other_processes_repair_a_lost_datagram_within_a_second(
 
 
 def test_fast_polling_follows_the_subscribers(
-    host: Sequence[Process], mail: Mailbox, clock: Clock
+    host: Sequence[Process], inbox: AgentInbox, clock: Clock
 ) -> None:
     assert [process.polls_fast() for process in host] == [False, False]
-    with host[0].subscribe(mail):
+    with host[0].subscribe(inbox):
         assert [process.polls_fast() for process in host] == [True, False]
-    host[1].subscribe(mail)
+    host[1].subscribe(inbox)
     assert [process.polls_fast() for process in host] == [True, False]
     clock.now += LINGER_SECONDS
     assert [process.polls_fast() for process in host] == [False, True]
 
 
 def test_failed_fast_poller_lets_another_process_take_over(
-    host: Sequence[Process], mail: Mailbox
+    host: Sequence[Process], inbox: AgentInbox
 ) -> None:
     for process in host:
-        process.subscribe(mail)
+        process.subscribe(inbox)
     host[0].during_pause = lambda: 1 / 0
     with pytest.raises(ZeroDivisionError):
         host[0].job.run_once()

@@ -19,11 +19,11 @@ from restante_server.jobs.streams import (
     SLICING_THRESHOLD,
     AgentHeartbeatJob,
 )
-from testkit.factories import Mailbox, Tenant
+from testkit.factories import AgentInbox, Tenant
 from tests.restante_server.conftest import HEARTBEAT_SECONDS, Clock
 from tests.support.databases import TestDatabase
 
-Subscribe = Callable[[Mailbox], Stream[Claims]]
+Subscribe = Callable[[AgentInbox], Stream[Claims]]
 
 
 class FakeConnection:
@@ -61,17 +61,17 @@ def change(database: TestDatabase, statement: Executable) -> None:
 def test_a_stream_that_is_due_gets_its_heartbeat(
     heartbeat: AgentHeartbeatJob,
     subscribe: Subscribe,
-    mail: Mailbox,
+    inbox: AgentInbox,
     clock: Clock,
     notes: PresenceBuffer,
 ) -> None:
-    stream = subscribe(mail)
+    stream = subscribe(inbox)
     assert heartbeat.run_once()["beats"] == 0
     clock.now += HEARTBEAT_SECONDS
     assert heartbeat.run_once() == {"beats": 1, "revoked": 0}
     assert stream.heartbeat_pending
     assert clock.now < stream.heartbeat_at <= clock.now + HEARTBEAT_SECONDS
-    assert notes.take() == [mail.id]
+    assert notes.take() == [inbox.id]
 
 
 @pytest.mark.parametrize("what", ["disabled", "credential", "grants", "token", "key"])
@@ -83,18 +83,18 @@ def test_revoked_stream_ends_within_one_heartbeat(
     clock: Clock,
     what: str,
 ) -> None:
-    mail, other = tenant.agent(), tenant.agent()
-    stream, theirs = subscribe(mail), subscribe(other)
+    inbox, other = tenant.agent(), tenant.agent()
+    stream, theirs = subscribe(inbox), subscribe(other)
     mine = {
         "disabled": update(principal)
-        .where(principal.c.principal_id == mail.id)
+        .where(principal.c.principal_id == inbox.id)
         .values(status="disabled"),
         "credential": update(credential)
-        .where(credential.c.principal_id == mail.id)
+        .where(credential.c.principal_id == inbox.id)
         .values(revoked_at=credential.c.created_at),
-        "grants": delete(granted_scope).where(granted_scope.c.principal_id == mail.id),
+        "grants": delete(granted_scope).where(granted_scope.c.principal_id == inbox.id),
         "token": insert(revoked_token).values(
-            principal_id=mail.id,
+            principal_id=inbox.id,
             token_id=stream.subscriber.token_id,
             expires_at=datetime.fromtimestamp(stream.subscriber.expires_at, UTC).replace(
                 tzinfo=None
@@ -114,16 +114,16 @@ def test_stream_drops_projects_that_are_no_longer_granted(
     heartbeat: AgentHeartbeatJob,
     database: TestDatabase,
     subscribe: Subscribe,
-    mail: Mailbox,
+    inbox: AgentInbox,
     clock: Clock,
 ) -> None:
-    stream = subscribe(mail)
+    stream = subscribe(inbox)
     gone = delete(granted_scope).where(granted_scope.c.scope == "agent:p:read")
     change(database, gone)
     clock.now += HEARTBEAT_SECONDS
     heartbeat.run_once()
     assert reason(stream) is None
-    assert stream.project_ids == {mail.tenant.projects["q"].id}
+    assert stream.project_ids == {inbox.tenant.projects["q"].id}
 
 
 def test_statement_count_does_not_grow_with_streams(
@@ -159,10 +159,10 @@ def test_a_stream_ends_with_its_token(
     heartbeat: AgentHeartbeatJob,
     subscribe: Subscribe,
     streams: OpenStreams[Claims],
-    mail: Mailbox,
+    inbox: AgentInbox,
     clock: Clock,
 ) -> None:
-    stream = subscribe(mail)
+    stream = subscribe(inbox)
     streams.limit_to_token(stream, 100)
     clock.now += 99.9
     heartbeat.run_once()
@@ -173,11 +173,11 @@ def test_streams_survive_a_short_database_outage(
     heartbeat: AgentHeartbeatJob,
     database: TestDatabase,
     subscribe: Subscribe,
-    mail: Mailbox,
+    inbox: AgentInbox,
     clock: Clock,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    stream = subscribe(mail)
+    stream = subscribe(inbox)
 
     def away(work: object) -> None:
         raise Overloaded
@@ -202,9 +202,9 @@ def test_streams_survive_a_short_database_outage(
 
 
 def test_stuck_writer_is_disconnected(
-    heartbeat: AgentHeartbeatJob, subscribe: Subscribe, mail: Mailbox, clock: Clock
+    heartbeat: AgentHeartbeatJob, subscribe: Subscribe, inbox: AgentInbox, clock: Clock
 ) -> None:
-    stream, stream.connection = (created := subscribe(mail)), FakeConnection()
+    stream, stream.connection = (created := subscribe(inbox)), FakeConnection()
     assert stream is created
     clock.now += HEARTBEAT_SECONDS
     heartbeat.run_once()
@@ -218,9 +218,9 @@ def test_stuck_writer_is_disconnected(
 
 
 def test_a_closed_connection_is_noticed_within_five_passes(
-    heartbeat: AgentHeartbeatJob, subscribe: Subscribe, mail: Mailbox
+    heartbeat: AgentHeartbeatJob, subscribe: Subscribe, inbox: AgentInbox
 ) -> None:
-    wire, stream = FakeConnection(), subscribe(mail)
+    wire, stream = FakeConnection(), subscribe(inbox)
     stream.connection = wire
     wire.gone = True
     for _ in range(5):
@@ -233,11 +233,11 @@ def test_many_streams_are_checked_in_batches_and_on_time(
     heartbeat: AgentHeartbeatJob,
     subscribe: Subscribe,
     streams: OpenStreams[Claims],
-    mail: Mailbox,
+    inbox: AgentInbox,
     clock: Clock,
 ) -> None:
     streams.limit = 2 * SLICING_THRESHOLD
-    standing, projects = subscribe(mail).subscriber, [p.id for p in mail.tenant.projects.values()]
+    standing, projects = subscribe(inbox).subscriber, [p.id for p in inbox.tenant.projects.values()]
     for number in range(SLICING_THRESHOLD):
         assert (
             streams.open(number.to_bytes(16), projects, tenant_id=b"tenant", subscriber=standing)

@@ -22,7 +22,7 @@ from restante_server.jobs.runtime import LOCK_FILE, HostMaintenance, make_mainte
 from restante_server.jobs.stats import TOP_INBOXES
 from restante_server.metrics import Metrics
 from restante_server.run_dir import HostLock
-from testkit.factories import Mailbox, Tenant, pass_time, set_rules
+from testkit.factories import AgentInbox, Tenant, pass_time, set_rules
 from testkit.waiting import wait_until
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
@@ -162,20 +162,20 @@ def test_sample_names_the_deepest_inboxes_and_sums_the_rest(
     assert b'inbox_depth_per_agent{agent="rest"} 3.0' in text.render()
 
 
-def test_inbox_operations_update_metrics(database: TestDatabase, mail: Mailbox) -> None:
+def test_inbox_operations_update_metrics(database: TestDatabase, inbox: AgentInbox) -> None:
     metrics = Metrics()
     before = _figures(metrics)
     database.context.on_metrics = metrics.observe
-    mail.publish_many([mail.publication(max_attempts=2) for _ in range(3)])
-    first, second, third = mail.take(limit=3, lease_seconds=10)
-    mail.ack(first)
-    mail.reject(second)
+    inbox.publish_many([inbox.publication(max_attempts=2) for _ in range(3)])
+    first, second, third = inbox.take(limit=3, lease_seconds=10)
+    inbox.ack(first)
+    inbox.reject(second)
     pass_time(database, 11)
-    mail.run_due()
+    inbox.run_due()
     pass_time(database, 10)
-    again = mail.take_one()
+    again = inbox.take_one()
     assert again.id == third.id
-    mail.settle(Ack(third.id, 1))
+    inbox.settle(Ack(third.id, 1))
     grown = {k: v - before.get(k, 0) for k, v in _figures(metrics).items() if v != before.get(k, 0)}
     assert grown['claims_total{kind="first"}'] == 3
     assert grown['claims_total{kind="again"}'] == 1
@@ -209,8 +209,8 @@ def test_only_one_process_per_host_runs_maintenance(database: TestDatabase, tmp_
     assert HostLock(tmp_path / LOCK_FILE).try_acquire()
 
 
-def test_job_group_runs_every_maintenance_job(database: TestDatabase, mail: Mailbox) -> None:
-    mail.publish(delay_seconds=1.0)
+def test_job_group_runs_every_maintenance_job(database: TestDatabase, inbox: AgentInbox) -> None:
+    inbox.publish(delay_seconds=1.0)
     pass_time(database, 2)
     counts = JobGroup(make_maintenance_jobs(database)).run_once()
     assert counts["timers"]["moved"] == 1
@@ -221,12 +221,12 @@ def test_busy_inboxes_do_not_starve_the_timers_of_others(
     database: TestDatabase, tenant: Tenant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("restante_server.jobs.passes.BATCH_SIZE", 2)
-    *busy, last = sorted((tenant.agent() for _ in range(3)), key=lambda mail: mail.id)
+    *busy, last = sorted((tenant.agent() for _ in range(3)), key=lambda inbox: inbox.id)
     event = last.publish(delay_seconds=5.0)
     timers = make_job("timers", database)
     for _ in range(2):
-        for mail in busy:
-            mail.publish(delay_seconds=5.0)
+        for inbox in busy:
+            inbox.publish(delay_seconds=5.0)
         pass_time(database, 6)
         timers.run_once()
     assert last.state(event.event_id) is State.CLAIMABLE
@@ -237,12 +237,12 @@ def test_busy_inboxes_do_not_starve_the_escalations_of_others(
 ) -> None:
     monkeypatch.setattr("restante_server.jobs.passes.BATCH_SIZE", 2)
     database.run(lambda s: s.execute(update(project).values(unread_after_seconds=60)))
-    *busy, last = sorted((tenant.agent() for _ in range(3)), key=lambda mail: mail.id)
+    *busy, last = sorted((tenant.agent() for _ in range(3)), key=lambda inbox: inbox.id)
     event = last.publish()
     escalations = make_job("escalations", database)
     for _ in range(2):
-        for mail in busy:
-            mail.publish()
+        for inbox in busy:
+            inbox.publish()
         pass_time(database, 61)
         escalations.run_once()
     noted = select(unread_escalation.c.event_id)

@@ -13,21 +13,21 @@ from restante.notifications.notify import Notification
 from restante.notifications.streams import OpenStreams, Stream
 from restante_server.jobs import passes
 from restante_server.jobs.notifications import NotificationPollJob
-from testkit.factories import Mailbox, pass_time
+from testkit.factories import AgentInbox, pass_time
 from tests.restante_server.conftest import Clock
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 
-Subscribe = Callable[[Mailbox], Stream[Claims]]
+Subscribe = Callable[[AgentInbox], Stream[Claims]]
 
 
 def test_commit_on_another_host_notifies_local_streams(
-    database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, mail: Mailbox
+    database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, inbox: AgentInbox
 ) -> None:
     tailing = NotificationPollJob(database, streams.hub, Deduplicator())
-    stream = subscribe(mail)
+    stream = subscribe(inbox)
     tailing.run_once()
-    mail.publish()  # sends no direct notification
+    inbox.publish()  # sends no direct notification
     assert not stream.notified
     assert tailing.run_once() == {"read": 1, "notified": 1, "more": 0}
     assert stream.consume()
@@ -35,14 +35,14 @@ def test_commit_on_another_host_notifies_local_streams(
 
 
 def test_commit_before_the_first_poll_is_not_missed(
-    database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, mail: Mailbox
+    database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, inbox: AgentInbox
 ) -> None:
     """A worker accepts subscribers before its first poll finds the end of the table."""
     tailing = NotificationPollJob(database, streams.hub, Deduplicator())
     sweeper = make_job("sweeper", database, streams=streams)
-    stream, idle = subscribe(mail), subscribe(mail.tenant.agent())
-    held = streams.hub.subscribe(mail.id, stream.project_ids)  # a long poll, which is never swept
-    mail.publish()  # as another host would, after both have subscribed
+    stream, idle = subscribe(inbox), subscribe(inbox.tenant.agent())
+    held = streams.hub.subscribe(inbox.id, stream.project_ids)  # a long poll, which is never swept
+    inbox.publish()  # as another host would, after both have subscribed
     assert sweeper.run_once()["swept"] == 0
     assert tailing.run_once() == {"read": 0, "notified": 0, "more": 0}
     assert held.consume()
@@ -53,19 +53,19 @@ def test_commit_before_the_first_poll_is_not_missed(
 
 
 def test_commit_before_a_table_reset_is_not_missed(
-    database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, mail: Mailbox
+    database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, inbox: AgentInbox
 ) -> None:
     tailing = NotificationPollJob(database, streams.hub, Deduplicator())
     sweeper = make_job("sweeper", database, streams=streams)
-    mail.publish()
+    inbox.publish()
     tailing.run_once()
     tailing._tailer._last_id = 2**60
-    stream = subscribe(mail)
-    mail.publish()
+    stream = subscribe(inbox)
+    inbox.publish()
     assert tailing.run_once()["notified"] == 0
     sweeper.run_once()
     assert stream.consume()
-    mail.publish()
+    inbox.publish()
     assert tailing.run_once()["notified"] == 1
 
 
@@ -73,11 +73,11 @@ def test_recheck_requested_during_a_sweep_is_not_lost(
     database: TestDatabase,
     streams: OpenStreams[Claims],
     subscribe: Subscribe,
-    mail: Mailbox,
+    inbox: AgentInbox,
     clock: Clock,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    stream = subscribe(mail)
+    stream = subscribe(inbox)
     looked = passes.sweep_inboxes
 
     def interrupted(*given: Any) -> Any:
@@ -93,7 +93,7 @@ def test_recheck_requested_during_a_sweep_is_not_lost(
         "more": 0,
     }
     monkeypatch.setattr(passes, "sweep_inboxes", looked)
-    mail.publish()
+    inbox.publish()
     assert make_job("sweeper", database, streams=streams).run_once() == {
         "swept": 1,
         "notified": 1,
@@ -103,15 +103,15 @@ def test_recheck_requested_during_a_sweep_is_not_lost(
 
 
 def test_direct_notification_is_not_repeated(
-    database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, mail: Mailbox
+    database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, inbox: AgentInbox
 ) -> None:
     hub, echoes = streams.hub, Deduplicator()
     tailing = NotificationPollJob(database, hub, echoes)
     database.context.on_notify = hub.publish
     hub.forward = echoes.record_direct
-    stream = subscribe(mail)
+    stream = subscribe(inbox)
     tailing.run_once()
-    mail.publish()
+    inbox.publish()
     assert stream.consume()
     assert tailing.run_once() == {"read": 1, "notified": 0, "more": 0}
     assert not stream.notified
@@ -121,13 +121,13 @@ def test_sweep_repeats_with_backoff_until_the_event_is_claimed(
     database: TestDatabase,
     streams: OpenStreams[Claims],
     subscribe: Subscribe,
-    mail: Mailbox,
+    inbox: AgentInbox,
     clock: Clock,
 ) -> None:
     sweeper = make_job("sweeper", database, streams=streams)
-    stream = subscribe(mail)
-    mail.publish()
-    streams.hub.publish([Notification(mail.id, mail.tenant.projects["p"].id, 1)])
+    stream = subscribe(inbox)
+    inbox.publish()
+    streams.hub.publish([Notification(inbox.id, inbox.tenant.projects["p"].id, 1)])
     assert stream.consume()
     rings = 0
     for _ in range(200):
@@ -135,7 +135,7 @@ def test_sweep_repeats_with_backoff_until_the_event_is_claimed(
         sweeper.run_once()
         rings += stream.consume()
     assert 7 <= rings <= 11  # after 1, 2, 4, 8, 16, 32, 60, 60 seconds, with 20% jitter
-    mail.take_one()
+    inbox.take_one()
     clock.now += 120
     sweeper.run_once()
     assert not stream.notified
@@ -145,18 +145,18 @@ def test_lost_notification_is_recovered_within_a_minute(
     database: TestDatabase,
     streams: OpenStreams[Claims],
     subscribe: Subscribe,
-    mail: Mailbox,
+    inbox: AgentInbox,
     clock: Clock,
 ) -> None:
     sweeper = make_job("sweeper", database, streams=streams)
-    stream = subscribe(mail)
+    stream = subscribe(inbox)
     for _ in range(120):
         clock.now += 1
         sweeper.run_once()
     assert not stream.notified
-    mail.publish()
-    event = mail.take_one()  # a cursor reader still needs the notification
-    mail.ack(event)
+    inbox.publish()
+    event = inbox.take_one()  # a cursor reader still needs the notification
+    inbox.ack(event)
     clock.now += 60
     sweeper.run_once()
     assert stream.consume()
@@ -167,13 +167,13 @@ def test_overdue_timer_notifies_the_stream(
     database: TestDatabase,
     streams: OpenStreams[Claims],
     subscribe: Subscribe,
-    mail: Mailbox,
+    inbox: AgentInbox,
     clock: Clock,
 ) -> None:
     sweeper = make_job("sweeper", database, streams=streams)
-    mail.publish()
-    mail.take_one(lease_seconds=30)
-    stream = subscribe(mail)
+    inbox.publish()
+    inbox.take_one(lease_seconds=30)
+    stream = subscribe(inbox)
     stream.head = 1
     clock.now += 60
     sweeper.run_once()

@@ -17,7 +17,7 @@ from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.inbox import agent_inbox
-from testkit.factories import Mailbox, Tenant
+from testkit.factories import AgentInbox, Tenant
 from tests.support.databases import TestDatabase
 
 COMPLETED = 3_000
@@ -40,7 +40,7 @@ def touched(database: TestDatabase, work: Callable[[Session], Any]) -> int:
 
 
 @pytest.fixture
-def full(database: TestDatabase, tenant: Tenant) -> list[Mailbox]:
+def full(database: TestDatabase, tenant: Tenant) -> list[AgentInbox]:
     """Four inboxes with thousands of completed events and a few that wait."""
     agents = [tenant.agent() for _ in range(4)]
     now = database.run(database_now) - timedelta(hours=1)
@@ -68,7 +68,7 @@ def full(database: TestDatabase, tenant: Tenant) -> list[Mailbox]:
 
 @pytest.mark.servers_only
 def test_job_queries_do_not_scan_completed_events(
-    database: TestDatabase, tenant: Tenant, full: list[Mailbox]
+    database: TestDatabase, tenant: Tenant, full: list[AgentInbox]
 ) -> None:
     pairs = {(agent.id, p.id) for agent in full for p in tenant.projects.values()}
     assert touched(database, lambda s: measure_depths(s, b"")) < 150

@@ -13,11 +13,11 @@ from restante.notifications.hub import Hub
 from restante.notifications.streams import MAX_STREAMS_PER_AGENT, EndReason, OpenStreams, Stream
 from restante.storage.tables.notifications import node, open_stream
 from restante_server.jobs.streams import LIVENESS_UPDATE_PASSES, StreamRegistryJob
-from testkit.factories import Mailbox, pass_time
+from testkit.factories import AgentInbox, pass_time
 from tests.restante_server.conftest import Clock
 from tests.support.databases import TestDatabase
 
-Subscribe = Callable[[Mailbox], Stream[Claims]]
+Subscribe = Callable[[AgentInbox], Stream[Claims]]
 
 
 @pytest.fixture
@@ -35,13 +35,13 @@ def test_rows_follow_streams(
     database: TestDatabase,
     streams: OpenStreams[Claims],
     subscribe: Subscribe,
-    mail: Mailbox,
+    inbox: AgentInbox,
 ) -> None:
-    first, second = subscribe(mail), subscribe(mail)
+    first, second = subscribe(inbox), subscribe(inbox)
     registrar.run_once()
     assert rows(database) == {first.stream_id, second.stream_id}
     streams.close(first)
-    third = subscribe(mail)
+    third = subscribe(inbox)
     registrar.run_once()
     assert rows(database) == {second.stream_id, third.stream_id}
     registrar.stop()
@@ -52,18 +52,18 @@ def test_a_ninth_stream_closes_the_oldest_of_another_process(
     registrar: StreamRegistryJob,
     database: TestDatabase,
     subscribe: Subscribe,
-    mail: Mailbox,
+    inbox: AgentInbox,
     clock: Clock,
 ) -> None:
     mine = []
     for _ in range(MAX_STREAMS_PER_AGENT):
-        mine.append(subscribe(mail))
+        mine.append(subscribe(inbox))
         clock.now += 1
     registrar.run_once()
     elsewhere = OpenStreams(Hub(), limit=10, heartbeat_seconds=30, clock=clock)
     other = StreamRegistryJob(database, elsewhere)
     ninth = elsewhere.open(
-        mail.id, mine[0].project_ids, tenant_id=mine[0].tenant_id, subscriber=mine[0].subscriber
+        inbox.id, mine[0].project_ids, tenant_id=mine[0].tenant_id, subscriber=mine[0].subscriber
     )
     other.run_once()
     assert mine[0].ending is None
@@ -76,9 +76,9 @@ def test_a_ninth_stream_closes_the_oldest_of_another_process(
 
 
 def test_process_presumed_dead_registers_its_streams_again(
-    registrar: StreamRegistryJob, database: TestDatabase, subscribe: Subscribe, mail: Mailbox
+    registrar: StreamRegistryJob, database: TestDatabase, subscribe: Subscribe, inbox: AgentInbox
 ) -> None:
-    stream = subscribe(mail)
+    stream = subscribe(inbox)
     registrar.run_once()
     database.run(lambda session: session.execute(delete(open_stream)))
     database.run(lambda session: session.execute(delete(node)))
@@ -94,12 +94,12 @@ def test_all_rows_are_rewritten_after_a_failure(
     database: TestDatabase,
     streams: OpenStreams[Claims],
     subscribe: Subscribe,
-    mail: Mailbox,
+    inbox: AgentInbox,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    first = subscribe(mail)
+    first = subscribe(inbox)
     registrar.run_once()
-    second, run = subscribe(mail), database.run
+    second, run = subscribe(inbox), database.run
     streams.close(first)
 
     def breaks(work: object) -> None:
@@ -110,6 +110,6 @@ def test_all_rows_are_rewritten_after_a_failure(
     with pytest.raises(Overloaded):
         registrar.run_once()
     monkeypatch.setattr(database, "run", run)
-    third = subscribe(mail)
+    third = subscribe(inbox)
     registrar.run_once()
     assert rows(database) == {second.stream_id, third.stream_id}

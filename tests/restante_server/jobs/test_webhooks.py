@@ -11,7 +11,7 @@ import orjson
 import pytest
 
 from restante_server.jobs.webhooks import WebhookJob, deliver_in_parallel
-from testkit.factories import Mailbox, make_tenant
+from testkit.factories import AgentInbox, make_tenant
 from testkit.waiting import wait_until
 from tests.blueprints.support.callbacks import Receiver, http
 from tests.restante.webhooks.fakes import VERBS, Hooks
@@ -53,7 +53,7 @@ def service(hooks: Hooks) -> Iterator[WebhookJob]:
     service.stop()
 
 
-def is_done(box: Mailbox) -> bool:
+def is_done(box: AgentInbox) -> bool:
     return {event["status"] for event in map(orjson.loads, box.page().events)} == {"completed"}
 
 

@@ -65,116 +65,116 @@ def admin(real_server: Server) -> Iterator[Client]:
         yield client
 
 
-async def test_burst_causes_one_wake_and_stays_unread(mail: Inbox) -> None:
-    watcher = await mail.start()
+async def test_burst_causes_one_wake_and_stays_unread(inbox: Inbox) -> None:
+    watcher = await inbox.start()
     assert await watcher.check() == 0
-    first = mail.publish()
+    first = inbox.publish()
     assert await watcher.check() == 1
     for _ in range(7):
-        mail.publish(7)
+        inbox.publish(7)
         assert await watcher.check() == 0
-    assert mail.client.stats().claimable == 50
-    assert mail.client.receipt(first).raw["read_at"] is None
+    assert inbox.client.stats().claimable == 50
+    assert inbox.client.receipt(first).raw["read_at"] is None
     for _ in range(5):  # The harness works through the burst.
-        mail.complete(10)
+        inbox.complete(10)
         assert await watcher.check() == 0
-    mail.publish()
+    inbox.publish()
     assert await watcher.check() == 1
 
 
-async def test_pauses_double_to_an_hour_across_restarts(mail: Inbox) -> None:
-    mail.publish()
-    assert await mail.restart_and_check() == 1
+async def test_pauses_double_to_an_hour_across_restarts(inbox: Inbox) -> None:
+    inbox.publish()
+    assert await inbox.restart_and_check() == 1
     for pause in (30, 60, 120, 240, 480, 960, 1920, 3600, 3600):
-        mail.clock.sleep(pause - 1)
-        assert await mail.restart_and_check() == 0
-        mail.clock.sleep(1)
-        assert await mail.restart_and_check() == 1
-    mail.complete()  # No watcher sees the empty inbox.
-    mail.publish()
-    assert await mail.restart_and_check() == 1
-    mail.clock.sleep(30)
-    assert await mail.restart_and_check() == 1
+        inbox.clock.sleep(pause - 1)
+        assert await inbox.restart_and_check() == 0
+        inbox.clock.sleep(1)
+        assert await inbox.restart_and_check() == 1
+    inbox.complete()  # No watcher sees the empty inbox.
+    inbox.publish()
+    assert await inbox.restart_and_check() == 1
+    inbox.clock.sleep(30)
+    assert await inbox.restart_and_check() == 1
 
 
-async def test_only_a_claim_ends_the_pause(mail: Inbox) -> None:
-    mail.publish(3, supersedes_key="a")
-    assert await mail.restart_and_check() == 1
+async def test_only_a_claim_ends_the_pause(inbox: Inbox) -> None:
+    inbox.publish(3, supersedes_key="a")
+    assert await inbox.restart_and_check() == 1
     for options in ({"supersedes_key": "a"}, {"supersedes_key": "a", "delay_seconds": 600}, {}):
-        mail.publish(**options)  # After the second one, nothing is claimable.
-        assert await mail.restart_and_check() == 0
+        inbox.publish(**options)  # After the second one, nothing is claimable.
+        assert await inbox.restart_and_check() == 0
     for wakes in (1, 0):  # Claiming and releasing the same event again is no progress.
-        (event,) = mail.client.claim().events
-        mail.client.release(event.event_id, event.claim_generation)
-        assert await mail.restart_and_check() == wakes
-    (event,) = mail.client.claim().events
-    mail.client.reject(event.event_id, event.claim_generation, reason="no")
-    mail.publish()
-    assert await mail.restart_and_check() == 1
+        (event,) = inbox.client.claim().events
+        inbox.client.release(event.event_id, event.claim_generation)
+        assert await inbox.restart_and_check() == wakes
+    (event,) = inbox.client.claim().events
+    inbox.client.reject(event.event_id, event.claim_generation, reason="no")
+    inbox.publish()
+    assert await inbox.restart_and_check() == 1
 
 
-async def test_retried_event_causes_a_wake(mail: Inbox) -> None:
-    watcher = await mail.start()
-    mail.publish()
+async def test_retried_event_causes_a_wake(inbox: Inbox) -> None:
+    watcher = await inbox.start()
+    inbox.publish()
     assert await watcher.check() == 1
-    (event,) = mail.client.claim().events
+    (event,) = inbox.client.claim().events
     assert await watcher.check() == 0
-    mail.client.release(event.event_id, event.claim_generation)
+    inbox.client.release(event.event_id, event.claim_generation)
     assert await watcher.check() == 1
 
 
 async def test_events_left_behind_cause_another_wake(
-    mail: Inbox, monkeypatch: pytest.MonkeyPatch
+    inbox: Inbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    watcher = await mail.start()
-    mail.publish(3)
+    watcher = await inbox.start()
+    inbox.publish(3)
     assert await watcher.check() == 3
-    mail.complete()
+    inbox.complete()
     assert await watcher.check() == 0
     monkeypatch.setattr(watcher_module, "QUIET_SECONDS", 0)
     assert await watcher.check() == 2
 
 
 async def test_held_lease_delays_the_next_wake_for_a_limited_time(
-    mail: Inbox, monkeypatch: pytest.MonkeyPatch, clock: ManualClock
+    inbox: Inbox, monkeypatch: pytest.MonkeyPatch, clock: ManualClock
 ) -> None:
     monkeypatch.setattr(agent_clock, "elapsed_seconds", clock.monotonic)
-    watcher = await mail.start()
-    mail.publish(2)
+    watcher = await inbox.start()
+    inbox.publish(2)
     assert await watcher.check() == 2
-    mail.client.claim(limit=1, lease_seconds=600)
+    inbox.client.claim(limit=1, lease_seconds=600)
     for _ in range(2):
         assert await watcher.check() == 0
         clock.sleep(watcher_module.STALLED_SECONDS / 2)
     assert await watcher.check() == 1
 
 
-async def test_paused_or_throttled_agent_is_not_woken(mail: Inbox, admin: Client) -> None:
+async def test_paused_or_throttled_agent_is_not_woken(inbox: Inbox, admin: Client) -> None:
     def call(method: str, action: str, **body: object) -> None:
-        path = f"/api/v1/admin/agents/{mail.client.agent_id}{action}"
+        path = f"/api/v1/admin/agents/{inbox.client.agent_id}{action}"
         admin.perform(Call(Request(method=method, path=path, body=body), lambda _: None))
 
-    watcher = await mail.start()
-    mail.publish(2)
+    watcher = await inbox.start()
+    inbox.publish(2)
     call("POST", "/pause")
     assert await watcher.check() == 0
     call("POST", "/resume")
     call("PATCH", "", max_claims_per_hour=1)
-    mail.complete()
+    inbox.complete()
     assert await watcher.check() == 0
     call("PATCH", "", max_claims_per_hour=None)
     assert await watcher.check() == 1
 
 
-async def test_replaced_watcher_does_not_wake(mail: Inbox) -> None:
-    first, second = await mail.start(), await mail.start(PROJECT)
-    mail.publish()
+async def test_replaced_watcher_does_not_wake(inbox: Inbox) -> None:
+    first, second = await inbox.start(), await inbox.start(PROJECT)
+    inbox.publish()
     assert (first.is_replaced(), await first.check()) == (True, 0)
     assert (second.is_replaced(), await second.check()) == (False, 1)
 
 
 async def test_suspend_replaces_the_stream_and_the_token(
-    mail: Inbox, monkeypatch: pytest.MonkeyPatch
+    inbox: Inbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("POLL_SECONDS", "STREAMING_POLL_SECONDS"):  # Only the doorbell can cause a wake.
         monkeypatch.setattr(watcher_module, name, 1e9)
@@ -185,10 +185,10 @@ async def test_suspend_replaces_the_stream_and_the_token(
         return subscribe(client, **options)
 
     monkeypatch.setattr(AsyncClient, "subscribe", count_streams)
-    watcher, tokens = await mail.start(), mail.async_client.session.shared.tokens
+    watcher, tokens = await inbox.start(), inbox.async_client.session.shared.tokens
     async with anyio.create_task_group() as group:
         group.start_soon(watcher.listen)
-        mail.publish()
+        inbox.publish()
         assert await watcher.wait() == 1
         await opened.acquire()
         before = dict(tokens)
@@ -197,8 +197,8 @@ async def test_suspend_replaces_the_stream_and_the_token(
         offset = drift.wall_minus_monotonic - 3600
         monkeypatch.setattr(agent_clock, "_drift", drift._replace(wall_minus_monotonic=offset))
         await opened.acquire()
-        mail.complete()
-        group.start_soon(anyio.to_thread.run_sync, mail.publish)
+        inbox.complete()
+        group.start_soon(anyio.to_thread.run_sync, inbox.publish)
         assert await watcher.wait() == 1
         group.cancel_scope.cancel()
     assert tokens != before

@@ -13,24 +13,24 @@ from tests.blueprints.support.world import World, verbs
 
 
 @pytest.fixture
-def hooked(world: World) -> CallbackSetup:
+def setup(world: World) -> CallbackSetup:
     return make_callback_setup(world)
 
 
-def test_reject_needs_confirmation_and_warns_it_is_final(hooked: CallbackSetup) -> None:
-    hooked.page(registered(hooked.agent))
-    more = hooked.admin.page.one("div", id="decision").one("details")
+def test_reject_needs_confirmation_and_warns_it_is_final(setup: CallbackSetup) -> None:
+    setup.page(registered(setup.agent))
+    more = setup.admin.page.one("div", id="decision").one("details")
     assert "open" not in more.attributes
     assert more.one("summary").text == "Reject…"
     assert "You cannot undo this." in more.text
     assert more.buttons() == ["Reject webhook"]
-    assert "Reject" not in hooked.admin.page.buttons()
+    assert "Reject" not in setup.admin.page.buttons()
 
 
-def test_approval_reminder_is_shown_only_to_admins(hooked: CallbackSetup, world: World) -> None:
-    registered(hooked.agent)
+def test_approval_reminder_is_shown_only_to_admins(setup: CallbackSetup, world: World) -> None:
+    registered(setup.agent)
     for browser, expected in (
-        (hooked.admin, True),
+        (setup.admin, True),
         (signed_in(world, email="other@example.com"), False),
     ):
         browser.get("/overview")
@@ -42,15 +42,15 @@ def test_approval_reminder_is_shown_only_to_admins(hooked: CallbackSetup, world:
 
 
 def test_agent_with_active_callback_is_not_shown_as_away(
-    hooked: CallbackSetup, world: World, monkeypatch: pytest.MonkeyPatch
+    setup: CallbackSetup, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    callback_id = registered(hooked.agent)
-    hooked.does(callback_id, "approve")
-    world.agent("acme", "bob", verbs("main", "publish")).publish(hooked.agent)
-    hooked.admin.get(f"/inboxes/{hooked.agent.id}")
-    assert hooked.admin.page.one("h1").text.split() == ["classifier", "Webhook"]
-    hooked.admin.get("/inboxes?state=away")
-    assert "classifier" not in hooked.admin.page.one("main").text
+    callback_id = registered(setup.agent)
+    setup.does(callback_id, "approve")
+    world.agent("acme", "bob", verbs("main", "publish")).publish(setup.agent)
+    setup.admin.get(f"/inboxes/{setup.agent.id}")
+    assert setup.admin.page.one("h1").text.split() == ["classifier", "Webhook"]
+    setup.admin.get("/inboxes?state=away")
+    assert "classifier" not in setup.admin.page.one("main").text
     monkeypatch.setattr("restante.reporting.alerts.OFFLINE_WAIT", timedelta(0))
-    hooked.admin.get("/overview")
-    assert "is offline and has pending events" not in hooked.admin.page.text
+    setup.admin.get("/overview")
+    assert "is offline and has pending events" not in setup.admin.page.text

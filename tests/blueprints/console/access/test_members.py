@@ -26,13 +26,13 @@ ACTION_PATHS = (
 
 
 @pytest.fixture
-def boss(world: World) -> Operator:
+def manager(world: World) -> Operator:
     return make_operator(world, role=Role.TENANT_ADMIN, email="boss@example.com")
 
 
 @pytest.fixture
-def admin(world: World, boss: Operator) -> Browser:
-    return signed_in(world, boss)
+def admin(world: World, manager: Operator) -> Browser:
+    return signed_in(world, manager)
 
 
 def test_invitation_link_is_shown_once_and_signs_member_in(world: World, admin: Browser) -> None:
@@ -99,17 +99,17 @@ def test_member_can_be_disabled_and_enabled(world: World, admin: Browser) -> Non
 
 
 def test_last_admin_cannot_be_disabled_or_demoted(
-    world: World, admin: Browser, boss: Operator
+    world: World, admin: Browser, manager: Operator
 ) -> None:
     make_operator(world, role=Role.TENANT_ADMIN, email="invited@example.com")
-    path = f"/members/{boss.public_id}"
+    path = f"/members/{manager.public_id}"
     for act, form in (("disable", {}), ("role", {"role": "operator"})):
         admin.get(path)
         response = admin.post(f"{path}/{act}", {"csrf": admin.token(), **form})
         assert response.status_code == 409
         assert "needs at least one active admin" in admin.page.text
         entry = audit_entries(world)[-1]
-        assert (entry.target, entry.outcome) == (boss.public_id, "refused")
+        assert (entry.target, entry.outcome) == (manager.public_id, "refused")
     assert admin.get("/members").status_code == 200
 
 
@@ -151,11 +151,11 @@ def test_wu_039_members_of_other_tenants_return_404(world: World, admin: Browser
     assert "r@example.com" not in admin.answer.text
 
 
-def test_wu_038_operator_cannot_view_or_change_members(world: World, boss: Operator) -> None:
+def test_wu_038_operator_cannot_view_or_change_members(world: World, manager: Operator) -> None:
     browser = signed_in(world)
     form = {"csrf": browser.token()}
-    for path in ("/members", f"/members/{boss.public_id}", "/members/invite"):
+    for path in ("/members", f"/members/{manager.public_id}", "/members/invite"):
         assert browser.get(path).status_code == 403, path
     for act in ACTION_PATHS:
-        response = browser.post(f"/members/{boss.public_id}/{act}", form)
+        response = browser.post(f"/members/{manager.public_id}/{act}", form)
         assert (response.status_code, actions(world)[-1]) == (403, ("request.refuse", "refused"))

@@ -14,34 +14,34 @@ from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
 
 @pytest.fixture
-def desk(world: World) -> ScopeSetup:
+def setup(world: World) -> ScopeSetup:
     agent = world.agent("acme", "laptop", verbs("main", "read", "claim", "publish"))
     return ScopeSetup(world, agent, signed_in(world, role=Role.TENANT_ADMIN))
 
 
-def test_applied_changes_take_effect_and_are_audited(desk: ScopeSetup, bob: Caller) -> None:
-    assert "agent:main:claim" in desk.held()
-    response = desk.sends(
-        APPLY, desk.change("-", "agent:main:claim"), desk.change("+", "agent:other:read")
+def test_applied_changes_take_effect_and_are_audited(setup: ScopeSetup, bob: Caller) -> None:
+    assert "agent:main:claim" in setup.held()
+    response = setup.sends(
+        APPLY, setup.change("-", "agent:main:claim"), setup.change("+", "agent:other:read")
     )
     assert (response.status_code, response.headers["Location"]) == (303, "/scopes?applied=2")
-    assert desk.held() == ["agent:main:publish", "agent:main:read", "agent:other:read"]
-    bob.publish(desk.agent)
-    assert desk.agent.post("A/inbox/claim", {}).status_code == 403
+    assert setup.held() == ["agent:main:publish", "agent:main:read", "agent:other:read"]
+    bob.publish(setup.agent)
+    assert setup.agent.post("A/inbox/claim", {}).status_code == 403
     actual = [
         entry.reason
-        for entry in audit_entries(desk.world)
-        if (entry.action, entry.target) == ("grant.assign", desk.agent.id)
+        for entry in audit_entries(setup.world)
+        if (entry.action, entry.target) == ("grant.assign", setup.agent.id)
     ]
     assert actual[-3:] == [
         "removed: agent:main:claim",
         "added: agent:other:read",
         "reason: drafting moves",
     ]
-    desk.admin.get("/scopes?applied=2")
-    assert "2 changes applied." in desk.admin.page.text
-    desk.admin.get("/scopes/history")
-    newest = desk.admin.page.one("ol", **{"class": "panel decisions"}).all("li")[0].text
+    setup.admin.get("/scopes?applied=2")
+    assert "2 changes applied." in setup.admin.page.text
+    setup.admin.get("/scopes/history")
+    newest = setup.admin.page.one("ol", **{"class": "panel decisions"}).all("li")[0].text
     for expected in (
         "laptop · changed by ops@example.com",
         "Removed in main: claim",
@@ -50,91 +50,94 @@ def test_applied_changes_take_effect_and_are_audited(desk: ScopeSetup, bob: Call
     ):
         assert expected in newest, expected
     actual = [
-        item.text for item in desk.admin.page.one("ol", **{"class": "panel decisions"}).all("p")
+        item.text for item in setup.admin.page.one("ol", **{"class": "panel decisions"}).all("p")
     ]
     assert "Added in main: read, claim, publish" in actual  # The initial grants.
     assert "Added: tenant:agents:read" in actual  # A service's grant.
-    assert desk.admin.page.all("a", href=f"/services/{desk.boss.id}")
+    assert setup.admin.page.all("a", href=f"/services/{setup.boss.id}")
 
 
-def test_stale_changes_return_409_and_apply_nothing(desk: ScopeSetup) -> None:
-    who = Administrator(desk.world.tenants["acme"], IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
-    desk.world.state.database.run(
-        lambda s: replace_grants(s, who, desk.agent.id, ["agent:main:read"])
+def test_stale_changes_return_409_and_apply_nothing(setup: ScopeSetup) -> None:
+    who = Administrator(setup.world.tenants["acme"], IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
+    setup.world.state.database.run(
+        lambda s: replace_grants(s, who, setup.agent.id, ["agent:main:read"])
     )
-    response = desk.sends(
-        APPLY, desk.change("-", "agent:main:claim"), desk.change("+", "agent:other:read")
+    response = setup.sends(
+        APPLY, setup.change("-", "agent:main:claim"), setup.change("+", "agent:other:read")
     )
     assert response.status_code == 409
-    assert "Someone else changed these scopes" in desk.admin.page.text
-    left = [item.attributes["value"] for item in desk.admin.page.all("input", name="change")]
-    assert left == [desk.change("+", "agent:other:read")]
-    assert desk.held() == ["agent:main:read"]
+    assert "Someone else changed these scopes" in setup.admin.page.text
+    left = [item.attributes["value"] for item in setup.admin.page.all("input", name="change")]
+    assert left == [setup.change("+", "agent:other:read")]
+    assert setup.held() == ["agent:main:read"]
 
 
 @pytest.mark.parametrize("why", ["", "  ", "x" * 481])
-def test_changes_without_valid_reason_return_422(desk: ScopeSetup, why: str) -> None:
-    response = desk.sends(APPLY, desk.change("-", "agent:main:claim"), why=why)
+def test_changes_without_valid_reason_return_422(setup: ScopeSetup, why: str) -> None:
+    response = setup.sends(APPLY, setup.change("-", "agent:main:claim"), why=why)
     assert response.status_code == 422
-    assert "Enter a reason" in desk.admin.page.text
-    assert "agent:main:claim" in desk.held()
+    assert "Enter a reason" in setup.admin.page.text
+    assert "agent:main:claim" in setup.held()
 
 
-def test_invalid_and_duplicate_changes_are_ignored(desk: ScopeSetup) -> None:
+def test_invalid_and_duplicate_changes_are_ignored(setup: ScopeSetup) -> None:
     for nonsense in (
         "",
         "+x",
         "+agt_1.agent:main:read",
-        desk.change("*", "agent:main:read"),
-        desk.change("+", "tenant:audit:read"),
-        desk.change("+", "agent:nowhere:read"),
-        desk.change("+", "agent:main:everything"),
+        setup.change("*", "agent:main:read"),
+        setup.change("+", "tenant:audit:read"),
+        setup.change("+", "agent:nowhere:read"),
+        setup.change("+", "agent:main:everything"),
     ):
-        desk.sends(PREVIEW, nonsense)
-        assert desk.admin.heading == "No changes", nonsense
-        assert desk.sends(APPLY, nonsense).status_code == 422, nonsense
-    many = [f"+{desk.agent.id}.agent:main:read"] * 5
-    desk.sends(PREVIEW, *many)
-    assert desk.admin.heading == "1 change, not applied yet"
+        setup.sends(PREVIEW, nonsense)
+        assert setup.admin.heading == "No changes", nonsense
+        assert setup.sends(APPLY, nonsense).status_code == 422, nonsense
+    many = [f"+{setup.agent.id}.agent:main:read"] * 5
+    setup.sends(PREVIEW, *many)
+    assert setup.admin.heading == "1 change, not applied yet"
 
 
-def test_only_adding_scopes_requires_recent_authentication(desk: ScopeSetup) -> None:
-    before = desk.held()
-    desk.world.pass_time(601)
-    desk.admin.get("/scopes")
-    assert desk.admin.page.all("form", action=APPLY)
-    removal, addition = desk.change("-", "agent:main:claim"), desk.change("+", "agent:other:claim")
-    assert desk.sends(PREVIEW, removal, addition).status_code == 200
-    assert desk.sends(APPLY, removal, addition).headers["Location"].startswith("/sign-in/again")
-    assert desk.held() == before
-    assert desk.sends(APPLY, removal).headers["Location"] == "/scopes?applied=1"
-    assert "agent:main:claim" not in desk.held()
+def test_only_adding_scopes_requires_recent_authentication(setup: ScopeSetup) -> None:
+    before = setup.held()
+    setup.world.pass_time(601)
+    setup.admin.get("/scopes")
+    assert setup.admin.page.all("form", action=APPLY)
+    removal, addition = (
+        setup.change("-", "agent:main:claim"),
+        setup.change("+", "agent:other:claim"),
+    )
+    assert setup.sends(PREVIEW, removal, addition).status_code == 200
+    assert setup.sends(APPLY, removal, addition).headers["Location"].startswith("/sign-in/again")
+    assert setup.held() == before
+    assert setup.sends(APPLY, removal).headers["Location"] == "/scopes?applied=1"
+    assert "agent:main:claim" not in setup.held()
 
 
-def test_wu_038_operator_can_view_but_not_change_scopes(desk: ScopeSetup) -> None:
-    other = signed_in(desk.world, email="o@example.com")
+def test_wu_038_operator_can_view_but_not_change_scopes(setup: ScopeSetup) -> None:
+    other = signed_in(setup.world, email="o@example.com")
     other.get("/scopes")
     assert "read, claim, publish" in other.page.text
     assert not other.page.all("a", **{"class": "cell"})
-    other.get(f"/scopes/{desk.agent.id}")
+    other.get(f"/scopes/{setup.agent.id}")
     assert "Only a tenant admin can change scopes." in other.page.text
     assert not other.page.all("input", name="grant")
-    form = {"csrf": other.token(), "change": desk.change("-", "agent:main:claim"), "why": "x"}
+    form = {"csrf": other.token(), "change": setup.change("-", "agent:main:claim"), "why": "x"}
     for path in (PREVIEW, APPLY):
         assert other.post(path, form).status_code == 403
-    assert "agent:main:claim" in desk.held()
+    assert "agent:main:claim" in setup.held()
 
 
-def test_wu_039_agents_of_other_tenants_return_404(desk: ScopeSetup) -> None:
-    desk.world.tenant("rival", "main")
-    rival = signed_in(desk.world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
-    before = actions(desk.world)
-    for agent in (desk.agent.id, unknown_id("agt")):
+def test_wu_039_agents_of_other_tenants_return_404(setup: ScopeSetup) -> None:
+    setup.world.tenant("rival", "main")
+    rival = signed_in(setup.world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
+    before = actions(setup.world)
+    for agent in (setup.agent.id, unknown_id("agt")):
         assert rival.get(f"/scopes/{agent}").status_code == 404
         for path in (PREVIEW, APPLY):
             form = {
                 "csrf": rival.token(),
-                "change": [desk.change("-", "agent:main:claim", agent)],
+                "change": [setup.change("-", "agent:main:claim", agent)],
                 "why": "x",
             }
             assert rival.post(path, form).status_code == 404, path  # type: ignore[arg-type]  # repeated field
@@ -142,8 +145,8 @@ def test_wu_039_agents_of_other_tenants_return_404(desk: ScopeSetup) -> None:
             assert rival.post(path, whole).status_code == 404, path  # type: ignore[arg-type]  # repeated field
     rival.get("/scopes")
     assert "laptop" not in rival.page.text
-    rival.get(f"/scopes/history?agent={desk.agent.id}")
+    rival.get(f"/scopes/history?agent={setup.agent.id}")
     assert "laptop" not in rival.page.text
     assert "No scope changes yet" in rival.page.text
-    assert actions(desk.world) == before
-    assert "agent:main:claim" in desk.held()
+    assert actions(setup.world) == before
+    assert "agent:main:claim" in setup.held()

@@ -13,7 +13,7 @@ from tests.blueprints.support.world import Caller, World, verbs
 
 
 @pytest.fixture
-def desk(world: World) -> ScopeSetup:
+def setup(world: World) -> ScopeSetup:
     agent = world.agent("acme", "laptop", verbs("main", "read", "claim", "publish"))
     return ScopeSetup(world, agent, signed_in(world, role=Role.TENANT_ADMIN))
 
@@ -26,54 +26,54 @@ def cells(browser: Browser, agent: str) -> list[str]:
     return [a.all("span", **{"class": "sr-only"})[0].text.partition(": ")[2] for a in links]
 
 
-def test_matrix_shows_direct_and_wildcard_grants(desk: ScopeSetup) -> None:
-    desk.world.agent(
+def test_matrix_shows_direct_and_wildcard_grants(setup: ScopeSetup) -> None:
+    setup.world.agent(
         "acme", "keeper", ["agent:*:read", "agent:main:claim"], scopes=verbs("main", "read")
     )
-    desk.admin.get("/scopes")
-    check_markup(desk.admin.page)
-    check_style_size(desk.admin.page)
-    heads = [item.text for item in desk.admin.page.one("thead").all("th")]
+    setup.admin.get("/scopes")
+    check_markup(setup.admin.page)
+    check_style_size(setup.admin.page)
+    heads = [item.text for item in setup.admin.page.one("thead").all("th")]
     assert heads == ["Agent", "All (*)", "main", "other"]
-    assert cells(desk.admin, "laptop") == ["no scopes", "read, claim, publish", "no scopes"]
-    assert cells(desk.admin, "keeper") == [
+    assert cells(setup.admin, "laptop") == ["no scopes", "read, claim, publish", "no scopes"]
+    assert cells(setup.admin, "keeper") == [
         "read",
         "claim, read inherited from *",
         "read inherited from *",
     ]
     kinds = [
         i.attributes.get("class")
-        for i in desk.admin.page.all("a", **{"class": "cell", "data-project": "main"})[0].all("i")
+        for i in setup.admin.page.all("a", **{"class": "cell", "data-project": "main"})[0].all("i")
     ]
     assert kinds == ["through", "on", None, None, None, None]
 
 
 @pytest.mark.slow
-def test_agents_are_paginated_and_filtered(desk: ScopeSetup) -> None:
+def test_agents_are_paginated_and_filtered(setup: ScopeSetup) -> None:
     for number in range(20):
-        desk.world.agent("acme", f"agent-{number:02}", verbs("other", "read"))
-    desk.world.agent("acme", "star", ["agent:*:claim"], scopes=verbs("main", "claim"))
+        setup.world.agent("acme", f"agent-{number:02}", verbs("other", "read"))
+    setup.world.agent("acme", "star", ["agent:*:claim"], scopes=verbs("main", "claim"))
 
     def names(path: str) -> list[str]:
-        desk.admin.get(path)
-        return [item.all("a")[0].text for item in desk.admin.page.all("th", scope="row")]
+        setup.admin.get(path)
+        return [item.all("a")[0].text for item in setup.admin.page.all("th", scope="row")]
 
     first = names("/scopes")
-    rest = names(desk.admin.page.one("a", rel="next").attributes["href"])
+    rest = names(setup.admin.page.one("a", rel="next").attributes["href"])
     assert [*first, *rest] == [*(f"agent-{n:02}" for n in range(20)), "laptop", "star"]
     assert names("/scopes?verb=claim") == ["laptop", "star"]
     assert names("/scopes?project=main") == ["laptop", "star"]
     assert names("/scopes?project=other&verb=claim") == ["star"]
     assert names("/scopes?name=lap") == ["laptop"]
     assert names("/scopes?name=zed") == []
-    assert "No agents match these filters" in desk.admin.page.text
-    assert desk.admin.get("/scopes?page=forged").status_code == 404
+    assert "No agents match these filters" in setup.admin.page.text
+    assert setup.admin.get("/scopes?page=forged").status_code == 404
 
 
-def test_project_columns_are_paginated(desk: ScopeSetup) -> None:
-    desk.world.tenant("wide", *(f"p{number:02}" for number in range(20)))
-    desk.world.agent("wide", "w", verbs("p00", "read"))
-    browser = signed_in(desk.world, tenant="wide", email="w@example.com")
+def test_project_columns_are_paginated(setup: ScopeSetup) -> None:
+    setup.world.tenant("wide", *(f"p{number:02}" for number in range(20)))
+    setup.world.agent("wide", "w", verbs("p00", "read"))
+    browser = signed_in(setup.world, tenant="wide", email="w@example.com")
     seen: list[str] = []
     path: str | None = "/scopes"
     while path:
@@ -84,31 +84,31 @@ def test_project_columns_are_paginated(desk: ScopeSetup) -> None:
     assert seen == [f"p{number:02}" for number in range(20)]
 
 
-def test_preview_shows_impact_and_changes_nothing(desk: ScopeSetup, bob: Caller) -> None:
+def test_preview_shows_impact_and_changes_nothing(setup: ScopeSetup, bob: Caller) -> None:
     for _ in range(3):
-        bob.publish(desk.agent)
-    (held,) = desk.agent.claim(limit=1, consumer="laptop-a")
-    desk.admin.get(f"/scopes/{desk.agent.id}")
-    check_markup(desk.admin.page)
-    check_style_size(desk.admin.page)
+        bob.publish(setup.agent)
+    (held,) = setup.agent.claim(limit=1, consumer="laptop-a")
+    setup.admin.get(f"/scopes/{setup.agent.id}")
+    check_markup(setup.admin.page)
+    check_style_size(setup.admin.page)
     ticked = [
         item.attributes["value"]
-        for item in desk.admin.page.all("input", name="grant")
+        for item in setup.admin.page.all("input", name="grant")
         if "checked" in item.attributes
     ]
     assert ticked == verbs("main", "read", "claim", "publish")
-    before = len(audit_entries(desk.world))
+    before = len(audit_entries(setup.world))
     data = {
-        "csrf": desk.admin.token(),
-        "agent": desk.agent.id,
+        "csrf": setup.admin.token(),
+        "agent": setup.agent.id,
         "shown": ["*", "main", "other"],
         "had": ticked,
         "grant": ["agent:main:read", "agent:main:publish", "agent:other:publish"],
     }
-    assert desk.admin.post(PREVIEW, data).status_code == 200  # type: ignore[arg-type]  # repeated field
-    check_markup(desk.admin.page)
-    text = desk.admin.page.text.replace("\N{NO-BREAK SPACE}", " ")
-    assert desk.admin.heading == "2 changes, not applied yet"
+    assert setup.admin.post(PREVIEW, data).status_code == 200  # type: ignore[arg-type]  # repeated field
+    check_markup(setup.admin.page)
+    text = setup.admin.page.text.replace("\N{NO-BREAK SPACE}", " ")
+    assert setup.admin.heading == "2 changes, not applied yet"
     for expected in (
         "1 active lease will fail.",
         f"Event #{held['sequence_number']} (laptop-a) is in progress.",
@@ -118,60 +118,60 @@ def test_preview_shows_impact_and_changes_nothing(desk: ScopeSetup, bob: Caller)
         "The agent will be able to publish events to 0 other agents in other.",
     ):
         assert expected in text, expected
-    changes = [item.attributes["value"] for item in desk.admin.page.all("input", name="change")]
+    changes = [item.attributes["value"] for item in setup.admin.page.all("input", name="change")]
     assert changes == [
-        desk.change("-", "agent:main:claim"),
-        desk.change("+", "agent:other:publish"),
+        setup.change("-", "agent:main:claim"),
+        setup.change("+", "agent:other:publish"),
     ]
-    assert len(audit_entries(desk.world)) == before
-    assert "agent:main:claim" in desk.held()
+    assert len(audit_entries(setup.world)) == before
+    assert "agent:main:claim" in setup.held()
 
 
-def test_htmx_preview_returns_a_fragment(desk: ScopeSetup) -> None:
-    response = desk.sends(PREVIEW, desk.change("-", "agent:main:read"))
+def test_htmx_preview_returns_a_fragment(setup: ScopeSetup) -> None:
+    response = setup.sends(PREVIEW, setup.change("-", "agent:main:read"))
     assert response.text.lstrip().startswith("<!doctype html>")
-    form = {"csrf": desk.admin.token(), "change": [desk.change("-", "agent:main:read")]}
-    part = desk.admin.post(PREVIEW, form, headers={"HX-Request": "true"})  # type: ignore[arg-type]  # repeated field
+    form = {"csrf": setup.admin.token(), "change": [setup.change("-", "agent:main:read")]}
+    part = setup.admin.post(PREVIEW, form, headers={"HX-Request": "true"})  # type: ignore[arg-type]  # repeated field
     assert "<html" not in part.text
     assert "HX-Request" in part.headers["Vary"]
-    undo = desk.admin.page.one("button", type="button")
-    assert undo.attributes["data-undo"] == desk.change("-", "agent:main:read")
-    foreign = desk.admin.post(PREVIEW, {"csrf": "x"}, headers={"HX-Request": "true"})
+    undo = setup.admin.page.one("button", type="button")
+    assert undo.attributes["data-undo"] == setup.change("-", "agent:main:read")
+    foreign = setup.admin.post(PREVIEW, {"csrf": "x"}, headers={"HX-Request": "true"})
     assert foreign.status_code == 403
 
 
-def test_preview_warns_about_affected_callbacks(desk: ScopeSetup) -> None:
-    hooked = desk.world.agent("acme", "hooked", verbs("main", "read", "claim", "callback"))
-    admin = desk.world.service("acme", "hooks", ["tenant:callbacks:write"])
-    call_out_to(desk.world)
+def test_preview_warns_about_affected_callbacks(setup: ScopeSetup) -> None:
+    hooked = setup.world.agent("acme", "hooked", verbs("main", "read", "claim", "callback"))
+    admin = setup.world.service("acme", "hooks", ["tenant:callbacks:write"])
+    call_out_to(setup.world)
     assert decided(admin, registered(hooked), "approve").status_code == 200
-    desk.sends(PREVIEW, desk.change("-", "agent:main:callback", hooked.id))
-    assert "The agent has 1 active webhook." in desk.admin.page.text
-    desk.sends(PREVIEW, desk.change("-", "agent:main:publish"))
-    assert "active webhook" not in desk.admin.page.text
+    setup.sends(PREVIEW, setup.change("-", "agent:main:callback", hooked.id))
+    assert "The agent has 1 active webhook." in setup.admin.page.text
+    setup.sends(PREVIEW, setup.change("-", "agent:main:publish"))
+    assert "active webhook" not in setup.admin.page.text
 
 
-def test_template_prefills_the_form_without_saving(desk: ScopeSetup) -> None:
-    desk.admin.get(f"/scopes/{desk.agent.id}?project=other&template=keeps")
+def test_template_prefills_the_form_without_saving(setup: ScopeSetup) -> None:
+    setup.admin.get(f"/scopes/{setup.agent.id}?project=other&template=keeps")
     ticked = {
         item.attributes["value"]
-        for item in desk.admin.page.all("input", name="grant")
+        for item in setup.admin.page.all("input", name="grant")
         if "checked" in item.attributes
     }
     assert ticked == {
         *verbs("main", "read", "claim", "publish"),
         *verbs("other", "read", "claim", "publish", "memory"),
     }
-    assert "agent:other:read" not in desk.held()
-    desk.admin.get("/scopes/templates")
-    assert "Consumer and publisher" in desk.admin.page.text
+    assert "agent:other:read" not in setup.held()
+    setup.admin.get("/scopes/templates")
+    assert "Consumer and publisher" in setup.admin.page.text
 
 
-def test_form_never_preselects_all_projects(desk: ScopeSetup) -> None:
-    wide = desk.world.agent("acme", "wide", [*verbs("main", "read"), *verbs("other", "read")])
-    for agent, preset in ((desk.agent, ["main"]), (wide, [])):
-        desk.admin.get(f"/scopes/{agent.id}")
-        projects = desk.admin.page.one("select", name="project")
+def test_form_never_preselects_all_projects(setup: ScopeSetup) -> None:
+    wide = setup.world.agent("acme", "wide", [*verbs("main", "read"), *verbs("other", "read")])
+    for agent, preset in ((setup.agent, ["main"]), (wide, [])):
+        setup.admin.get(f"/scopes/{agent.id}")
+        projects = setup.admin.page.one("select", name="project")
         assert "required" in projects.attributes
         chosen = [item.text for item in projects.all("option") if "selected" in item.attributes]
         assert (chosen, projects.all("option")[0].attributes["value"]) == (preset, "")

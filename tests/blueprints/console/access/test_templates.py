@@ -14,7 +14,7 @@ NEW = "/scopes/templates/new"
 
 
 @pytest.fixture
-def desk(world: World) -> ScopeSetup:
+def setup(world: World) -> ScopeSetup:
     agent = world.agent("acme", "laptop", verbs("main", "read", "claim"))
     return ScopeSetup(world, agent, signed_in(world, role=Role.TENANT_ADMIN))
 
@@ -35,12 +35,12 @@ def changes(browser: Browser) -> list[str]:
     return sorted(item.attributes["value"] for item in found if "checked" in item.attributes)
 
 
-def test_template_is_created_previewed_applied_and_removed(desk: ScopeSetup) -> None:
-    admin, agent = desk.admin, desk.agent
+def test_template_is_created_previewed_applied_and_removed(setup: ScopeSetup) -> None:
+    admin, agent = setup.admin, setup.agent
     admin.get("/scopes/templates")
     assert "No custom templates yet" in admin.page.text
     path = create_template(admin, "Writer", main="read", other="read publish")
-    entry = audit_entries(desk.world)[-1]
+    entry = audit_entries(setup.world)[-1]
     assert (entry.action, entry.target) == ("scope_template.create", path.rpartition("/")[2])
     assert entry.reason == "Writer: main: read; other: read, publish"
     admin.get("/scopes/templates")
@@ -61,24 +61,24 @@ def test_template_is_created_previewed_applied_and_removed(desk: ScopeSetup) -> 
         "The agent will no longer be able to claim or acknowledge its events in main."
         in admin.page.text
     )
-    assert desk.held() == ["agent:main:claim", "agent:main:read"]
+    assert setup.held() == ["agent:main:claim", "agent:main:read"]
     form = {**admin.page.form("/scopes/apply"), "change": changes(admin)}
     assert form["why"] == "Apply template Writer"
     admin.post("/scopes/apply", form)  # type: ignore[arg-type]  # repeated field
     assert admin.answer.headers["Location"] == "/scopes?applied=3"
-    assert desk.held() == ["agent:main:read", "agent:other:publish", "agent:other:read"]
+    assert setup.held() == ["agent:main:read", "agent:other:publish", "agent:other:read"]
     admin.get(path)
     admin.send(f"{path}/remove")
     assert admin.answer.headers["Location"] == "/scopes/templates"
-    assert audit_entries(desk.world)[-1].action == "scope_template.remove"
-    assert len(desk.held()) == 3
+    assert audit_entries(setup.world)[-1].action == "scope_template.remove"
+    assert len(setup.held()) == 3
     assert admin.get(path).status_code == 404
 
 
-def test_template_copied_from_agent_replaces_other_grants(desk: ScopeSetup) -> None:
-    other = desk.world.agent("acme", "desktop", verbs("other", "read"))
-    admin = desk.admin
-    admin.get(f"/scopes/{desk.agent.id}")
+def test_template_copied_from_agent_replaces_other_grants(setup: ScopeSetup) -> None:
+    other = setup.world.agent("acme", "desktop", verbs("other", "read"))
+    admin = setup.admin
+    admin.get(f"/scopes/{setup.agent.id}")
     (link,) = [a for a in admin.page.all("a") if a.text == "Save as template…"]
     admin.get(link.attributes["href"])
     check_markup(admin.page)
@@ -100,16 +100,16 @@ def test_template_copied_from_agent_replaces_other_grants(desk: ScopeSetup) -> N
     ]
 
 
-def test_removed_agent_cannot_be_copied_to_a_template(desk: ScopeSetup) -> None:
-    admin, agent = desk.admin, desk.agent
+def test_removed_agent_cannot_be_copied_to_a_template(setup: ScopeSetup) -> None:
+    admin, agent = setup.admin, setup.agent
     assert admin.get(f"{NEW}?agent={agent.id}").status_code == 200
     admin.get(f"/inboxes/{agent.id}/remove")
     admin.send(f"/inboxes/{agent.id}/remove", why="gone", typed="laptop")
     assert admin.get(f"{NEW}?agent={agent.id}").status_code == 404
 
 
-def test_invalid_template_returns_422_and_is_not_saved(desk: ScopeSetup) -> None:
-    admin = desk.admin
+def test_invalid_template_returns_422_and_is_not_saved(setup: ScopeSetup) -> None:
+    admin = setup.admin
     create_template(admin, "Writer", main="read")
     admin.get(NEW)
     admin.send(NEW, step="more", name="x", **{"pattern-3": "docs"})
@@ -136,18 +136,18 @@ def test_invalid_template_returns_422_and_is_not_saved(desk: ScopeSetup) -> None
         admin.send(f"{path}/apply", agents=agents)
         assert admin.answer.status_code == 422
     assert (
-        len([item for item in audit_entries(desk.world) if item.action == "scope_template.create"])
+        len([item for item in audit_entries(setup.world) if item.action == "scope_template.create"])
         == 2
     )
 
 
-def test_wu_039_templates_are_per_tenant_and_admin_only(desk: ScopeSetup) -> None:
-    world, path = desk.world, create_template(desk.admin, "Writer", main="read")
+def test_wu_039_templates_are_per_tenant_and_admin_only(setup: ScopeSetup) -> None:
+    world, path = setup.world, create_template(setup.admin, "Writer", main="read")
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
     rival.get("/scopes/templates")
     assert "Writer" not in rival.page.text
-    form = {"csrf": rival.token(), "agents": desk.agent.id}
+    form = {"csrf": rival.token(), "agents": setup.agent.id}
     absent = f"/scopes/templates/{unknown_id('tpl')}"
     for item in (path, absent, "/scopes/templates/x"):
         assert rival.get(item).status_code == 404
@@ -155,7 +155,7 @@ def test_wu_039_templates_are_per_tenant_and_admin_only(desk: ScopeSetup) -> Non
             assert rival.post(f"{item}/{step}", form).status_code == 404
     mine = create_template(rival, "Writer", main="read")  # Names are unique per tenant.
     actual = set()
-    for agent in (desk.agent.id, unknown_id("agt")):
+    for agent in (setup.agent.id, unknown_id("agt")):
         rival.post(f"{mine}/apply", {**form, "agents": agent})
         assert rival.answer.status_code == 422
         actual.add(rival.page.one("div", role="alert").text.replace(agent, ""))

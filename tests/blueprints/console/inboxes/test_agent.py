@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from typing import Any
 
-import pytest
 from joserfc.jwk import OKPKey
 from sqlalchemy import insert
 
@@ -32,11 +31,6 @@ TABS = (
     "memory",
     "history",
 )
-
-
-@pytest.fixture
-def admin(world: World) -> Browser:
-    return signed_in(world, role=Role.TENANT_ADMIN)
 
 
 def open_tab(browser: Browser, agent: Caller, name: str) -> str:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from restante.permissions.roles import Role
 from testkit.waiting import wait_until
 from tests.blueprints.admin.test_quarantine import quarantine_events
@@ -12,11 +10,6 @@ from tests.blueprints.console.support.browser import Browser, audit_entries, sig
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.assignments import assign
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
-
-
-@pytest.fixture
-def admin(world: World) -> Browser:
-    return signed_in(world, role=Role.TENANT_ADMIN)
 
 
 def totals_by_label(browser: Browser) -> dict[str, str]:

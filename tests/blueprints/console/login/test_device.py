@@ -26,7 +26,7 @@ WRONG_CODE = "BCDFG-HJKLM"
 
 
 @pytest.fixture
-def dock(world: World) -> Caller:
+def agent(world: World) -> Caller:
     """An agent that may read, claim, publish and write memory in main."""
     return world.agent("acme", "dock-tablet", verbs("main", "read", "claim", "publish", "memory"))
 
@@ -43,11 +43,11 @@ def submit_code(browser: Browser, code: str, **typed: str) -> Browser:
 
 
 def test_device_is_reviewed_approved_and_logs_in(
-    world: World, browser: Browser, dock: Caller
+    world: World, browser: Browser, agent: Caller
 ) -> None:
     requested = "agent:main:read agent:main:claim"
     waiting = device(
-        world, dock.id, requested_scope=requested, host="dock", user_agent="restante-agent/1.4"
+        world, agent.id, requested_scope=requested, host="dock", user_agent="restante-agent/1.4"
     )
     submit_code(browser, waiting.user_code.lower().replace("-", " "))
     assert (browser.answer.status_code, browser.heading) == (
@@ -57,7 +57,7 @@ def test_device_is_reviewed_approved_and_logs_in(
     shown = browser.page.text
     for expected in (
         waiting.user_code,
-        dock.id,
+        agent.id,
         "acme",
         "Host: dock",
         "restante-agent/1.4",
@@ -73,26 +73,26 @@ def test_device_is_reviewed_approved_and_logs_in(
         "agent:main:memory",
         "agent:main:publish",
     ]
-    assert poll_device(world, waiting, dock.id) is DevicePollError.PENDING
+    assert poll_device(world, waiting, agent.id) is DevicePollError.PENDING
     browser.send("/device/approve", same="yes")
     assert (browser.answer.status_code, browser.heading) == (
         200,
         "Device approved for dock-tablet",
     )
     world.pass_time(6)
-    found = poll_device(world, waiting, dock.id)
+    found = poll_device(world, waiting, agent.id)
     assert isinstance(found, LoginGrant)
     assert sorted(map(str, found.scopes)) == ["agent:main:claim", "agent:main:read"]
     entry = next(entry for entry in audit_entries(world) if entry.action == "device.approve")
-    assert (entry.target, entry.address, entry.outcome) == (dock.id, "192.0.2.9", "done")
+    assert (entry.target, entry.address, entry.outcome) == (agent.id, "192.0.2.9", "done")
     assert entry.reason == "dock at 192.0.2.1: agent:main:read agent:main:claim"
     assert entry.request_id == browser.answer.headers["X-Request-Id"]
 
 
 def test_jo_081_link_prefills_the_code_without_approving(
-    world: World, browser: Browser, dock: Caller
+    world: World, browser: Browser, agent: Caller
 ) -> None:
-    waiting = device(world, dock.id)
+    waiting = device(world, agent.id)
     before = audit_entries(world)
     for _ in range(2):
         browser.get(f"/device?user_code={waiting.user_code}")
@@ -101,40 +101,40 @@ def test_jo_081_link_prefills_the_code_without_approving(
     assert typed.attributes["value"] == waiting.user_code
     assert "dock-tablet" not in browser.answer.text
     assert audit_entries(world) == before
-    assert poll_device(world, waiting, dock.id) is DevicePollError.PENDING
+    assert poll_device(world, waiting, agent.id) is DevicePollError.PENDING
     browser.send("/device")
     assert "This code came from the link" not in browser.answer.text
     assert browser.heading == "Approve this device for dock-tablet?"
 
 
 def test_approval_requires_confirming_the_code(
-    world: World, browser: Browser, dock: Caller
+    world: World, browser: Browser, agent: Caller
 ) -> None:
-    waiting = device(world, dock.id)
+    waiting = device(world, agent.id)
     submit_code(browser, waiting.user_code)
     assert "required" in browser.page.one("input", name="same").attributes
     browser.send("/device/approve")
     assert browser.answer.status_code == 422
     assert browser.page.one("p", role="alert").text.startswith("To approve the device, confirm")
-    assert poll_device(world, waiting, dock.id) is DevicePollError.PENDING
+    assert poll_device(world, waiting, agent.id) is DevicePollError.PENDING
     browser.send("/device/approve", same="yes")
     assert browser.answer.status_code == 200
 
 
-def test_denied_device_gets_access_denied(world: World, browser: Browser, dock: Caller) -> None:
-    waiting = device(world, dock.id)
+def test_denied_device_gets_access_denied(world: World, browser: Browser, agent: Caller) -> None:
+    waiting = device(world, agent.id)
     submit_code(browser, waiting.user_code)
     browser.send("/device/refuse")
     assert (browser.answer.status_code, browser.heading) == (200, "Request denied")
-    assert poll_device(world, waiting, dock.id) is DevicePollError.DENIED
+    assert poll_device(world, waiting, agent.id) is DevicePollError.DENIED
     assert actions(world)[-1] == ("device.deny", "done")
 
 
 def test_repeated_submit_keeps_the_first_decision(
-    world: World, browser: Browser, dock: Caller
+    world: World, browser: Browser, agent: Caller
 ) -> None:
     """The decision also stands when a later submit says the opposite."""
-    waiting = device(world, dock.id)
+    waiting = device(world, agent.id)
     submit_code(browser, waiting.user_code)
     form = browser.page.form("/device/approve") | {"same": "yes"}
     heading = "Device approved for dock-tablet"
@@ -149,11 +149,11 @@ def test_repeated_submit_keeps_the_first_decision(
 
 
 def test_jo_082_all_invalid_codes_get_the_same_page(
-    world: World, browser: Browser, dock: Caller
+    world: World, browser: Browser, agent: Caller
 ) -> None:
     world.tenant("rival", "main")
     rival = world.agent("rival", "dock-tablet", verbs("main"))
-    foreign, over, decided = device(world, rival.id), device(world, dock.id), device(world)
+    foreign, over, decided = device(world, rival.id), device(world, agent.id), device(world)
     stranger = signed_in(world, tenant="rival", role=Role.TENANT_ADMIN)
     submit_code(stranger, decided.user_code, agent=rival.id)
     stranger.send("/device/refuse")
@@ -186,9 +186,9 @@ def normalize_page(browser: Browser, code: str) -> str:
 
 @pytest.mark.slow
 def test_jo_080_ten_wrong_codes_trigger_rate_limit(
-    world: World, browser: Browser, dock: Caller
+    world: World, browser: Browser, agent: Caller
 ) -> None:
-    waiting = device(world, dock.id)
+    waiting = device(world, agent.id)
     for _ in range(10):
         assert submit_code(browser, WRONG_CODE).answer.status_code == 404
     browser.get("/device")
@@ -211,32 +211,32 @@ def test_jo_080_ten_wrong_codes_trigger_rate_limit(
     ],
 )
 def test_request_for_ungranted_scopes_can_only_be_denied(
-    world: World, browser: Browser, dock: Caller, asked: str, why: str
+    world: World, browser: Browser, agent: Caller, asked: str, why: str
 ) -> None:
-    waiting = device(world, dock.id, requested_scope=asked)
+    waiting = device(world, agent.id, requested_scope=asked)
     submit_code(browser, waiting.user_code)
     assert why in browser.page.text
     assert browser.page.one("main").buttons() == ["Deny request"]
     form = browser.page.form("/device/refuse") | {"same": "yes"}
     browser.post("/device/approve", form)
     assert browser.answer.status_code == 409
-    assert poll_device(world, waiting, dock.id) is DevicePollError.PENDING
+    assert poll_device(world, waiting, agent.id) is DevicePollError.PENDING
     browser.post("/device/refuse", form)
     assert browser.heading == "Request denied"
 
 
-def test_other_logins_of_the_agent_are_counted(world: World, dock: Caller) -> None:
+def test_other_logins_of_the_agent_are_counted(world: World, agent: Caller) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     for expected in ("Other logins None", "Other logins 1 login, last active"):
-        waiting = device(world, dock.id)
+        waiting = device(world, agent.id)
         submit_code(browser, waiting.user_code)
         assert expected in browser.page.text
         browser.send("/device/approve", same="yes")
-        assert isinstance(poll_device(world, waiting, dock.id), LoginGrant)
+        assert isinstance(poll_device(world, waiting, agent.id), LoginGrant)
 
 
-def test_signed_out_user_returns_to_device_page_after_sign_in(world: World, dock: Caller) -> None:
-    waiting = device(world, dock.id)
+def test_signed_out_user_returns_to_device_page_after_sign_in(world: World, agent: Caller) -> None:
+    waiting = device(world, agent.id)
     browser = Browser(world)
     browser.get(f"/device?user_code={waiting.user_code}")
     assert browser.answer.status_code == 303
@@ -251,7 +251,7 @@ def test_signed_out_user_returns_to_device_page_after_sign_in(world: World, dock
     assert again.answer.headers["Location"] == "/overview", "the next URL is stored per browser"
 
 
-def test_platform_admin_cannot_open_device_page(world: World, dock: Caller) -> None:
+def test_platform_admin_cannot_open_device_page(world: World, agent: Caller) -> None:
     browser = signed_in(world, tenant=None, role=Role.PLATFORM_ADMIN)
     browser.get("/device")
     assert browser.answer.status_code == 403

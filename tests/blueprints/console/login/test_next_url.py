@@ -26,13 +26,13 @@ PAGE_BY_POST_URL = {
 
 
 @pytest.fixture
-def who(world: World) -> Operator:
+def operator(world: World) -> Operator:
     return make_operator(world, role=Role.TENANT_ADMIN)
 
 
 @pytest.fixture
-def browser(world: World, who: Operator) -> Browser:
-    return signed_in(world, who)
+def browser(world: World, operator: Operator) -> Browser:
+    return signed_in(world, operator)
 
 
 def referer(world: World, page: str) -> dict[str, str]:
@@ -54,7 +54,7 @@ def test_sign_in_returns_to_the_page_of_the_form(browser: Browser, world: World,
 
 
 def test_form_is_restored_after_session_timeout(
-    browser: Browser, world: World, who: Operator
+    browser: Browser, world: World, operator: Operator
 ) -> None:
     browser.get("/members/invite")
     world.pass_time(SessionTimeouts().idle.total_seconds() + 1)
@@ -62,7 +62,7 @@ def test_form_is_restored_after_session_timeout(
     location = browser.answer.headers["Location"]
     assert location.startswith("/sign-in?next=/sign-in/again/kept/")
     browser.follow()
-    browser.signs_in(who)
+    browser.signs_in(operator)
     browser.follow()
     assert browser.page.form("/members/invite")["email"] == "new@example.com"
     assert ("operator.invite", "done") not in actions(world)[-2:], "the action has not run yet"

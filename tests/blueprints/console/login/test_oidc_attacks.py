@@ -19,7 +19,7 @@ from tests.blueprints.support.world import World
 
 
 @pytest.fixture(autouse=True)
-def who(world: World) -> None:
+def operator(world: World) -> None:
     invited(world)
 
 

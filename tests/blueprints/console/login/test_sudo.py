@@ -28,12 +28,12 @@ KEPT = "/sign-in/again?next=/sign-in/again/kept/"
 
 
 @pytest.fixture
-def who(world: World) -> Operator:
+def operator(world: World) -> Operator:
     return invited(world)
 
 
-def link(world: World, who: Operator) -> str:
-    return str(world.state.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN)))
+def link(world: World, operator: Operator) -> str:
+    return str(world.state.database.run(lambda s: create_link(s, operator, LinkPurpose.SIGN_IN)))
 
 
 def cookie(visitor: Visitor) -> str:
@@ -51,7 +51,7 @@ def asks_to_reauthenticate(visitor: Visitor) -> bool:
 
 
 def test_reauthentication_is_required_after_ten_minutes(
-    visitor: Visitor, world: World, who: Operator
+    visitor: Visitor, world: World, operator: Operator
 ) -> None:
     assert visitor.sign_in().status_code == 303
     assert not asks_to_reauthenticate(visitor)
@@ -60,7 +60,7 @@ def test_reauthentication_is_required_after_ten_minutes(
 
 
 def test_oidc_reauthentication_rotates_the_cookie(
-    visitor: Visitor, world: World, who: Operator
+    visitor: Visitor, world: World, operator: Operator
 ) -> None:
     visitor.sign_in()
     before = cookie(visitor)
@@ -77,7 +77,9 @@ def test_oidc_reauthentication_rotates_the_cookie(
     visitor.client.set_cookie("restante-session", before, domain="127.0.0.1")
     assert not visitor.is_in()
     visitor.client.set_cookie("restante-session", after, domain="127.0.0.1")
-    entries = world.state.database.run(lambda s: list_entries(s, who.tenant_id, limit=20)).items
+    entries = world.state.database.run(
+        lambda s: list_entries(s, operator.tenant_id, limit=20)
+    ).items
     assert "session.sudo" in [entry.action for entry in entries]
     visitor.pass_time(12 * 3600 - 1800)
     assert not visitor.is_in(), "idle for too long, and older than twelve hours"
@@ -95,7 +97,7 @@ def test_oidc_reauthentication_rotates_the_cookie(
     ids=str,
 )
 def test_failed_reauthentication_leaves_session_unchanged(
-    visitor: Visitor, world: World, who: Operator, claims: dict[str, object], status: int
+    visitor: Visitor, world: World, operator: Operator, claims: dict[str, object], status: int
 ) -> None:
     visitor.sign_in()
     before = cookie(visitor)
@@ -108,7 +110,7 @@ def test_failed_reauthentication_leaves_session_unchanged(
 
 
 def test_reauthentication_fails_if_the_session_ended(
-    visitor: Visitor, world: World, who: Operator
+    visitor: Visitor, world: World, operator: Operator
 ) -> None:
     visitor.sign_in()
     visitor.get(AGAIN)
@@ -125,17 +127,21 @@ def test_reauthentication_requires_a_session(visitor: Visitor) -> None:
     assert visitor.post("/sign-in/again/oidc").status_code == 403
 
 
-def test_reauthentication_by_own_fresh_link(visitor: Visitor, world: World, who: Operator) -> None:
+def test_reauthentication_by_own_fresh_link(
+    visitor: Visitor, world: World, operator: Operator
+) -> None:
     """Links are the default in embedded mode, and for sessions that began with a link."""
-    path = f"/sign-in/{link(world, who)}"
+    path = f"/sign-in/{link(world, operator)}"
     visitor.get(path)
     assert visitor.post(path).status_code == 303
     before = cookie(visitor)
     visitor.pass_time(601)
     other = world.state.database.run(
-        lambda s: invite_operator(s, who.tenant_id, email="other@example.com", role=Role.OPERATOR)
+        lambda s: invite_operator(
+            s, operator.tenant_id, email="other@example.com", role=Role.OPERATOR
+        )
     )
-    foreign, mine = link(world, other), link(world, who)
+    foreign, mine = link(world, other), link(world, operator)
     for wrong in ("", "nonsense", foreign):
         visitor.get(AGAIN)
         refused = visitor.post("/sign-in/again", link=wrong, next="/account")
@@ -155,7 +161,7 @@ def test_reauthentication_by_own_fresh_link(visitor: Visitor, world: World, who:
 @pytest.mark.slow
 @pytest.mark.parametrize("wanted", ["//evil.example", "https://evil.example", "/sign-out", ""])
 def test_next_url_is_limited_to_console_pages(
-    visitor: Visitor, provider: RogueProvider, who: Operator, wanted: str
+    visitor: Visitor, provider: RogueProvider, operator: Operator, wanted: str
 ) -> None:
     visitor.sign_in()
     visitor.get("/sign-in/again", query_string={"next": wanted})
@@ -165,11 +171,13 @@ def test_next_url_is_limited_to_console_pages(
 
 @pytest.mark.parametrize("purpose", [LinkPurpose.INVITE, LinkPurpose.RECOVERY])
 def test_link_from_the_console_leads_to_the_provider(
-    visitor: Visitor, world: World, who: Operator, purpose: LinkPurpose
+    visitor: Visitor, world: World, operator: Operator, purpose: LinkPurpose
 ) -> None:
     visitor.sign_in()
     visitor.pass_time(601)
-    secret = world.state.database.run(lambda s: create_link(s, who, purpose, issuer_id=who.id))
+    secret = world.state.database.run(
+        lambda s: create_link(s, operator, purpose, issuer_id=operator.id)
+    )
     holder = Visitor(world, visitor.provider)
     for send in (holder.post, holder.get):
         holder.get("/sign-in")
@@ -181,13 +189,13 @@ def test_link_from_the_console_leads_to_the_provider(
 
 
 def test_configuring_a_provider_ends_the_sessions_that_bypass_it(
-    visitor: Visitor, world: World, who: Operator
+    visitor: Visitor, world: World, operator: Operator
 ) -> None:
     visitor.sign_in()
     database = world.state.database
     for method in LoginMethod:
         database.context.has_identity_provider = False
-        token = database.run(lambda s, method=method: begin_session(s, who, method=method))
+        token = database.run(lambda s, method=method: begin_session(s, operator, method=method))
         database.context.has_identity_provider = True
         visitor.client.set_cookie("restante-session", token, domain="127.0.0.1")
         assert visitor.is_in() == (method in (LoginMethod.OIDC, LoginMethod.LINK))

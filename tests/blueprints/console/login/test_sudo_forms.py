@@ -39,73 +39,77 @@ OTHER_SAVED_FORMS = {
 
 
 @pytest.fixture
-def who(world: World) -> Operator:
+def operator(world: World) -> Operator:
     return make_operator(world, role=Role.TENANT_ADMIN)
 
 
 @pytest.fixture
-def late(world: World, who: Operator) -> Browser:
+def stale_browser(world: World, operator: Operator) -> Browser:
     """Return an admin's browser on the invitation form, after sudo mode has expired."""
-    browser = signed_in(world, who)
+    browser = signed_in(world, operator)
     browser.get(INVITE)
     world.pass_time(601)
     return browser
 
 
-def reauthenticate(browser: Browser, who: Operator) -> None:
+def reauthenticate(browser: Browser, operator: Operator) -> None:
     """Reauthenticate with a new link and follow the redirect."""
     browser.follow()
-    link = browser.world.state.database.run(lambda s: create_link(s, who, LinkPurpose.SIGN_IN))
+    link = browser.world.state.database.run(lambda s: create_link(s, operator, LinkPurpose.SIGN_IN))
     browser.send("/sign-in/again", link=str(link))
     assert browser.answer.status_code == 303
     browser.follow()
 
 
 def test_form_is_restored_after_reauthentication(
-    late: Browser, who: Operator, world: World
+    stale_browser: Browser, operator: Operator, world: World
 ) -> None:
-    late.send(INVITE, email="new@example.com", role="tenant_admin")
-    location = late.answer.headers["Location"]
+    stale_browser.send(INVITE, email="new@example.com", role="tenant_admin")
+    location = stale_browser.answer.headers["Location"]
     assert location.startswith("/sign-in/again?next=/sign-in/again/kept/")
     assert "example" not in location
-    reauthenticate(late, who)
-    assert late.heading == "Review and submit"
+    reauthenticate(stale_browser, operator)
+    assert stale_browser.heading == "Review and submit"
     assert "invite" not in str(actions(world)[-1]), "the action has not run yet"
-    form = late.page.form(INVITE)
+    form = stale_browser.page.form(INVITE)
     assert (form["email"], form["role"]) == ("new@example.com", "tenant_admin")
-    assert "Invite member" in late.page.buttons()
-    late.send(INVITE, email="newer@example.com")  # The restored form is editable.
-    assert "newer@example.com" in late.page.text
+    assert "Invite member" in stale_browser.page.buttons()
+    stale_browser.send(INVITE, email="newer@example.com")  # The restored form is editable.
+    assert "newer@example.com" in stale_browser.page.text
     assert ("operator.invite", "done") in actions(world)
 
 
 def test_restored_form_keeps_reason_and_offers_cancel(
-    late: Browser, who: Operator, world: World
+    stale_browser: Browser, operator: Operator, world: World
 ) -> None:
     path = f"/callbacks/cb_{'0' * 32}/approve"
     base = world.state.settings.public_url
-    form = {"csrf": late.token(), "why": "agreed & <checked>"}
-    late.post(path, form, headers={"Referer": f"{base}/members"})
-    late.follow()
-    assert "Your form is saved for 30 minutes" in late.page.text
-    late.post(path, form, headers={"Referer": f"{base}/members"})
-    reauthenticate(late, who)
-    assert late.page.form(path)["why"] == "agreed & <checked>"
-    assert late.page.one("a", href="/members").text == "Cancel"
+    form = {"csrf": stale_browser.token(), "why": "agreed & <checked>"}
+    stale_browser.post(path, form, headers={"Referer": f"{base}/members"})
+    stale_browser.follow()
+    assert "Your form is saved for 30 minutes" in stale_browser.page.text
+    stale_browser.post(path, form, headers={"Referer": f"{base}/members"})
+    reauthenticate(stale_browser, operator)
+    assert stale_browser.page.form(path)["why"] == "agreed & <checked>"
+    assert stale_browser.page.one("a", href="/members").text == "Cancel"
 
 
 def test_restored_scope_changes_are_previewed_again(
-    late: Browser, who: Operator, world: World
+    stale_browser: Browser, operator: Operator, world: World
 ) -> None:
     agent = world.agent("acme", "anna", verbs("main", "read"))
-    form = {"csrf": late.token(), "change": f"+{agent.id}.agent:main:claim", "why": "reads along"}
-    late.post("/scopes/apply", form)
-    reauthenticate(late, who)
-    late.send("/scopes/preview")
-    assert late.answer.status_code == 200
-    assert late.page.form("/scopes/apply")["why"] == "reads along"
-    late.send("/scopes/apply", change=form["change"])
-    assert late.answer.headers["Location"] == "/scopes?applied=1"
+    form = {
+        "csrf": stale_browser.token(),
+        "change": f"+{agent.id}.agent:main:claim",
+        "why": "reads along",
+    }
+    stale_browser.post("/scopes/apply", form)
+    reauthenticate(stale_browser, operator)
+    stale_browser.send("/scopes/preview")
+    assert stale_browser.answer.status_code == 200
+    assert stale_browser.page.form("/scopes/apply")["why"] == "reads along"
+    stale_browser.send("/scopes/apply", change=form["change"])
+    assert stale_browser.answer.headers["Location"] == "/scopes?applied=1"
 
 
 @pytest.mark.parametrize(
@@ -114,25 +118,25 @@ def test_restored_scope_changes_are_previewed_again(
     ids=str,
 )
 def test_form_with_possibly_secret_field_is_not_saved(
-    late: Browser, world: World, secret: dict[str, str]
+    stale_browser: Browser, world: World, secret: dict[str, str]
 ) -> None:
     path = f"/inboxes/{world.agent('acme', 'anna', verbs('main')).id}/credentials/key"
-    late.post(path, {"csrf": late.token(), **secret})
-    assert "kept" not in late.answer.headers["Location"]
+    stale_browser.post(path, {"csrf": stale_browser.token(), **secret})
+    assert "kept" not in stale_browser.answer.headers["Location"]
     rows = world.state.database.run(lambda s: s.execute(select(form_draft)).all())
     assert rows == []
 
 
-def test_draft_is_private_and_omits_the_csrf_token(late: Browser, world: World) -> None:
-    late.send(INVITE, email="new@example.com")
+def test_draft_is_private_and_omits_the_csrf_token(stale_browser: Browser, world: World) -> None:
+    stale_browser.send(INVITE, email="new@example.com")
     (row,) = world.state.database.run(lambda s: s.execute(select(form_draft)).all())
-    assert late.token().encode() not in row.fields
+    assert stale_browser.token().encode() not in row.fields
     path = f"/sign-in/again/kept/{row.draft_id.hex()}"
-    assert late.get(path).status_code == 200
+    assert stale_browser.get(path).status_code == 200
     other = signed_in(world, email="b@example.com", role=Role.TENANT_ADMIN)
     for wrong in (path, "/sign-in/again/kept/x", f"/sign-in/again/kept/{'0' * 32}"):
         assert other.get(wrong).status_code == 404, wrong
-    assert late.post(INVITE, {"email": "c@example.com"}).status_code == 403, (
+    assert stale_browser.post(INVITE, {"email": "c@example.com"}).status_code == 403, (
         "the CSRF token is required"
     )
     assert len(world.state.database.run(lambda s: s.execute(select(form_draft)).all())) == 1

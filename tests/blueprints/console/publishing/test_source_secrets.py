@@ -7,20 +7,14 @@ import logging
 import pytest
 from sqlalchemy import select
 
-from restante.permissions.roles import Role
 from restante.sources.schemes import Scheme
 from restante.storage.tables import metadata
-from tests.blueprints.console.support.browser import Browser, signed_in
+from tests.blueprints.console.support.browser import Browser
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.support.sources import SECRET
 from tests.blueprints.support.world import Caller, World
 
 PASTED = "pasted-from-the-provider"
-
-
-@pytest.fixture
-def admin(world: World) -> Browser:
-    return signed_in(world, role=Role.TENANT_ADMIN)
 
 
 def dump_database(world: World) -> str:

@@ -18,11 +18,6 @@ NEW = "/sources/new"
 FIELDS = {"name": "hub", "project": "main", "recipients": "alice"}
 
 
-@pytest.fixture
-def admin(world: World) -> Browser:
-    return signed_in(world, role=Role.TENANT_ADMIN)
-
-
 def read_counts(browser: Browser) -> dict[str, str]:
     rows = browser.page.one("div", id="deliveries").all("li")
     counts = {row.attributes["id"]: row.one("b", **{"class": "number"}).text for row in rows}

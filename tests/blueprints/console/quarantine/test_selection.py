@@ -18,7 +18,7 @@ ACTIONS = [REDRIVE, AMEND, DISCARD]
 
 
 @pytest.fixture
-def who(world: World) -> Operator:
+def operator(world: World) -> Operator:
     return make_operator(world)
 
 
@@ -29,15 +29,15 @@ def ids(alice: Caller, bob: Caller) -> list[str]:
 
 
 @pytest.fixture
-def browser(world: World, who: Operator, ids: list[str]) -> Browser:
-    return signed_in(world, who)
+def browser(world: World, operator: Operator, ids: list[str]) -> Browser:
+    return signed_in(world, operator)
 
 
-def sign_in_again(browser: Browser, who: Operator) -> None:
+def sign_in_again(browser: Browser, operator: Operator) -> None:
     """Follow the redirect to the sign-in page, sign in, and return to the original page."""
     assert browser.answer.headers["Location"].startswith("/sign-in")
     browser.follow()
-    browser.signs_in(who)
+    browser.signs_in(operator)
     browser.follow()
 
 
@@ -110,14 +110,14 @@ def test_recount_stays_within_the_same_cause(browser: Browser, world: World) -> 
 @pytest.mark.parametrize("action", ACTIONS)
 @pytest.mark.parametrize("picked", [1, 3])
 def test_selection_and_input_survive_session_timeout(
-    browser: Browser, world: World, who: Operator, ids: list[str], action: str, picked: int
+    browser: Browser, world: World, operator: Operator, ids: list[str], action: str, picked: int
 ) -> None:
     browser.get(action, query_string={"event": ids[:picked]})
     sent = {**browser.page.form(action), "why": "as agreed", "patch": PATCH, "typed": str(picked)}
     world.pass_time(SessionTimeouts().idle.total_seconds() + 1)
     browser.post(action, {**sent, "event": ids[:picked]})  # type: ignore[dict-item]  # repeated field
     wanted = parse_qs(urlsplit(browser.answer.headers["Location"]).query)["next"][0]
-    sign_in_again(browser, who)
+    sign_in_again(browser, operator)
     assert browser.answer.status_code == 200
     assert selected_ids(browser, action) == ids[:picked]
     form = browser.page.form(action)
@@ -127,12 +127,12 @@ def test_selection_and_input_survive_session_timeout(
 
 
 def test_long_url_survives_session_timeout(
-    browser: Browser, world: World, who: Operator, ids: list[str], alice: Caller, bob: Caller
+    browser: Browser, world: World, operator: Operator, ids: list[str], alice: Caller, bob: Caller
 ) -> None:
     given = {"event": [*ids, *quarantine_events(alice, bob, "u", "v")]}
     world.pass_time(SessionTimeouts().idle.total_seconds() + 1)
     browser.get(REDRIVE, query_string=given)
-    sign_in_again(browser, who)
+    sign_in_again(browser, operator)
     assert selected_ids(browser, REDRIVE) == given["event"]
 
 

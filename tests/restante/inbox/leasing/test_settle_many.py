@@ -5,18 +5,18 @@ from restante.inbox.failures import Failure
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew
 from restante.lifecycle import State
 from restante.storage.ids import new_id
-from testkit.factories import Mailbox
+from testkit.factories import AgentInbox
 from tests.restante.snapshot import only_changing
 
 
 def test_settlements_succeed_or_fail_independently(
-    mail: Mailbox, gallery: dict[str, bytes]
+    inbox: AgentInbox, gallery: dict[str, bytes]
 ) -> None:
-    mail.publish_many(mail.publication() for _ in range(7))
-    a, b, c, d, e, f, g = mail.take("p")
+    inbox.publish_many(inbox.publication() for _ in range(7))
+    a, b, c, d, e, f, g = inbox.take("p")
     unknown = new_id()
-    with only_changing(mail.database, a.id, b.id, c.id, d.id, e.id):
-        results = mail.settle(
+    with only_changing(inbox.database, a.id, b.id, c.id, d.id, e.id):
+        results = inbox.settle(
             Ack(f.id, 9),
             Renew(e.id, 1, 500),
             Ack(a.id, 1, b'{"r":1}'),
@@ -32,7 +32,7 @@ def test_settlements_succeed_or_fail_independently(
     assert isinstance(results[6], StaleClaim)
     statuses = [o["status"] for o in results if isinstance(o, dict)]
     assert statuses == ["claimed", "completed", "pending", "quarantined", "pending", "completed"]
-    states = [mail.state(x.id) for x in (a, b, c, d, e, f, g)]
+    states = [inbox.state(x.id) for x in (a, b, c, d, e, f, g)]
     assert states == [
         State.COMPLETED,
         State.CLAIMABLE,
@@ -44,22 +44,22 @@ def test_settlements_succeed_or_fail_independently(
     ]
 
 
-def test_batch_acks_1000_events(mail: Mailbox) -> None:
-    mail.publish_many(mail.publication() for _ in range(1000))
-    taken = mail.take(limit=1000)
+def test_batch_acks_1000_events(inbox: AgentInbox) -> None:
+    inbox.publish_many(inbox.publication() for _ in range(1000))
+    taken = inbox.take(limit=1000)
     assert len(taken) == 1000
-    results = mail.settle(
+    results = inbox.settle(
         *(Ack(e.id, e.generation, b"{}" if i % 2 else None) for i, e in enumerate(taken))
     )
     assert {o["status"] for o in results} == {"completed"}
     assert len({o["completed_at"] for o in results}) == 1
 
 
-def test_batch_ack_advances_every_ordering_key(mail: Mailbox) -> None:
+def test_batch_ack_advances_every_ordering_key(inbox: AgentInbox) -> None:
     """Two keys with two events each: the heads are acked in one call, the others become heads."""
     for key in "kl":
-        mail.publish_many(mail.publication(ordering_key=key) for _ in range(2))
-    heads = mail.take()
+        inbox.publish_many(inbox.publication(ordering_key=key) for _ in range(2))
+    heads = inbox.take()
     assert [e.told["ordering_key"] for e in heads] == ["k", "l"]
-    mail.settle(*(Ack(e.id, e.generation) for e in reversed(heads)))
-    assert [e.told["ordering_sequence"] for e in mail.take()] == [2, 2]
+    inbox.settle(*(Ack(e.id, e.generation) for e in reversed(heads)))
+    assert [e.told["ordering_sequence"] for e in inbox.take()] == [2, 2]

@@ -15,7 +15,7 @@ from restante.lifecycle import State
 from restante.notifications.notify import NO_PROJECT, Notification
 from restante.session import Session
 from restante.storage.transaction import Database
-from testkit.factories import Mailbox, Tenant, make_tenant, pass_time
+from testkit.factories import AgentInbox, Tenant, make_tenant, pass_time
 from tests.restante.inbox.test_statement_counts import record_statements
 
 MAX_HOPS = 3
@@ -29,71 +29,71 @@ def tenant(database: Database) -> Tenant:
 
 
 @pytest.fixture
-def sender(tenant: Tenant) -> Mailbox:
+def sender(tenant: Tenant) -> AgentInbox:
     return tenant.agent()
 
 
-def reach(mail: Mailbox, hops: int, **fields: Any) -> Published:
+def reach(inbox: AgentInbox, hops: int, **fields: Any) -> Published:
     """Put an event with this many hops into an inbox. Its ancestors are in the project `q`."""
     cause = None
     for _ in range(hops):
-        cause = mail.publish(producer=mail.agent, project="q", causation_id=cause).public_id
-    return mail.publish(producer=mail.agent, causation_id=cause, **fields)
+        cause = inbox.publish(producer=inbox.agent, project="q", causation_id=cause).public_id
+    return inbox.publish(producer=inbox.agent, causation_id=cause, **fields)
 
 
-def send_loop(sender: Mailbox, mail: Mailbox, **fields: Any) -> Published:
+def send_loop(sender: AgentInbox, inbox: AgentInbox, **fields: Any) -> Published:
     cause = reach(sender, MAX_HOPS).public_id
-    return mail.publish(producer=sender.agent, causation_id=cause, **fields)
+    return inbox.publish(producer=sender.agent, causation_id=cause, **fields)
 
 
-def get_hops(mail: Mailbox, event: Published) -> int:
-    return int(mail.read(event.event_id)["hops"])
+def get_hops(inbox: AgentInbox, event: Published) -> int:
+    return int(inbox.read(event.event_id)["hops"])
 
 
 def test_only_an_event_in_the_publishers_own_inbox_is_a_parent(
-    mail: Mailbox, sender: Mailbox
+    inbox: AgentInbox, sender: AgentInbox
 ) -> None:
-    own, foreign = reach(sender, 1).public_id, reach(mail, 1).public_id
+    own, foreign = reach(sender, 1).public_id, reach(inbox, 1).public_id
     causes = [own, None, foreign, "request-7", "evt_" + "0" * 32, own]
-    batch = [mail.publication(causation_id=cause) for cause in causes]
-    events = mail.publish_many(batch, producer=sender.agent)
-    assert [get_hops(mail, event) for event in events] == [2, 0, 0, 0, 0, 2]
-    assert get_hops(mail, mail.publish(causation_id=own)) == 0  # A service has no inbox.
+    batch = [inbox.publication(causation_id=cause) for cause in causes]
+    events = inbox.publish_many(batch, producer=sender.agent)
+    assert [get_hops(inbox, event) for event in events] == [2, 0, 0, 0, 0, 2]
+    assert get_hops(inbox, inbox.publish(causation_id=own)) == 0  # A service has no inbox.
 
 
 def test_scheduled_completed_and_archived_events_are_parents(
-    mail: Mailbox, sender: Mailbox
+    inbox: AgentInbox, sender: AgentInbox
 ) -> None:
     parent = reach(sender, 1, delay_seconds=60)
 
     def reply() -> int:
-        return get_hops(mail, mail.publish(producer=sender.agent, causation_id=parent.public_id))
+        return get_hops(inbox, inbox.publish(producer=sender.agent, causation_id=parent.public_id))
 
     assert reply() == 2
-    pass_time(mail.database, 61)
+    pass_time(inbox.database, 61)
     event = sender.take_one("p")
     assert event.told["hops"] == 1
     sender.ack(event)
     assert reply() == 2
-    pass_time(mail.database, days=100)
+    pass_time(inbox.database, days=100)
     sender.retain()
     assert sender.row(parent.event_id) is None
     assert reply() == 2
 
 
-def test_event_of_the_same_transaction_is_a_parent(mail: Mailbox) -> None:
+def test_event_of_the_same_transaction_is_a_parent(inbox: AgentInbox) -> None:
     def publish_two(session: Session) -> Published:
-        (first,) = publish(session, mail.agent, [mail.publication()])
-        return publish(session, mail.agent, [mail.publication(causation_id=first.public_id)])[0]
+        (first,) = publish(session, inbox.agent, [inbox.publication()])
+        return publish(session, inbox.agent, [inbox.publication(causation_id=first.public_id)])[0]
 
-    assert get_hops(mail, mail.run(publish_two)) == 1
+    assert get_hops(inbox, inbox.run(publish_two)) == 1
 
 
-def test_only_a_possible_parent_costs_statements(mail: Mailbox, sender: Mailbox) -> None:
+def test_only_a_possible_parent_costs_statements(inbox: AgentInbox, sender: AgentInbox) -> None:
     def count(cause: str | None) -> int:
         return len(
             record_statements(
-                mail.database, lambda: mail.publish(producer=sender.agent, causation_id=cause)
+                inbox.database, lambda: inbox.publish(producer=sender.agent, causation_id=cause)
             )
         )
 
@@ -103,7 +103,9 @@ def test_only_a_possible_parent_costs_statements(mail: Mailbox, sender: Mailbox)
 
 
 @pytest.mark.parametrize("part", ["ack", "release", "reject"])
-def test_turn_counts_from_the_highest_parent(mail: Mailbox, sender: Mailbox, part: str) -> None:
+def test_turn_counts_from_the_highest_parent(
+    inbox: AgentInbox, sender: AgentInbox, part: str
+) -> None:
     reach(sender, 0)
     reach(sender, 1)
     low, high = sender.take("p")
@@ -117,20 +119,20 @@ def test_turn_counts_from_the_highest_parent(mail: Mailbox, sender: Mailbox, par
         }[part]
     )
     causes = [None, low.told["event_id"], higher]
-    turn = Turn(**parts, publish=[mail.publication(causation_id=cause) for cause in causes])
+    turn = Turn(**parts, publish=[inbox.publication(causation_id=cause) for cause in causes])
     result = sender.run(lambda session: take_turn(session, sender.agent, turn))
-    assert [get_hops(mail, event) for event in result.publish] == [2, 2, 3]
+    assert [get_hops(inbox, event) for event in result.publish] == [2, 2, 3]
 
 
 def test_event_beyond_the_limit_starts_in_quarantine_and_wakes_nobody(
-    mail: Mailbox, sender: Mailbox
+    inbox: AgentInbox, sender: AgentInbox
 ) -> None:
     cause = reach(sender, MAX_HOPS)
     assert cause.state is State.CLAIMABLE
     before = sender.inbox_row().head
     notifications: list[Notification] = []
-    mail.database.context.on_notify = notifications.extend
-    event = mail.publish(
+    inbox.database.context.on_notify = notifications.extend
+    event = inbox.publish(
         producer=sender.agent,
         causation_id=cause.public_id,
         report=frozenset({"quarantined"}),
@@ -138,72 +140,74 @@ def test_event_beyond_the_limit_starts_in_quarantine_and_wakes_nobody(
         expires_in_seconds=60,
     )
     assert (event.state, event.sequence_number) == (State.QUARANTINED, 1)
-    assert notifications == [Notification(mail.id, NO_PROJECT, 1)]
+    assert notifications == [Notification(inbox.id, NO_PROJECT, 1)]
     assert sender.inbox_row().head == before
-    detail = mail.read(event.event_id)
+    detail = inbox.read(event.event_id)
     assert (detail["hops"], detail["last_error"]["quarantine_reason"]) == (4, "loop")
     assert [(entry["kind"], entry["reason"]) for entry in detail["timeline"]] == [
         ("quarantined", "loop")
     ]
-    pass_time(mail.database, 7200)
-    assert mail.take() == []
-    assert mail.state(event.event_id) is State.QUARANTINED
+    pass_time(inbox.database, 7200)
+    assert inbox.take() == []
+    assert inbox.state(event.event_id) is State.QUARANTINED
 
 
-def test_redrive_resets_the_hops(mail: Mailbox, sender: Mailbox) -> None:
-    event = send_loop(sender, mail, payload=b'{"n": 7}')
-    mail.redrive(event.event_id)
-    claimed = mail.take_one()
+def test_redrive_resets_the_hops(inbox: AgentInbox, sender: AgentInbox) -> None:
+    event = send_loop(sender, inbox, payload=b'{"n": 7}')
+    inbox.redrive(event.event_id)
+    claimed = inbox.take_one()
     assert (claimed.told["hops"], claimed.told["payload"]) == (0, {"n": 7})
-    reply = sender.publish(producer=mail.agent, causation_id=event.public_id)
+    reply = sender.publish(producer=inbox.agent, causation_id=event.public_id)
     assert get_hops(sender, reply) == 1
 
 
 @pytest.mark.parametrize("has_head", [False, True])
 def test_loop_does_not_block_its_ordering_key(
-    mail: Mailbox, sender: Mailbox, *, has_head: bool
+    inbox: AgentInbox, sender: AgentInbox, *, has_head: bool
 ) -> None:
-    earlier = [mail.publish(ordering_key="k")] if has_head else []
-    discarded, looped = (send_loop(sender, mail, ordering_key="k") for _ in range(2))
-    later = mail.publish(ordering_key="k")
-    mail.discard(discarded.event_id)
+    earlier = [inbox.publish(ordering_key="k")] if has_head else []
+    discarded, looped = (send_loop(sender, inbox, ordering_key="k") for _ in range(2))
+    later = inbox.publish(ordering_key="k")
+    inbox.discard(discarded.event_id)
     fences = []
     for expected in [*earlier, later, looped]:
-        (event,) = mail.take()
+        (event,) = inbox.take()
         assert event.id == expected.event_id
         fences.append(event.told["fence"])
         if expected is later:
-            mail.redrive(looped.event_id)
-        mail.ack(event)
+            inbox.redrive(looped.event_id)
+        inbox.ack(event)
     assert fences == sorted(set(fences))
 
 
-def test_loop_supersedes_nothing(mail: Mailbox, sender: Mailbox) -> None:
+def test_loop_supersedes_nothing(inbox: AgentInbox, sender: AgentInbox) -> None:
     cause = reach(sender, MAX_HOPS).public_id
-    plain, loop = (mail.publication(supersedes_key="k", causation_id=c) for c in (None, cause))
-    events = mail.publish_many([plain, loop], producer=sender.agent)
-    events += mail.publish_many([loop], producer=sender.agent)
+    plain, loop = (inbox.publication(supersedes_key="k", causation_id=c) for c in (None, cause))
+    events = inbox.publish_many([plain, loop], producer=sender.agent)
+    events += inbox.publish_many([loop], producer=sender.agent)
     expected = [State.CLAIMABLE, State.QUARANTINED, State.QUARANTINED]
-    assert [mail.state(event.event_id) for event in events] == expected
+    assert [inbox.state(event.event_id) for event in events] == expected
     assert [event.state for event in events] == expected
 
 
-def test_full_inbox_still_stores_a_loop(mail: Mailbox, sender: Mailbox) -> None:
-    mail.set_limits(max_pending=1)
-    mail.publish()
-    assert send_loop(sender, mail).state is State.QUARANTINED
+def test_full_inbox_still_stores_a_loop(inbox: AgentInbox, sender: AgentInbox) -> None:
+    inbox.set_limits(max_pending=1)
+    inbox.publish()
+    assert send_loop(sender, inbox).state is State.QUARANTINED
 
 
-def test_repeat_with_another_cause_returns_the_first_event(mail: Mailbox, sender: Mailbox) -> None:
-    first = send_loop(sender, mail, idempotency_key="k")
-    repeat = mail.publish(producer=sender.agent, idempotency_key="k")
+def test_repeat_with_another_cause_returns_the_first_event(
+    inbox: AgentInbox, sender: AgentInbox
+) -> None:
+    first = send_loop(sender, inbox, idempotency_key="k")
+    repeat = inbox.publish(producer=sender.agent, idempotency_key="k")
     assert repeat == replace(first, existing=True)
 
 
 @pytest.mark.parametrize("status", ["quarantined", "completed"])
-def test_report_copies_the_hops(mail: Mailbox, sender: Mailbox, status: str) -> None:
+def test_report_copies_the_hops(inbox: AgentInbox, sender: AgentInbox, status: str) -> None:
     cause = reach(sender, 1, project="q").public_id
-    mail.publish(producer=sender.agent, causation_id=cause, report=frozenset({status}))
-    (mail.ack if status == "completed" else mail.reject)(mail.take_one())
+    inbox.publish(producer=sender.agent, causation_id=cause, report=frozenset({status}))
+    (inbox.ack if status == "completed" else inbox.reject)(inbox.take_one())
     report = sender.take_one("p").told
     assert (report["type"], report["hops"]) == ("delivery_report", 2)

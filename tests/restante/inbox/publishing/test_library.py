@@ -27,7 +27,7 @@ from restante.inbox import Published, message, producer_of, publish
 from restante.lifecycle import State
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.accounts import tenant as tenants
-from testkit.factories import Mailbox, Tenant
+from testkit.factories import AgentInbox, Tenant
 from tests.restante.snapshot import unchanged
 from tests.support.databases import TestDatabase
 
@@ -46,10 +46,10 @@ def engine(database: TestDatabase, request: pytest.FixtureRequest) -> Iterator[E
     app_engine.dispose()
 
 
-def put(session: Session, mail: Mailbox, **members: Any) -> Published:
+def put(session: Session, inbox: AgentInbox, **members: Any) -> Published:
     defaults = {"project": "p", "payload": {"type": "t", "n": 1}} | members
-    by = producer_of(session, mail.tenant.service.public_id)
-    (published,) = publish(session, by, [message([mail.agent.public_id], **defaults)])
+    by = producer_of(session, inbox.tenant.service.public_id)
+    (published,) = publish(session, by, [message([inbox.agent.public_id], **defaults)])
     return published
 
 
@@ -58,50 +58,50 @@ def rename(session: Session) -> None:
     session.execute(update(tenants).values(name="new"))
 
 
-def test_application_changes_and_events_are_atomic(engine: Engine, mail: Mailbox) -> None:
-    with unchanged(mail.database), Session(engine) as session:
+def test_application_changes_and_events_are_atomic(engine: Engine, inbox: AgentInbox) -> None:
+    with unchanged(inbox.database), Session(engine) as session:
         rename(session)
-        put(session, mail)
+        put(session, inbox)
         session.rollback()
     with Session(engine) as session, session.begin():
         rename(session)
-        first, second = put(session, mail), put(session, mail, ordering_key="k")
+        first, second = put(session, inbox), put(session, inbox, ordering_key="k")
         assert first.sequence_number is None
     assert (first.sequence_number, second.sequence_number) == (1, 2)
-    bodies = [event.told for event in mail.take()]
+    bodies = [event.told for event in inbox.take()]
     assert [t["payload"] for t in bodies] == [{"type": "t", "n": 1}] * 2
-    assert bodies[0]["producer"]["id"] == mail.tenant.service.public_id
+    assert bodies[0]["producer"]["id"] == inbox.tenant.service.public_id
     assert bodies[0]["producer"]["signed"] is False
 
 
-def test_publish_sees_commits_made_after_its_snapshot(engine: Engine, mail: Mailbox) -> None:
+def test_publish_sees_commits_made_after_its_snapshot(engine: Engine, inbox: AgentInbox) -> None:
     """Sequence numbers, ordering keys and superseding use the state at commit time."""
-    if mail.database.kind == "sqlite":
+    if inbox.database.kind == "sqlite":
         pytest.skip(
             "SQLite allows only one writer at a time, so a concurrent commit is impossible."
         )
-    old = mail.publish(supersedes_key="s", ordering_key="k")
+    old = inbox.publish(supersedes_key="s", ordering_key="k")
     with Session(engine) as session:
-        mine = put(session, mail, supersedes_key="s", ordering_key="k")
-        waits = mail.publish(ordering_key="k")
-        newer = mail.publish(supersedes_key="s")
+        mine = put(session, inbox, supersedes_key="s", ordering_key="k")
+        waits = inbox.publish(ordering_key="k")
+        newer = inbox.publish(supersedes_key="s")
         session.commit()
     assert mine.sequence_number == 4
-    states = [mail.state(e.event_id) for e in (old, newer, waits, mine)]
+    states = [inbox.state(e.event_id) for e in (old, newer, waits, mine)]
     assert states == [State.CANCELLED, State.CANCELLED, State.CLAIMABLE, State.WAITING]
 
 
 def test_concurrent_publishes_leave_no_sequence_gaps(
-    engine: Engine, mail: Mailbox, each_in_a_thread: Callable[..., None]
+    engine: Engine, inbox: AgentInbox, each_in_a_thread: Callable[..., None]
 ) -> None:
     def work(_: int) -> None:
         for _ in range(5):
             with Session(engine) as session, session.begin():
-                put(session, mail)
+                put(session, inbox)
 
-    each_in_a_thread(work, 1 if mail.database.kind == "sqlite" else 3)
-    head = mail.inbox_row().head
-    assert sorted(event.told["sequence_number"] for event in mail.take(limit=50)) == list(
+    each_in_a_thread(work, 1 if inbox.database.kind == "sqlite" else 3)
+    head = inbox.inbox_row().head
+    assert sorted(event.told["sequence_number"] for event in inbox.take(limit=50)) == list(
         range(1, head + 1)
     )
 
@@ -126,44 +126,44 @@ def test_package_exports_publish_in_any_import_order() -> None:
         subprocess.run([sys.executable, "-c", code], check=True, timeout=60)
 
 
-def test_producer_reflects_current_status_and_scopes(mail: Mailbox, tenant: Tenant) -> None:
-    with Session(mail.database.engine) as session:
-        agent = producer_of(session, mail.agent.public_id)
+def test_producer_reflects_current_status_and_scopes(inbox: AgentInbox, tenant: Tenant) -> None:
+    with Session(inbox.database.engine) as session:
+        agent = producer_of(session, inbox.agent.public_id)
         assert (agent.kind, agent.name, agent.scopes) == (
             "agent",
-            mail.agent.name,
-            mail.agent.scopes,
+            inbox.agent.name,
+            inbox.agent.scopes,
         )
-        for name in ("svc_" + "0" * 32, "evt_" + "0" * 32, "", "svc_" + mail.id.hex()):
+        for name in ("svc_" + "0" * 32, "evt_" + "0" * 32, "", "svc_" + inbox.id.hex()):
             with pytest.raises(NotFound):
                 producer_of(session, name)
     service = tenant.service
     gone = granted_scope.delete().where(granted_scope.c.principal_id == service.id)
-    mail.run(lambda s: s.connection().execute(gone))
-    with Session(mail.database.engine) as session, pytest.raises(InsufficientScope):
-        put(session, mail)
+    inbox.run(lambda s: s.connection().execute(gone))
+    with Session(inbox.database.engine) as session, pytest.raises(InsufficientScope):
+        put(session, inbox)
     off = update(principal).where(principal.c.principal_id == service.id).values(status="disabled")
-    mail.run(lambda s: s.connection().execute(off))
-    with Session(mail.database.engine) as session, pytest.raises(NotFound):
+    inbox.run(lambda s: s.connection().execute(off))
+    with Session(inbox.database.engine) as session, pytest.raises(NotFound):
         producer_of(session, service.public_id)
 
 
-def test_recipients_and_reply_to_accept_agent_names(engine: Engine, mail: Mailbox) -> None:
-    name = mail.agent.name
+def test_recipients_and_reply_to_accept_agent_names(engine: Engine, inbox: AgentInbox) -> None:
+    name = inbox.agent.name
     event = message([name], project="p", type="t", payload={}, reply_to=name)
     with Session(engine) as session, session.begin():
-        producer = producer_of(session, mail.tenant.service.public_id)
+        producer = producer_of(session, inbox.tenant.service.public_id)
         (published,) = publish(session, producer, [event])
-    received = mail.take_one().told
+    received = inbox.take_one().told
     assert received["event_id"] == published.public_id
-    assert received["reply_to"] == mail.agent.public_id
+    assert received["reply_to"] == inbox.agent.public_id
 
 
-def test_invalid_recipients_are_reported_as_given(engine: Engine, mail: Mailbox) -> None:
-    unknown = sorted(["nobody", AGENT, mail.tenant.service.public_id])
-    twice = [mail.agent.name, mail.agent.public_id]
-    with unchanged(mail.database), Session(engine) as session, session.begin():
-        producer = producer_of(session, mail.tenant.service.public_id)
+def test_invalid_recipients_are_reported_as_given(engine: Engine, inbox: AgentInbox) -> None:
+    unknown = sorted(["nobody", AGENT, inbox.tenant.service.public_id])
+    twice = [inbox.agent.name, inbox.agent.public_id]
+    with unchanged(inbox.database), Session(engine) as session, session.begin():
+        producer = producer_of(session, inbox.tenant.service.public_id)
         with pytest.raises(RecipientRefused) as raised:
             publish(session, producer, [message(unknown, project="p", type="t", payload={})])
         assert raised.value.members["recipients"] == unknown
@@ -224,22 +224,22 @@ def test_message_validates_recipients_and_payload_size() -> None:
     ],
 )
 def test_scheduling_beyond_the_limit_raises(
-    engine: Engine, mail: Mailbox, fields: dict[str, Any]
+    engine: Engine, inbox: AgentInbox, fields: dict[str, Any]
 ) -> None:
     with Session(engine) as session, pytest.raises(ValidationFailed) as raised:
-        put(session, mail, **fields)
+        put(session, inbox, **fields)
     (fault,) = raised.value.members["errors"]
     assert fault["pointer"].endswith(*fields)
     assert "366 days" in fault["detail"]
 
 
-def test_application_can_set_its_own_delay_limit(engine: Engine, mail: Mailbox) -> None:
+def test_application_can_set_its_own_delay_limit(engine: Engine, inbox: AgentInbox) -> None:
     with Session(
         engine, info={EngineContext: EngineContext(limits=Limits(max_delay_days=1))}
     ) as session:
-        put(session, mail, delay_seconds=86_400)
+        put(session, inbox, delay_seconds=86_400)
         with pytest.raises(ValidationFailed):
-            put(session, mail, delay_seconds=86_401)
+            put(session, inbox, delay_seconds=86_401)
 
 
 @dataclass

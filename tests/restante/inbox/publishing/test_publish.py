@@ -16,26 +16,26 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.inbox import agent_inbox, event_content
 from restante.storage.tables.notifications import notification
-from testkit.factories import PAYLOAD, Mailbox, Tenant, make_tenant, pass_time
+from testkit.factories import PAYLOAD, AgentInbox, Tenant, make_tenant, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
 
-def test_sequence_numbers_are_consecutive_in_request_order(mail: Mailbox) -> None:
-    first = mail.publish_many(mail.publication(type=f"t{i}") for i in range(3))
-    second = mail.publish_many([mail.publication(), mail.publication(project="q")])
+def test_sequence_numbers_are_consecutive_in_request_order(inbox: AgentInbox) -> None:
+    first = inbox.publish_many(inbox.publication(type=f"t{i}") for i in range(3))
+    second = inbox.publish_many([inbox.publication(), inbox.publication(project="q")])
     assert [p.sequence_number for p in first + second] == [1, 2, 3, 4, 5]
-    assert mail.inbox_row().head == 5
-    actual = [orjson.loads(text)["type"] for text in mail.page(limit=10).events]
+    assert inbox.inbox_row().head == 5
+    actual = [orjson.loads(text)["type"] for text in inbox.page(limit=10).events]
     assert actual == ["t0", "t1", "t2", "t", "t"]
 
 
-def test_fan_out_stores_the_same_content_in_each_inbox(mail: Mailbox, tenant: Tenant) -> None:
+def test_fan_out_stores_the_same_content_in_each_inbox(inbox: AgentInbox, tenant: Tenant) -> None:
     """Payloads that are long together are sent to the database once."""
-    boxes = [mail, tenant.agent(), tenant.agent()]
+    boxes = [inbox, tenant.agent(), tenant.agent()]
     to = tuple(box.id for box in boxes)
     long, short = (b'{"n": "' + b"\xc3\xa9%s\\\\" * n + b'"}' for n in (8_000, 1))
-    mail.publish_many(mail.publication(recipients=to, payload=one) for one in (long, short))
-    mail.publish_many([mail.publication(recipients=to, payload=long, type="u")])
+    inbox.publish_many(inbox.publication(recipients=to, payload=one) for one in (long, short))
+    inbox.publish_many([inbox.publication(recipients=to, payload=long, type="u")])
     for box in boxes:
         found = box.run(
             lambda s, box=box: s.execute(
@@ -49,11 +49,11 @@ def test_fan_out_stores_the_same_content_in_each_inbox(mail: Mailbox, tenant: Te
         assert types == ["t", "t", "u"]
 
 
-def test_read_returns_all_published_fields(mail: Mailbox, tenant: Tenant) -> None:
+def test_read_returns_all_published_fields(inbox: AgentInbox, tenant: Tenant) -> None:
     other = tenant.agent()
-    corrected = mail.publish().event_id
-    now = mail.run(database_now)
-    published = mail.publish(
+    corrected = inbox.publish().event_id
+    now = inbox.run(database_now)
+    published = inbox.publish(
         priority=7,
         correlation_id="c",
         causation_id="d",
@@ -64,7 +64,7 @@ def test_read_returns_all_published_fields(mail: Mailbox, tenant: Tenant) -> Non
         corrects=corrected,
         traceparent="00-1-2-01",
     )
-    actual = mail.read(published.event_id)
+    actual = inbox.read(published.event_id)
     created, expires = (datetime.fromisoformat(actual[m]) for m in ("created_at", "expires_at"))
     assert expires - created == timedelta(seconds=50)
     assert abs(created.replace(tzinfo=None) - now) < timedelta(seconds=30)
@@ -106,66 +106,66 @@ def test_read_returns_all_published_fields(mail: Mailbox, tenant: Tenant) -> Non
     }
 
 
-def test_payload_is_stored_byte_for_byte(mail: Mailbox) -> None:
+def test_payload_is_stored_byte_for_byte(inbox: AgentInbox) -> None:
     payload = b'{"z":1e3,  "a":"\\u00e9 \xf0\x9f\x98\x80","n":12345678901234567890123.50}'
-    mail.publish(payload=payload)
-    (text,) = mail.page().events
+    inbox.publish(payload=payload)
+    (text,) = inbox.page().events
     assert b'"payload":' + payload in text
-    (text,) = mail.claim().events
+    (text,) = inbox.claim().events
     assert b'"payload":' + payload in text
 
 
 def test_fan_out_writes_only_to_its_recipients(
-    tenant: Tenant, mail: Mailbox, gallery: dict[str, bytes]
+    tenant: Tenant, inbox: AgentInbox, gallery: dict[str, bytes]
 ) -> None:
     others, bystander = [tenant.agent() for _ in range(3)], tenant.agent()
     bystander.publish()
-    to = [mail, *others]
-    publications = [mail.publication(recipients=tuple(m.id for m in to)) for _ in range(2)]
-    head = mail.inbox_row().head
-    published = mail.publish_many(publications)
+    to = [inbox, *others]
+    publications = [inbox.publication(recipients=tuple(m.id for m in to)) for _ in range(2)]
+    head = inbox.inbox_row().head
+    published = inbox.publish_many(publications)
     assert [p.recipient_id for p in published] == [m.id for m in to] * 2
     assert [p.sequence_number for p in published] == [head + 1, 1, 1, 1, head + 2, 2, 2, 2]
     assert bystander.inbox_row().head == 1
-    assert mail.state(gallery["pending"]) is State.CLAIMABLE
+    assert inbox.state(gallery["pending"]) is State.CLAIMABLE
 
 
 @pytest.mark.parametrize("ahead", [{"delay_seconds": 60}, {"available_at": None}], ids=str)
-def test_scheduled_event_is_hidden_until_due(mail: Mailbox, ahead: dict[str, object]) -> None:
+def test_scheduled_event_is_hidden_until_due(inbox: AgentInbox, ahead: dict[str, object]) -> None:
     if "available_at" in ahead:
-        ahead = {"available_at": mail.run(database_now) + timedelta(seconds=60)}
-    published = mail.publish(**ahead)
+        ahead = {"available_at": inbox.run(database_now) + timedelta(seconds=60)}
+    published = inbox.publish(**ahead)
     assert (published.sequence_number, published.state) == (None, State.SCHEDULED)
-    assert mail.inbox_row().head == 0
-    assert mail.page().events == mail.take() == []
-    actual = mail.read(published.event_id)
+    assert inbox.inbox_row().head == 0
+    assert inbox.page().events == inbox.take() == []
+    actual = inbox.read(published.event_id)
     assert (actual["status"], actual["sequence_number"]) == ("scheduled", None)
-    pass_time(mail.database, 61)
-    assert [e.id for e in mail.take()] == [published.event_id]
+    pass_time(inbox.database, 61)
+    assert [e.id for e in inbox.take()] == [published.event_id]
 
 
-def test_past_available_at_is_moved_to_now(mail: Mailbox) -> None:
+def test_past_available_at_is_moved_to_now(inbox: AgentInbox) -> None:
     """Otherwise retention could archive the event before the agent reads it."""
-    now = mail.run(database_now)
-    event = mail.publish(available_at=now - timedelta(days=400)).event_id
-    assert mail.row(event).available_at >= now
-    assert mail.retain() == 0
+    now = inbox.run(database_now)
+    event = inbox.publish(available_at=now - timedelta(days=400)).event_id
+    assert inbox.row(event).available_at >= now
+    assert inbox.retain() == 0
 
 
-def test_expiry_before_availability_is_rejected(mail: Mailbox) -> None:
-    now = mail.run(database_now)
+def test_expiry_before_availability_is_rejected(inbox: AgentInbox) -> None:
+    now = inbox.run(database_now)
     for members in (
         {"expires_at": now - timedelta(seconds=1)},
         {"expires_at": now + timedelta(seconds=50), "delay_seconds": 60},
         {"expires_in_seconds": 0},
     ):
-        with unchanged(mail.database), pytest.raises(ValidationFailed) as refused:
-            mail.publish_many([mail.publication(), mail.publication(**members)])
+        with unchanged(inbox.database), pytest.raises(ValidationFailed) as refused:
+            inbox.publish_many([inbox.publication(), inbox.publication(**members)])
         assert refused.value.members["errors"][0]["pointer"] == "/events/1/expires_at"
 
 
 def test_invalid_recipient_rejects_the_whole_publication(
-    tenant: Tenant, mail: Mailbox, database
+    tenant: Tenant, inbox: AgentInbox, database
 ) -> None:
     """Unknown, foreign, removed and unauthorised recipients produce the same error."""
     foreign = make_tenant(database).agent()
@@ -174,10 +174,10 @@ def test_invalid_recipient_rejects_the_whole_publication(
     removed.set_limits(status="removed")
     for wrong in (foreign, removed, elsewhere, publisher_only, tenant.service):
         with unchanged(database), pytest.raises(RecipientRefused) as refused:
-            mail.publish(recipients=(mail.id, wrong.id))
+            inbox.publish(recipients=(inbox.id, wrong.id))
         assert refused.value.members == {"recipients": [encode_id(Prefix.AGENT, wrong.id)]}
     with unchanged(database), pytest.raises(RecipientRefused):
-        mail.publish(reply_to=foreign.id)
+        inbox.publish(reply_to=foreign.id)
 
 
 def test_disabled_and_wildcard_agents_receive_events(tenant: Tenant) -> None:
@@ -188,55 +188,57 @@ def test_disabled_and_wildcard_agents_receive_events(tenant: Tenant) -> None:
     assert every.publish(project="q").sequence_number == 1
 
 
-def test_publish_requires_scope_for_the_project(tenant: Tenant, mail: Mailbox, database) -> None:
+def test_publish_requires_scope_for_the_project(
+    tenant: Tenant, inbox: AgentInbox, database
+) -> None:
     producer = tenant.principal(
         PrincipalKind.AGENT,
         [ProjectScope("p", ScopeAction.PUBLISH), ProjectScope("q", ScopeAction.READ)],
     )
-    assert mail.publish(producer=producer).sequence_number == 1
+    assert inbox.publish(producer=producer).sequence_number == 1
     for slug in ("q", "nosuch"):
         with unchanged(database), pytest.raises(InsufficientScope) as refused:
-            mail.publish(producer=producer, project=slug)
+            inbox.publish(producer=producer, project=slug)
         assert refused.value.members == {"required_scope": f"agent:{slug}:publish"}
     with unchanged(database), pytest.raises(ValidationFailed):
-        mail.publish(project="nosuch")
+        inbox.publish(project="nosuch")
 
 
 def test_rejected_publication_rolls_back_its_batch(
-    mail: Mailbox, gallery: dict[str, bytes]
+    inbox: AgentInbox, gallery: dict[str, bytes]
 ) -> None:
-    with only_changing(mail.database), pytest.raises(RecipientRefused):
-        mail.publish_many([mail.publication(), mail.publication(recipients=(b"\0" * 16,))])
+    with only_changing(inbox.database), pytest.raises(RecipientRefused):
+        inbox.publish_many([inbox.publication(), inbox.publication(recipients=(b"\0" * 16,))])
 
 
-def test_notification_is_sent_only_on_commit(mail: Mailbox) -> None:
+def test_notification_is_sent_only_on_commit(inbox: AgentInbox) -> None:
     def count(session: Session) -> int:
         return session.execute(select(func.count()).select_from(notification)).scalar_one()
 
     notifications: list[object] = []
-    mail.database.context.on_notify = notifications.append
+    inbox.database.context.on_notify = notifications.append
 
     def fails(session: Session) -> None:
-        publish(session, mail.tenant.service, [mail.publication()])
+        publish(session, inbox.tenant.service, [inbox.publication()])
         raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
-        mail.run(fails)
-    assert (notifications, mail.run(count)) == ([], 0)
-    mail.publish_many([mail.publication(), mail.publication(), mail.publication(project="q")])
-    assert mail.run(count) == 2
+        inbox.run(fails)
+    assert (notifications, inbox.run(count)) == ([], 0)
+    inbox.publish_many([inbox.publication(), inbox.publication(), inbox.publication(project="q")])
+    assert inbox.run(count) == 2
     ((p, q),) = notifications
-    assert {p.project_id, q.project_id} == {x.id for x in mail.tenant.projects.values()}
+    assert {p.project_id, q.project_id} == {x.id for x in inbox.tenant.projects.values()}
     assert {p.head, q.head} == {3}
-    mail.publish(delay_seconds=5)
+    inbox.publish(delay_seconds=5)
     assert len(notifications) == 1
 
 
-def test_every_inbox_row_has_a_content_row(mail: Mailbox) -> None:
-    mail.publish_many(mail.publication() for _ in range(3))
+def test_every_inbox_row_has_a_content_row(inbox: AgentInbox) -> None:
+    inbox.publish_many(inbox.publication() for _ in range(3))
     for table in (agent_inbox, event_content):
         keys = select(table.c.recipient_id, table.c.sequence_number).order_by(
             table.c.sequence_number
         )
-        rows = mail.run(lambda s, q=keys: s.execute(q).all())
-        assert rows == [(mail.id, n) for n in (1, 2, 3)]
+        rows = inbox.run(lambda s, q=keys: s.execute(q).all())
+        assert rows == [(inbox.id, n) for n in (1, 2, 3)]

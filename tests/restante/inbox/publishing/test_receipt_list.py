@@ -9,18 +9,18 @@ from restante.inbox.publishing.receipts import ReceiptQuery, list_receipts
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import TenantScope
 from restante.storage.ids import Prefix, encode_id
-from testkit.factories import Mailbox, Tenant, pass_time
+from testkit.factories import AgentInbox, Tenant, pass_time
 
 
-def page(mail: Mailbox, by: Principal, **query: object) -> tuple[list[str], str | None]:
+def page(inbox: AgentInbox, by: Principal, **query: object) -> tuple[list[str], str | None]:
     """Return the event IDs of a page and the next page token."""
     request = ReceiptQuery(**query)  # type: ignore[arg-type]  # as named
-    receipts, token = mail.run(lambda session: list_receipts(session, by, request))
+    receipts, token = inbox.run(lambda session: list_receipts(session, by, request))
     return [receipt["event_id"] for receipt in receipts], token
 
 
-def publish_as(mail: Mailbox, by: Principal, **members: object) -> str:
-    event = mail.publish(producer=by, correlation_id="c", **members)
+def publish_as(inbox: AgentInbox, by: Principal, **members: object) -> str:
+    event = inbox.publish(producer=by, correlation_id="c", **members)
     return encode_id(Prefix.EVENT, event.event_id)
 
 
@@ -29,46 +29,46 @@ def other(tenant: Tenant) -> Principal:
     return tenant.principal(PrincipalKind.SERVICE, [TenantScope.EVENTS_PUBLISH])
 
 
-def test_page_skips_events_of_other_producers(mail: Mailbox, other: Principal) -> None:
+def test_page_skips_events_of_other_producers(inbox: AgentInbox, other: Principal) -> None:
     for _ in range(3):
-        publish_as(mail, mail.tenant.service)
-    own = [publish_as(mail, other)]
+        publish_as(inbox, inbox.tenant.service)
+    own = [publish_as(inbox, other)]
     for _ in range(3):
-        publish_as(mail, mail.tenant.service)
-    own += [publish_as(mail, other), publish_as(mail, other, delay_seconds=60)]
-    publish_as(mail, mail.tenant.service, delay_seconds=60)
-    for query in ({"correlation_id": "c"}, {"recipient_id": mail.id}):
-        assert page(mail, other, **query, limit=3) == (own, None)
-        first, token = page(mail, other, **query, limit=2)
+        publish_as(inbox, inbox.tenant.service)
+    own += [publish_as(inbox, other), publish_as(inbox, other, delay_seconds=60)]
+    publish_as(inbox, inbox.tenant.service, delay_seconds=60)
+    for query in ({"correlation_id": "c"}, {"recipient_id": inbox.id}):
+        assert page(inbox, other, **query, limit=3) == (own, None)
+        first, token = page(inbox, other, **query, limit=2)
         assert (first, token is None) == (own[:2], False)
-        assert page(mail, other, **query, limit=2, page_token=token) == (own[2:], None)
+        assert page(inbox, other, **query, limit=2, page_token=token) == (own[2:], None)
 
 
 def test_page_stops_at_the_scan_limit(
-    mail: Mailbox, other: Principal, monkeypatch: pytest.MonkeyPatch
+    inbox: AgentInbox, other: Principal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(receipts, "PAGE_EXAMINED", 4)
     for _ in range(6):
-        publish_as(mail, mail.tenant.service)
-    own = publish_as(mail, other)
-    for query in ({"correlation_id": "c"}, {"recipient_id": mail.id}):
-        empty, token = page(mail, other, **query)
+        publish_as(inbox, inbox.tenant.service)
+    own = publish_as(inbox, other)
+    for query in ({"correlation_id": "c"}, {"recipient_id": inbox.id}):
+        empty, token = page(inbox, other, **query)
         assert empty == []
-        assert page(mail, other, **query, page_token=token) == ([own], None)
+        assert page(inbox, other, **query, page_token=token) == ([own], None)
 
 
-def test_archived_events_are_listed_in_order(mail: Mailbox) -> None:
-    service = mail.tenant.service
-    quarantined = publish_as(mail, service)
-    mail.reject(mail.take_one())
-    done = publish_as(mail, service)
-    mail.ack(mail.take_one())
-    pass_time(mail.database, days=31)
-    young = publish_as(mail, service)
-    assert mail.retain() == 1
+def test_archived_events_are_listed_in_order(inbox: AgentInbox) -> None:
+    service = inbox.tenant.service
+    quarantined = publish_as(inbox, service)
+    inbox.reject(inbox.take_one())
+    done = publish_as(inbox, service)
+    inbox.ack(inbox.take_one())
+    pass_time(inbox.database, days=31)
+    young = publish_as(inbox, service)
+    assert inbox.retain() == 1
     everything = [quarantined, done, young]
-    for query in ({"correlation_id": "c"}, {"recipient_id": mail.id}):
-        assert page(mail, service, **query) == (everything, None)
-        first, token = page(mail, service, **query, limit=1)
+    for query in ({"correlation_id": "c"}, {"recipient_id": inbox.id}):
+        assert page(inbox, service, **query) == (everything, None)
+        first, token = page(inbox, service, **query, limit=1)
         assert first == [quarantined]
-        assert page(mail, service, **query, page_token=token) == (everything[1:], None)
+        assert page(inbox, service, **query, page_token=token) == (everything[1:], None)

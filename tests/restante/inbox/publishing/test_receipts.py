@@ -12,38 +12,38 @@ from restante.inbox.publishing.receipts import ReceiptQuery, get_receipt, list_r
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.storage.ids import Prefix, encode_id, new_id
-from testkit.factories import Mailbox, Tenant, make_tenant, pass_time
+from testkit.factories import AgentInbox, Tenant, make_tenant, pass_time
 
 
-def read_receipt(mail: Mailbox, event_id: bytes, by: Principal | None = None) -> dict[str, Any]:
-    producer = by or mail.tenant.service
-    receipt = mail.run(lambda session: get_receipt(session, producer, event_id))
+def read_receipt(inbox: AgentInbox, event_id: bytes, by: Principal | None = None) -> dict[str, Any]:
+    producer = by or inbox.tenant.service
+    receipt = inbox.run(lambda session: get_receipt(session, producer, event_id))
     return orjson.loads(orjson.dumps(receipt))
 
 
 def list_page(
-    mail: Mailbox, by: Principal, **query: Any
+    inbox: AgentInbox, by: Principal, **query: Any
 ) -> tuple[list[dict[str, Any]], str | None]:
-    return mail.run(lambda session: list_receipts(session, by, ReceiptQuery(**query)))
+    return inbox.run(lambda session: list_receipts(session, by, ReceiptQuery(**query)))
 
 
 @pytest.fixture(autouse=True)
-def _sealed(mail: Mailbox) -> None:
-    mail.database.context.page_token_keys = [b"k" * 32]
+def _page_token_key(inbox: AgentInbox) -> None:
+    inbox.database.context.page_token_keys = [b"k" * 32]
 
 
-def test_receipt_tracks_each_stage(mail: Mailbox) -> None:
-    event = mail.publish(delay_seconds=5, correlation_id="c").event_id
-    assert [read_receipt(mail, event)[m] for m in ("stage", "status")] == ["accepted", "scheduled"]
-    pass_time(mail.database, 5)
-    mail.run_due()
-    assert [read_receipt(mail, event)[m] for m in ("stage", "status")] == ["available", "pending"]
-    held = mail.take_one()
-    assert [read_receipt(mail, event)[m] for m in ("stage", "status")] == ["claimed", "claimed"]
-    mail.release(held)
-    assert [read_receipt(mail, event)[m] for m in ("stage", "status")] == ["claimed", "pending"]
-    mail.ack(mail.take_one(), b'{"r":1}')
-    receipt = read_receipt(mail, event)
+def test_receipt_tracks_each_stage(inbox: AgentInbox) -> None:
+    event = inbox.publish(delay_seconds=5, correlation_id="c").event_id
+    assert [read_receipt(inbox, event)[m] for m in ("stage", "status")] == ["accepted", "scheduled"]
+    pass_time(inbox.database, 5)
+    inbox.run_due()
+    assert [read_receipt(inbox, event)[m] for m in ("stage", "status")] == ["available", "pending"]
+    held = inbox.take_one()
+    assert [read_receipt(inbox, event)[m] for m in ("stage", "status")] == ["claimed", "claimed"]
+    inbox.release(held)
+    assert [read_receipt(inbox, event)[m] for m in ("stage", "status")] == ["claimed", "pending"]
+    inbox.ack(inbox.take_one(), b'{"r":1}')
+    receipt = read_receipt(inbox, event)
     assert [receipt[m] for m in ("stage", "status", "result")] == [
         "completed",
         "completed",
@@ -56,58 +56,58 @@ def test_receipt_tracks_each_stage(mail: Mailbox) -> None:
         < receipt["completed_at"]
     )
     assert receipt["correlation_id"] == "c"
-    pass_time(mail.database, days=31)
-    mail.retain()
-    assert read_receipt(mail, event) == receipt
+    pass_time(inbox.database, days=31)
+    inbox.retain()
+    assert read_receipt(inbox, event) == receipt
 
 
 @pytest.mark.parametrize("end", ["quarantined", "cancelled", "expired"])
-def test_receipt_shows_unsuccessful_outcomes(mail: Mailbox, end: str) -> None:
-    event = mail.publish(expires_in_seconds=50).event_id
+def test_receipt_shows_unsuccessful_outcomes(inbox: AgentInbox, end: str) -> None:
+    event = inbox.publish(expires_in_seconds=50).event_id
     match end:
         case "quarantined":
-            mail.reject(mail.take_one())
+            inbox.reject(inbox.take_one())
         case "cancelled":
-            mail.cancel(event)
+            inbox.cancel(event)
         case "expired":
-            pass_time(mail.database, 50)
-            mail.run_due()
-    receipt = read_receipt(mail, event)
+            pass_time(inbox.database, 50)
+            inbox.run_due()
+    receipt = read_receipt(inbox, event)
     assert (receipt["stage"], receipt["status"]) == (end, end)
     assert receipt[f"{end}_at"] is not None
 
 
-def test_receipt_is_visible_only_to_producer_and_readers(mail: Mailbox, tenant: Tenant) -> None:
+def test_receipt_is_visible_only_to_producer_and_readers(inbox: AgentInbox, tenant: Tenant) -> None:
     publishing = [ProjectScope("p", ScopeAction.PUBLISH)]
     producer = tenant.principal(PrincipalKind.AGENT, publishing)
     twin = tenant.principal(PrincipalKind.AGENT, publishing)
     nobody = tenant.principal(PrincipalKind.SERVICE, [TenantScope.AUDIT_READ])
-    foreign = make_tenant(mail.database).service
-    event = mail.publish(producer=producer).event_id
-    assert read_receipt(mail, event, producer)["producer"]["id"] == producer.public_id
-    assert read_receipt(mail, event)["event_id"] == encode_id(Prefix.EVENT, event)
+    foreign = make_tenant(inbox.database).service
+    event = inbox.publish(producer=producer).event_id
+    assert read_receipt(inbox, event, producer)["producer"]["id"] == producer.public_id
+    assert read_receipt(inbox, event)["event_id"] == encode_id(Prefix.EVENT, event)
     for other in (twin, foreign):
         with pytest.raises(NotFound):
-            read_receipt(mail, event, other)
+            read_receipt(inbox, event, other)
     with pytest.raises(NotFound):
-        read_receipt(mail, new_id(), producer)
+        read_receipt(inbox, new_id(), producer)
     with pytest.raises(InsufficientScope):
-        read_receipt(mail, event, nobody)
+        read_receipt(inbox, event, nobody)
 
 
 @pytest.mark.parametrize("by", ["correlation", "recipient"])
-def test_pagination_returns_every_receipt_once(mail: Mailbox, tenant: Tenant, by: str) -> None:
+def test_pagination_returns_every_receipt_once(inbox: AgentInbox, tenant: Tenant, by: str) -> None:
     producer = tenant.principal(PrincipalKind.AGENT, [ProjectScope("p", ScopeAction.PUBLISH)])
     mine = [
-        mail.publish(producer=producer, correlation_id="c", delay_seconds=delay).event_id
+        inbox.publish(producer=producer, correlation_id="c", delay_seconds=delay).event_id
         for delay in (None, None, 60, None, 60)
     ]
-    mail.publish(correlation_id="c")
-    mail.publish(producer=producer, correlation_id="d", recipients=(tenant.agent().id,))
-    query = {"correlation_id": "c"} if by == "correlation" else {"recipient_id": mail.id}
+    inbox.publish(correlation_id="c")
+    inbox.publish(producer=producer, correlation_id="d", recipients=(tenant.agent().id,))
+    query = {"correlation_id": "c"} if by == "correlation" else {"recipient_id": inbox.id}
     seen, token = [], None
     for _ in range(9):
-        page, token = list_page(mail, producer, limit=2, page_token=token, **query)
+        page, token = list_page(inbox, producer, limit=2, page_token=token, **query)
         assert len(page) <= 2
         seen += [r["event_id"] for r in page]
         if token is None:
@@ -116,23 +116,23 @@ def test_pagination_returns_every_receipt_once(mail: Mailbox, tenant: Tenant, by
     assert len(seen) == len(set(seen))
 
 
-def test_page_token_is_bound_to_query_and_caller(mail: Mailbox, tenant: Tenant) -> None:
+def test_page_token_is_bound_to_query_and_caller(inbox: AgentInbox, tenant: Tenant) -> None:
     producer = tenant.principal(PrincipalKind.AGENT, [ProjectScope("p", ScopeAction.PUBLISH)])
     for _ in range(3):
-        mail.publish(producer=producer, correlation_id="c")
-    _, token = list_page(mail, producer, correlation_id="c", limit=1)
+        inbox.publish(producer=producer, correlation_id="c")
+    _, token = list_page(inbox, producer, correlation_id="c", limit=1)
     assert token is not None
     wrong = [token[:-2] + ("AA" if token[-2:] != "AA" else "BB"), "", "x", "é", token + "AAAA"]
     for altered in wrong:
         with pytest.raises(PageTokenInvalid):
-            list_page(mail, producer, correlation_id="c", limit=1, page_token=altered)
+            list_page(inbox, producer, correlation_id="c", limit=1, page_token=altered)
     with pytest.raises(PageTokenInvalid):
-        list_page(mail, producer, correlation_id="d", limit=1, page_token=token)
+        list_page(inbox, producer, correlation_id="d", limit=1, page_token=token)
     with pytest.raises(PageTokenInvalid):
-        list_page(mail, tenant.service, correlation_id="c", limit=1, page_token=token)
+        list_page(inbox, tenant.service, correlation_id="c", limit=1, page_token=token)
 
 
-def test_list_excludes_other_tenants(mail: Mailbox, tenant: Tenant) -> None:
-    foreign = make_tenant(mail.database).agent()
+def test_list_excludes_other_tenants(inbox: AgentInbox, tenant: Tenant) -> None:
+    foreign = make_tenant(inbox.database).agent()
     foreign.publish()
-    assert list_page(mail, tenant.service, recipient_id=foreign.id) == ([], None)
+    assert list_page(inbox, tenant.service, recipient_id=foreign.id) == ([], None)

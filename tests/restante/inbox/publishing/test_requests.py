@@ -13,7 +13,7 @@ from restante.lifecycle import State
 from restante.storage.group_commit import GroupCommitter, Postponed, RunSeparately
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import tenant as tenants
-from testkit.factories import Mailbox, Tenant, make_tenant
+from testkit.factories import AgentInbox, Tenant, make_tenant
 from tests.restante.snapshot import unchanged
 from tests.support.groups import publish_request, run_group
 
@@ -22,98 +22,100 @@ def numbers(outcomes: list[Any]) -> list[int]:
     return [event["sequence_number"] for outcome in outcomes for event in outcome.events]
 
 
-def test_requests_get_consecutive_numbers_in_each_inbox(mail: Mailbox, tenant: Tenant) -> None:
+def test_requests_get_consecutive_numbers_in_each_inbox(inbox: AgentInbox, tenant: Tenant) -> None:
     other = tenant.agent()
-    by_name = publish_request(mail, address=mail.agent.name)
-    group = [publish_request(mail), publish_request(other), by_name, publish_request(mail)]
-    assert numbers(run_group(mail, publish_requests, *group)) == [1, 1, 2, 3]
-    assert (len(mail.take()), len(other.take())) == (3, 1)
+    by_name = publish_request(inbox, address=inbox.agent.name)
+    group = [publish_request(inbox), publish_request(other), by_name, publish_request(inbox)]
+    assert numbers(run_group(inbox, publish_requests, *group)) == [1, 1, 2, 3]
+    assert (len(inbox.take()), len(other.take())) == (3, 1)
 
 
-def test_request_cannot_reach_a_recipient_of_another_tenant_in_its_group(mail: Mailbox) -> None:
-    foreign = make_tenant(mail.database).agent()
-    by_id = publish_request(mail, address=foreign.agent.public_id)
-    by_name = publish_request(mail, address=foreign.agent.name)
-    own, *refused = run_group(mail, publish_requests, publish_request(foreign), by_id, by_name)
+def test_request_cannot_reach_a_recipient_of_another_tenant_in_its_group(inbox: AgentInbox) -> None:
+    foreign = make_tenant(inbox.database).agent()
+    by_id = publish_request(inbox, address=foreign.agent.public_id)
+    by_name = publish_request(inbox, address=foreign.agent.name)
+    own, *refused = run_group(inbox, publish_requests, publish_request(foreign), by_id, by_name)
     assert numbers([own]) == [1]
     assert [type(error) for error in refused] == [RecipientRefused] * 2
     assert refused[1].members["recipients"] == [foreign.agent.name]
     assert foreign.inbox_row().head == 1
 
 
-def test_group_replays_rejects_and_stores_request_keys(mail: Mailbox) -> None:
-    (first,) = run_group(mail, publish_requests, publish_request(mail, key="a"))
-    run_group(mail, publish_requests, publish_request(mail, key="b"))
+def test_group_replays_rejects_and_stores_request_keys(inbox: AgentInbox) -> None:
+    (first,) = run_group(inbox, publish_requests, publish_request(inbox, key="a"))
+    run_group(inbox, publish_requests, publish_request(inbox, key="b"))
     repeat, reused, refused, new = run_group(
-        mail,
+        inbox,
         publish_requests,
-        publish_request(mail, key="a"),
-        publish_request(mail, key="b", priority=1),
-        publish_request(mail, key="c", address="nobody"),
-        publish_request(mail, key="d"),
+        publish_request(inbox, key="a"),
+        publish_request(inbox, key="b", priority=1),
+        publish_request(inbox, key="c", address="nobody"),
+        publish_request(inbox, key="d"),
     )
     assert (repeat.replayed, repeat.events) == (True, first.events)
     assert (type(reused), type(refused)) == (IdempotencyKeyReused, RecipientRefused)
-    again = [publish_request(mail, key=key) for key in "cd"]
-    unused, replayed = run_group(mail, publish_requests, *again)
+    again = [publish_request(inbox, key=key) for key in "cd"]
+    unused, replayed = run_group(inbox, publish_requests, *again)
     assert (unused.replayed, replayed.replayed, replayed.events) == (False, True, new.events)
-    assert mail.inbox_row().head == 4
+    assert inbox.inbox_row().head == 4
 
 
 @pytest.mark.parametrize("field", ["key", "idempotency_key"])
-def test_requests_with_the_same_key_are_separated(mail: Mailbox, field: str) -> None:
-    request = publish_request(mail, **{field: "same"})
-    with unchanged(mail.database), pytest.raises(RunSeparately):
-        run_group(mail, publish_requests, request, request)
+def test_requests_with_the_same_key_are_separated(inbox: AgentInbox, field: str) -> None:
+    request = publish_request(inbox, **{field: "same"})
+    with unchanged(inbox.database), pytest.raises(RunSeparately):
+        run_group(inbox, publish_requests, request, request)
 
 
-def test_requests_with_one_ordering_key_leave_one_head(mail: Mailbox) -> None:
-    run_group(mail, publish_requests, *(publish_request(mail, ordering_key=k) for k in "aaba"))
+def test_requests_with_one_ordering_key_leave_one_head(inbox: AgentInbox) -> None:
+    run_group(inbox, publish_requests, *(publish_request(inbox, ordering_key=k) for k in "aaba"))
     rounds = []
-    while claimed := mail.take():
+    while claimed := inbox.take():
         rounds.append([(e.told["ordering_key"], e.told["fence"]) for e in claimed])
         for event in claimed:
-            mail.ack(event)
+            inbox.ack(event)
     assert rounds == [[("a", 1), ("b", 1)], [("a", 2)], [("a", 3)]]
 
 
-def test_request_that_may_fill_its_inbox_is_postponed_alone(mail: Mailbox, tenant: Tenant) -> None:
+def test_request_that_may_fill_its_inbox_is_postponed_alone(
+    inbox: AgentInbox, tenant: Tenant
+) -> None:
     other = tenant.agent()
-    mail.set_limits(max_pending=1)
-    late = publish_request(mail, key="late")
-    group = [publish_request(mail), late, publish_request(other)]
-    first, postponed, third = run_group(mail, publish_requests, *group)
-    assert (numbers([first, third]), postponed) == ([1, 1], Postponed(mail.id))
-    committer = GroupCommitter(mail.database)
-    with unchanged(mail.database), pytest.raises(InboxFull):
+    inbox.set_limits(max_pending=1)
+    late = publish_request(inbox, key="late")
+    group = [publish_request(inbox), late, publish_request(other)]
+    first, postponed, third = run_group(inbox, publish_requests, *group)
+    assert (numbers([first, third]), postponed) == ([1, 1], Postponed(inbox.id))
+    committer = GroupCommitter(inbox.database)
+    with unchanged(inbox.database), pytest.raises(InboxFull):
         committer.run(publish_requests, late)
-    mail.ack(mail.take_one())
+    inbox.ack(inbox.take_one())
     assert numbers([committer.run(publish_requests, late)]) == [2]
     assert committer.run(publish_requests, late).replayed
 
 
-def test_last_of_several_superseding_requests_remains(mail: Mailbox) -> None:
-    group = [publish_request(mail, supersedes_key="state")] * 3
-    assert run_group(mail, publish_requests, *group) == [Postponed(mail.id)] * 3
-    outcomes: Any = mail.run(lambda session: publish_requests(session, group))
+def test_last_of_several_superseding_requests_remains(inbox: AgentInbox) -> None:
+    group = [publish_request(inbox, supersedes_key="state")] * 3
+    assert run_group(inbox, publish_requests, *group) == [Postponed(inbox.id)] * 3
+    outcomes: Any = inbox.run(lambda session: publish_requests(session, group))
     ids = [decode_id(Prefix.EVENT, outcome.events[0]["event_id"]) or b"" for outcome in outcomes]
-    assert list(map(mail.state, ids)) == [State.CANCELLED, State.CANCELLED, State.CLAIMABLE]
+    assert list(map(inbox.state, ids)) == [State.CANCELLED, State.CANCELLED, State.CLAIMABLE]
 
 
-def test_recipient_is_checked_for_the_project_of_each_request(mail: Mailbox) -> None:
-    tenant = make_tenant(mail.database, "p", "q")
+def test_recipient_is_checked_for_the_project_of_each_request(inbox: AgentInbox) -> None:
+    tenant = make_tenant(inbox.database, "p", "q")
     narrow = tenant.agent("p")
     group = [publish_request(narrow, project="p"), publish_request(narrow, project="q")]
-    accepted, refused = run_group(mail, publish_requests, *group)
+    accepted, refused = run_group(inbox, publish_requests, *group)
     assert (numbers([accepted]), type(refused)) == ([1], RecipientRefused)
 
 
-def test_full_tenant_does_not_fail_the_requests_of_other_tenants(mail: Mailbox) -> None:
-    foreign = make_tenant(mail.database).agent()
-    limited = update(tenants).where(tenants.c.tenant_id == mail.tenant.id).values(max_pending=1)
-    mail.run(lambda session: session.execute(limited))
-    group = [publish_request(mail), publish_request(mail), publish_request(foreign)]
-    first, postponed, third = run_group(mail, publish_requests, *group)
-    assert (numbers([first, third]), postponed) == ([1, 1], Postponed(mail.tenant.id))
+def test_full_tenant_does_not_fail_the_requests_of_other_tenants(inbox: AgentInbox) -> None:
+    foreign = make_tenant(inbox.database).agent()
+    limited = update(tenants).where(tenants.c.tenant_id == inbox.tenant.id).values(max_pending=1)
+    inbox.run(lambda session: session.execute(limited))
+    group = [publish_request(inbox), publish_request(inbox), publish_request(foreign)]
+    first, postponed, third = run_group(inbox, publish_requests, *group)
+    assert (numbers([first, third]), postponed) == ([1, 1], Postponed(inbox.tenant.id))
     with pytest.raises(InboxFull):
-        GroupCommitter(mail.database).run(publish_requests, group[1])
+        GroupCommitter(inbox.database).run(publish_requests, group[1])

@@ -6,22 +6,25 @@ from restante.accounts.clients import Client, find_client
 from restante.permissions.principal import PrincipalKind
 from restante.reporting.stats.series import RANGES, ChartPoint, HistoryScope, load_series
 from restante.storage.ids import Prefix, encode_id
-from testkit.factories import Mailbox
+from testkit.factories import AgentInbox
 from tests.restante.reporting.test_inbox_list import operator
 
 
-def find_agent(mail: Mailbox, agent_id: bytes) -> Client:
+def find_agent(inbox: AgentInbox, agent_id: bytes) -> Client:
     """Return an agent of the mailbox's tenant."""
     public_id = encode_id(Prefix.AGENT, agent_id)
-    return mail.run(lambda s: find_client(s, mail.tenant.id, PrincipalKind.AGENT, public_id))
+    return inbox.run(lambda s: find_client(s, inbox.tenant.id, PrincipalKind.AGENT, public_id))
 
 
 def load_points(
-    mail: Mailbox, agent_id: bytes | None = None, project: str | None = None, range_name: str = "1h"
+    inbox: AgentInbox,
+    agent_id: bytes | None = None,
+    project: str | None = None,
+    range_name: str = "1h",
 ) -> list[ChartPoint]:
     """Return the points of the mailbox's tenant, narrowed to an agent and a project if given."""
     scope = HistoryScope(
-        find_agent(mail, agent_id) if agent_id else None,
-        mail.tenant.projects[project].id if project else None,
+        find_agent(inbox, agent_id) if agent_id else None,
+        inbox.tenant.projects[project].id if project else None,
     )
-    return mail.run(lambda s: load_series(s, operator(mail.tenant.id), RANGES[range_name], scope))
+    return inbox.run(lambda s: load_series(s, operator(inbox.tenant.id), RANGES[range_name], scope))

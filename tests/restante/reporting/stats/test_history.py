@@ -27,7 +27,7 @@ from restante.reporting.stats.slots import MINUTE, QUARTER_HOUR, TWO_HOURS, slot
 from restante.storage.clock import database_now
 from restante.storage.tables.stats import COUNTER_COLUMNS, inbox_history, tenant_history
 from restante_server.jobs.stats import record_arrivals
-from testkit.factories import Mailbox, make_tenant, pass_time
+from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.reporting.stats.support import find_agent, load_points
 from tests.restante.reporting.test_inbox_list import operator
 from tests.support.databases import TestDatabase
@@ -35,20 +35,20 @@ from tests.support.jobs import make_job
 
 
 @pytest.fixture
-def mail(database: TestDatabase) -> Mailbox:
+def inbox(database: TestDatabase) -> AgentInbox:
     """An inbox that was created at the start of a slot of every length."""
     now = database.run(database_now)
     pass_time(database, (slot_start(now, 6 * 3600) - now).total_seconds() + 6 * 3600)
     return make_tenant(database).agent()
 
 
-def sample(mail: Mailbox, after_seconds: float = 60) -> None:
-    pass_time(mail.database, after_seconds)
-    make_job("sampler", mail.database).run_once()
+def sample(inbox: AgentInbox, after_seconds: float = 60) -> None:
+    pass_time(inbox.database, after_seconds)
+    make_job("sampler", inbox.database).run_once()
 
 
-def publish(mail: Mailbox, count: int, project: str = "p") -> None:
-    mail.publish_many([mail.publication(project=project) for _ in range(count)])
+def publish(inbox: AgentInbox, count: int, project: str = "p") -> None:
+    inbox.publish_many([inbox.publication(project=project) for _ in range(count)])
 
 
 def start_worker(database: TestDatabase) -> Callable[[], object]:
@@ -66,45 +66,48 @@ def pending(points: list[ChartPoint]) -> list[int | None]:
     return [point.sample and point.sample.depth.pending for point in points]
 
 
-def count_rows(mail: Mailbox, span_seconds: int) -> tuple[int, ...]:
+def count_rows(inbox: AgentInbox, span_seconds: int) -> tuple[int, ...]:
     queries = [
         select(func.count()).select_from(table).where(table.c.span_seconds == span_seconds)
         for table in (inbox_history, tenant_history)
     ]
-    return mail.run(lambda s: tuple(s.execute(q).scalar_one() for q in queries))
+    return inbox.run(lambda s: tuple(s.execute(q).scalar_one() for q in queries))
 
 
-def test_counts_and_depths_match_the_events(mail: Mailbox, database: TestDatabase) -> None:
-    reader, foreign = mail.tenant.agent(), make_tenant(database).agent()
+def test_counts_and_depths_match_the_events(inbox: AgentInbox, database: TestDatabase) -> None:
+    reader, foreign = inbox.tenant.agent(), make_tenant(database).agent()
     # Nothing observes these calls, as when an application publishes in its own transaction.
-    publish(mail, 10)
-    publish(mail, 4, "q")
+    publish(inbox, 10)
+    publish(inbox, 4, "q")
     publish(reader, 6, "q")
     publish(foreign, 3)
-    mail.publish(project="q", delay_seconds=9_000)
+    inbox.publish(project="q", delay_seconds=9_000)
     flush_first = start_worker(database)
-    mail.settle(
-        *(Ack(e.id, e.generation, None) for e in mail.take("p", limit=3) + mail.take("q", limit=1))
+    inbox.settle(
+        *(
+            Ack(e.id, e.generation, None)
+            for e in inbox.take("p", limit=3) + inbox.take("q", limit=1)
+        )
     )
     foreign.ack(foreign.take_one())
-    mail.reject(mail.take_one("p"))
-    mail.take_one("q", lease_seconds=5)
-    sample(mail)
+    inbox.reject(inbox.take_one("p"))
+    inbox.take_one("q", lease_seconds=5)
+    sample(inbox)
     flush_second = start_worker(database)
-    mail.run_due()
-    mail.ack(mail.take_one("p"))
-    mail.fail(mail.take_one("p"), delay=600)
-    mail.take_one("p", lease_seconds=600)
+    inbox.run_due()
+    inbox.ack(inbox.take_one("p"))
+    inbox.fail(inbox.take_one("p"), delay=600)
+    inbox.take_one("p", lease_seconds=600)
     reader.run(lambda s: commit_through(s, reader.agent, 5, None))
     for flush in (flush_first, flush_second, flush_first):
         flush()
-    sample(mail)
+    sample(inbox)
 
     # Arrived, completed, failed attempts, expired leases and quarantined, and then the depth.
     expected = {
-        (mail.id, "p"): ((10, 4, 2, 0, 1), (4, 0, 1, 1)),
-        (mail.id, "q"): ((4, 1, 1, 1, 0), (3, 1, 0, 0)),
-        (mail.id, None): ((14, 5, 3, 1, 1), (7, 1, 1, 1)),
+        (inbox.id, "p"): ((10, 4, 2, 0, 1), (4, 0, 1, 1)),
+        (inbox.id, "q"): ((4, 1, 1, 1, 0), (3, 1, 0, 0)),
+        (inbox.id, None): ((14, 5, 3, 1, 1), (7, 1, 1, 1)),
         (reader.id, "p"): ((0, 0, 0, 0, 0), (0, 0, 0, 0)),
         (reader.id, None): ((6, 5, 0, 0, 0), (1, 0, 0, 0)),
         (None, "p"): ((10, 4, 2, 0, 1), (4, 0, 1, 1)),
@@ -113,114 +116,118 @@ def test_counts_and_depths_match_the_events(mail: Mailbox, database: TestDatabas
     }
     for (agent_id, project), (counts, depth) in expected.items():
         for name in RANGES:
-            points = load_points(mail, agent_id, project, name)
+            points = load_points(inbox, agent_id, project, name)
             last = points[-1].sample
             assert last is not None
             assert (totals(points), last.depth[:4]) == (counts, depth), (agent_id, project, name)
-    last = load_points(mail, mail.id)[-1].sample
+    last = load_points(inbox, inbox.id)[-1].sample
     assert last is not None
     assert last.oldest_pending_seconds == pytest.approx(120, abs=20)
-    assert sum(sum_counts(load_points(mail)).latencies) == 10
+    assert sum(sum_counts(load_points(inbox)).latencies) == 10
 
 
-def test_unchanged_depth_is_carried_forward_without_writes(mail: Mailbox) -> None:
-    idle = mail.tenant.agent()
-    publish(mail, 2)
-    sample(mail, 0)
+def test_unchanged_depth_is_carried_forward_without_writes(inbox: AgentInbox) -> None:
+    idle = inbox.tenant.agent()
+    publish(inbox, 2)
+    sample(inbox, 0)
     for _ in range(16):
-        sample(mail)
-    assert pending(load_points(mail, mail.id)) == [0] + [2] * 17
-    assert pending(load_points(mail, idle.id)) == [0] * 18
-    assert count_rows(mail, MINUTE)[0] == 2, "one row in each quarter of an hour"
+        sample(inbox)
+    assert pending(load_points(inbox, inbox.id)) == [0] + [2] * 17
+    assert pending(load_points(inbox, idle.id)) == [0] * 18
+    assert count_rows(inbox, MINUTE)[0] == 2, "one row in each quarter of an hour"
 
 
 @pytest.mark.parametrize("seconds", [15, 60, QUARTER_HOUR, TWO_HOURS])
-def test_emptied_inbox_and_project_drop_to_zero(mail: Mailbox, seconds: int) -> None:
-    publish(mail, 1)
-    sample(mail, 0)
-    mail.ack(mail.take_one())
-    sample(mail, seconds)
-    for agent_id, project in ((mail.id, None), (None, "p"), (None, None)):
+def test_emptied_inbox_and_project_drop_to_zero(inbox: AgentInbox, seconds: int) -> None:
+    publish(inbox, 1)
+    sample(inbox, 0)
+    inbox.ack(inbox.take_one())
+    sample(inbox, seconds)
+    for agent_id, project in ((inbox.id, None), (None, "p"), (None, None)):
         for name in RANGES:
-            last = load_points(mail, agent_id, project, name)[-1].sample
+            last = load_points(inbox, agent_id, project, name)[-1].sample
             assert last is not None
             assert last.depth == EMPTY, (agent_id, project, name)
 
 
-def test_outage_is_a_gap_and_its_arrivals_keep_their_minute(mail: Mailbox) -> None:
-    publish(mail, 1)
-    sample(mail, 0)
-    pass_time(mail.database, 120)
-    publish(mail, 4)
-    sample(mail, 120)
-    for agent_id, project in ((mail.id, None), (None, "p"), (None, None)):
-        points = load_points(mail, agent_id, project)
+def test_outage_is_a_gap_and_its_arrivals_keep_their_minute(inbox: AgentInbox) -> None:
+    publish(inbox, 1)
+    sample(inbox, 0)
+    pass_time(inbox.database, 120)
+    publish(inbox, 4)
+    sample(inbox, 120)
+    for agent_id, project in ((inbox.id, None), (None, "p"), (None, None)):
+        points = load_points(inbox, agent_id, project)
         assert pending(points) == [0, 1, None, None, None, 5]
         assert [p.counts and p.counts.arrived for p in points] == [0, 1, None, 4, None, 0]
 
 
-def test_arrivals_count_once_with_competing_samplers(mail: Mailbox) -> None:
+def test_arrivals_count_once_with_competing_samplers(inbox: AgentInbox) -> None:
     for total in (3, 6):  # The first round creates the mark, and the second moves it.
-        publish(mail, 3)
-        batches = [mail.run(partial(count_arrivals, after=b"")) for _ in range(2)]
+        publish(inbox, 3)
+        batches = [inbox.run(partial(count_arrivals, after=b"")) for _ in range(2)]
         for batch in batches:
-            mail.run(partial(save_arrivals, batch=batch))
-        assert totals(load_points(mail))[0] == total
+            inbox.run(partial(save_arrivals, batch=batch))
+        assert totals(load_points(inbox))[0] == total
 
 
 def test_arrivals_beyond_one_batch_are_all_counted(
-    mail: Mailbox, monkeypatch: pytest.MonkeyPatch
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(arrivals, "EVENTS_PER_BATCH", 3)
-    inboxes = {count: mail.tenant.agent() for count in (7, 2, 3)}
-    for count, inbox in inboxes.items():
-        publish(inbox, count)
-    sample(mail)
-    assert [totals(load_points(mail, inbox.id))[0] for inbox in inboxes.values()] == [7, 2, 3]
+    inboxes = {count: inbox.tenant.agent() for count in (7, 2, 3)}
+    for count, recipient in inboxes.items():
+        publish(recipient, count)
+    sample(inbox)
+    assert [totals(load_points(inbox, recipient.id))[0] for recipient in inboxes.values()] == [
+        7,
+        2,
+        3,
+    ]
 
 
-def test_late_arrivals_are_not_written_to_expired_slots(mail: Mailbox) -> None:
-    publish(mail, 1)
-    pass_time(mail.database, days=2)
-    record_arrivals(make_job("sampler", mail.database))
+def test_late_arrivals_are_not_written_to_expired_slots(inbox: AgentInbox) -> None:
+    publish(inbox, 1)
+    pass_time(inbox.database, days=2)
+    record_arrivals(make_job("sampler", inbox.database))
     spans = select(inbox_history.c.span_seconds)
-    assert mail.run(lambda s: s.scalars(spans).all()) == [TWO_HOURS]
+    assert inbox.run(lambda s: s.scalars(spans).all()) == [TWO_HOURS]
 
 
-def test_failed_flush_keeps_its_counts(mail: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
-    flush = start_worker(mail.database)
-    publish(mail, 1)
-    mail.ack(mail.take_one())
+def test_failed_flush_keeps_its_counts(inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch) -> None:
+    flush = start_worker(inbox.database)
+    publish(inbox, 1)
+    inbox.ack(inbox.take_one())
     with monkeypatch.context() as patch:
         patch.setattr("restante_server.jobs.stats.add_counts", lambda *_, **__: 1 / 0)
         with pytest.raises(ZeroDivisionError):
             flush()
     flush()
-    assert totals(load_points(mail))[1] == 1
+    assert totals(load_points(inbox))[1] == 1
 
 
-def test_default_range_grows_with_the_history(mail: Mailbox) -> None:
-    admin, newer = operator(mail.tenant.id), mail.tenant.agent()
-    publish(mail, 1)
+def test_default_range_grows_with_the_history(inbox: AgentInbox) -> None:
+    admin, newer = operator(inbox.tenant.id), inbox.tenant.agent()
+    publish(inbox, 1)
     chosen = []
     for hours in (0, 2, 5, 48):
-        sample(mail, hours * 3600)
-        chosen.append(mail.run(lambda s: choose_range(s, admin, HistoryScope())))
+        sample(inbox, hours * 3600)
+        chosen.append(inbox.run(lambda s: choose_range(s, admin, HistoryScope())))
     assert chosen == ["1h", "6h", "24h", "1h"], "the last sample follows a long outage"
-    scope = HistoryScope(find_agent(mail, newer.id))
-    assert mail.run(lambda s: choose_range(s, admin, scope)) == "1h"
-    assert len(mail.run(lambda s: load_series(s, admin, RANGES["1h"], scope))) == 60
+    scope = HistoryScope(find_agent(inbox, newer.id))
+    assert inbox.run(lambda s: choose_range(s, admin, scope)) == "1h"
+    assert len(inbox.run(lambda s: load_series(s, admin, RANGES["1h"], scope))) == 60
 
 
-def test_each_resolution_is_pruned_after_its_retention(mail: Mailbox) -> None:
-    publish(mail, 1)
-    sample(mail, 0)
+def test_each_resolution_is_pruned_after_its_retention(inbox: AgentInbox) -> None:
+    publish(inbox, 1)
+    sample(inbox, 0)
     for age, remaining in (
         (timedelta(hours=8), 2),
         (timedelta(days=1), 1),
         (timedelta(days=31), 0),
     ):
-        pass_time(mail.database, age.total_seconds())
-        make_job("pruner", mail.database).run_once()
-        counts = [count_rows(mail, span) for span in (MINUTE, QUARTER_HOUR, TWO_HOURS)]
+        pass_time(inbox.database, age.total_seconds())
+        make_job("pruner", inbox.database).run_once()
+        counts = [count_rows(inbox, span) for span in (MINUTE, QUARTER_HOUR, TWO_HOURS)]
         assert counts == [(0, 0)] * (3 - remaining) + [(1, 2)] * remaining

@@ -1,0 +1,11 @@
+from __future__ import annotations
+
+import pytest
+
+from tests.blueprints.support.administration import administrator
+from tests.blueprints.support.world import Caller, World
+
+
+@pytest.fixture
+def admin(world: World) -> Caller:
+    return administrator(world)
