@@ -6,8 +6,6 @@ its filters and its reader, so that the token is invalid for any other list.
 
 from __future__ import annotations
 
-import base64
-import binascii
 import hashlib
 import hmac
 from collections.abc import Callable, Sequence
@@ -19,6 +17,7 @@ from sqlalchemy.orm import Session
 
 from restante.context import context
 from restante.errors import PageTokenInvalid
+from restante.tokens import decode_base64url, encode_base64url
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -72,7 +71,7 @@ def fetch_page(
 def encode(session: Session, list_key: tuple[str, ...], position: Any) -> str:
     """Return a token for `position`, which can be any JSON value. Bytes become hex digits."""
     body = orjson.dumps(position, default=bytes.hex)
-    return _to_base64(_compute_macs(session, list_key, body)[0] + body)
+    return encode_base64url(_compute_macs(session, list_key, body)[0] + body)
 
 
 def decode(session: Session, list_key: tuple[str, ...], token: str | None) -> Any | None:
@@ -84,11 +83,9 @@ def decode(session: Session, list_key: tuple[str, ...], token: str | None) -> An
     if token is None:
         return None
     try:
-        raw = base64.b64decode(token + "=" * (-len(token) % 4), altchars=b"-_", validate=True)
-    except (binascii.Error, ValueError):
+        raw = decode_base64url(token)
+    except ValueError:
         raise PageTokenInvalid from None
-    if _to_base64(raw) != token:  # Accept only the canonical encoding.
-        raise PageTokenInvalid
     mac, body = raw[:_MAC_BYTES], raw[_MAC_BYTES:]
     if not any(
         hmac.compare_digest(mac, expected) for expected in _compute_macs(session, list_key, body)
@@ -115,10 +112,6 @@ def paginate(
     """
     next_token = encode(session, list_key, position(rows[limit - 1])) if len(rows) > limit else None
     return Page(list(rows[:limit]), next_token)
-
-
-def _to_base64(raw: bytes) -> str:
-    return base64.urlsafe_b64encode(raw).rstrip(b"=").decode()
 
 
 def _compute_macs(session: Session, list_key: tuple[str, ...], body: bytes) -> list[bytes]:
