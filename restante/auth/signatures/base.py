@@ -2,19 +2,13 @@
 
 `read_signature` parses Signature and Signature-Input (RFC 9421, section 4). `signature_base` builds
 the signature base (section 2.5) from the request as it was sent, before any framework decoded it.
-
-Nearly all clients send one signature in canonical form. Regular expressions read that form several
-times faster than the general parser. They accept a subset of what it accepts, with the same result,
-and leave everything else to it, including all errors.
 """
 
 from __future__ import annotations
 
 import re
-from binascii import a2b_base64
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from functools import cached_property, lru_cache
 from typing import Any, NoReturn
 
 import http_sf
@@ -121,16 +115,6 @@ _PARAMETER_TYPES: dict[str, type] = {
     "tag": str,
 }
 
-_LABEL = r"([a-z][a-z0-9-]*)"
-_NAME = r'"@?[a-z-]{1,40}"'
-_INTEGER = r"[1-9][0-9]{0,14}"
-_TEXT = r"[ !#-\[\]-~]*"  # Printable ASCII without the characters that need escaping.
-_PARAMETER = re.compile(rf';(created|expires)=({_INTEGER})|;(keyid|nonce|alg|tag)="({_TEXT})"')
-_CANONICAL_INPUT = re.compile(
-    rf"{_LABEL}=(\(({_NAME}(?: {_NAME}){{0,15}})\)((?:{_PARAMETER.pattern}){{1,6}}))"
-)
-_ONE_BYTE_SEQUENCE = re.compile(rf"{_LABEL}=:([A-Za-z0-9+/]+={{0,2}}):")
-
 Parameters = Mapping[str, Any]
 
 
@@ -141,12 +125,12 @@ class Component:
     name: str
     parameters: Parameters
 
-    @cached_property
+    @property
     def identity(self) -> tuple[str, frozenset[tuple[str, Any]]]:
         """The key that detects duplicate components. It ignores the order of parameters."""
         return self.name, frozenset(self.parameters.items())
 
-    @cached_property
+    @property
     def text(self) -> str:
         """The component as it appears in the signature base."""
         return http_sf.ser((self.name, dict(self.parameters)))
@@ -177,37 +161,6 @@ def read_signature(headers: Mapping[str, Sequence[str]]) -> ParsedSignature:
     """Parse the only signature. Raises SignatureMissing, SignatureMalformed or SignatureAmbiguous."""
     if not is_signed(headers):
         raise SignatureMissing
-    return _read_canonical_signature(headers) or _read_any_signature(headers)
-
-
-def _read_canonical_signature(headers: Mapping[str, Sequence[str]]) -> ParsedSignature | None:
-    """Return the signature if it has the usual form, and otherwise None."""
-    match = _CANONICAL_INPUT.fullmatch(join_header_lines(headers.get(INPUT_HEADER, ())))
-    member = _read_one_byte_sequence(join_header_lines(headers.get(SIGNATURE_HEADER, ())))
-    if match is None or member is None or match[1] != member[0]:
-        return None
-    found = _PARAMETER.findall(match[4])
-    parameters = {
-        number_name or text_name: int(number) if number else text
-        for number_name, number, text_name, text in found
-    }
-    if len(parameters) != len(found):
-        return None
-    return ParsedSignature(_read_components(match[3]), parameters, match[2], member[1])
-
-
-@lru_cache(maxsize=64)
-def _read_components(names: str) -> tuple[Component, ...]:
-    return tuple(Component(name.strip('"'), {}) for name in names.split())
-
-
-def _read_one_byte_sequence(text: str) -> tuple[str, bytes] | None:
-    """Return the key and the value of a dictionary such as `sig1=:AAAA:`, and otherwise None."""
-    match = _ONE_BYTE_SEQUENCE.fullmatch(text)
-    return None if match is None or len(match[2]) % 4 else (match[1], a2b_base64(match[2]))
-
-
-def _read_any_signature(headers: Mapping[str, Sequence[str]]) -> ParsedSignature:
     inputs = _parse_header(headers.get(INPUT_HEADER, ()), "Signature-Input")
     signatures = _parse_header(headers.get(SIGNATURE_HEADER, ()), "Signature")
     if inputs.keys() != signatures.keys():
@@ -242,8 +195,6 @@ def _read_any_signature(headers: Mapping[str, Sequence[str]]) -> ParsedSignature
 
 def read_dictionary(text: str) -> dict[str, Any]:
     """Parse a dictionary header (RFC 8941, section 3.2). Raises ValueError, also for duplicates."""
-    if (member := _read_one_byte_sequence(text)) is not None:
-        return {member[0]: (member[1], {})}
     parsed = http_sf.parse(
         text.encode("latin-1"), tltype="dictionary", on_duplicate_key=_reject_duplicate_key
     )

@@ -43,7 +43,7 @@ _MAY_NEED_TLS = (ER.ACCESS_DENIED_ERROR, 1698, _INSECURE_TRANSPORT)
 
 
 class Connection(pymysql.connections.Connection):
-    """A PyMySQL connection with a faster commit and a choice of TLS mode.
+    """A PyMySQL connection with a choice of TLS mode.
 
     Attributes:
         tls_mode: The mode that was asked for.
@@ -52,13 +52,6 @@ class Connection(pymysql.connections.Connection):
 
     tls_mode = TlsMode.DISABLED
     pipelining = False
-
-    def commit(self) -> None:
-        """Send COMMIT. PyMySQL's own method takes three times as long."""
-        try:
-            protocol.execute_batch(self, ("COMMIT",))
-        except protocol.StatementFailed as failure:
-            raise failure.error from None
 
     @property
     def tls_version(self) -> str | None:
