@@ -58,7 +58,7 @@ class Bearer:
             )
         ).principal
 
-    def inbox(self) -> AgentInbox:
+    def authenticate(self) -> AgentInbox:
         return replace(self.inbox, agent=self.now())
 
 
@@ -80,7 +80,7 @@ def test_committed_grant_removal_applies_at_once(inbox: AgentInbox, bearer: Bear
     assert bearer.now().allowed_projects(ScopeAction.CLAIM)
     remover.commit()
     with pytest.raises(InsufficientScope):
-        bearer.inbox().claim()
+        bearer.authenticate().claim()
     assert bearer.now().allowed_projects(ScopeAction.READ)
     assert inbox.row(Event.of(inbox.page().events[0]).id).claim_generation == 0
 
@@ -89,19 +89,19 @@ def test_rolled_back_grant_removal_has_no_effect(inbox: AgentInbox, bearer: Bear
     inbox.publish()
     remover = Player(inbox.database, withdrawing(inbox), holding=True)
     remover.roll_back()
-    assert len(bearer.inbox().take()) == 1
+    assert len(bearer.authenticate().take()) == 1
 
 
 def test_lease_outlives_grant_removal_but_cannot_be_acked(
     inbox: AgentInbox, bearer: Bearer
 ) -> None:
     event_id = inbox.publish(backoff=(0.0, 0.0)).event_id
-    recipient = bearer.inbox()
+    recipient = bearer.authenticate()
     claimer = Player(inbox.database, claiming(recipient, lease_seconds=10), holding=True)
     inbox.run(withdrawing(recipient))
     assert ids(claimer.commit()) == [event_id]
     with pytest.raises(InsufficientScope):
-        bearer.inbox().ack(Event(event_id, 1, {}))
+        bearer.authenticate().ack(Event(event_id, 1, {}))
     narrowed = inbox.only("q")
     with pytest.raises(NotFound):
         narrowed.ack(Event(event_id, 1, {}))
@@ -123,9 +123,9 @@ def test_revocation_affects_only_requests_after_its_commit(
     assert bearer.now()
     if end == "rolls back":
         revoker.roll_back()
-        assert len(bearer.inbox().take()) == 1
+        assert len(bearer.authenticate().take()) == 1
         return
-    claimer = Player(inbox.database, claiming(bearer.inbox()), holding=True)
+    claimer = Player(inbox.database, claiming(bearer.authenticate()), holding=True)
     revoker.commit()
     with pytest.raises(Unauthenticated):
         bearer.now()
