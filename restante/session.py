@@ -42,10 +42,10 @@ class Session(ABC):
         """Run a statement, once for each item if `parameters` is a sequence."""
         return self.connection().execute(statement, parameters)
 
-    def scalar(self, statement: TypedReturnsRows[T]) -> T | None:
+    def scalar(self, statement: TypedReturnsRows[T], parameters: Parameters = None) -> T | None:
         """Run a query of one column and return its first value, or None if it has no rows."""
-        return self.connection().scalar(statement)
+        return self.connection().scalar(statement, parameters)
 
-    def scalars(self, statement: TypedReturnsRows[T]) -> ScalarResult[T]:
+    def scalars(self, statement: TypedReturnsRows[T], parameters: Parameters = None) -> ScalarResult[T]:
         """Run a query of one column and return its values."""
-        return self.connection().scalars(statement)
+        return self.connection().scalars(statement, parameters)

@@ -5,6 +5,7 @@
 """
 
 from __future__ import annotations
+from restante.storage.session import OrmSession
 
 import os
 from collections.abc import Callable
@@ -280,6 +281,11 @@ def _install_console_extensions(app: Flask) -> None:
     app.config.update(REMEMBER_COOKIE_NAME=None, SESSION_PROTECTION=None)
     login_manager.init_app(app)
     htmx.init_app(app)
+
+
+def get_db_session() -> Session:
+    """Return the transaction of `run_in_db_session`, for callbacks that are not passed a session."""
+    return OrmSession(db.session())
 
 
 def run_in_db_session(work: Callable[[Session], T]) -> T:

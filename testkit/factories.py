@@ -236,7 +236,7 @@ class AgentInbox:
         return self.run(lambda session: settle_many(session, self.agent, settlements))
 
     def order(self, order: Settlement) -> dict[str, Any]:
-        return self.run(lambda session: settle_one(session, self.agent, order))
+        return dict(self.run(lambda session: settle_one(session, self.agent, order)))
 
     def ack(self, event: Event, result: bytes | None = None) -> dict[str, Any]:
         return self.order(Ack(event.id, event.generation, result))
@@ -297,7 +297,8 @@ class AgentInbox:
 
     def read(self, event_id: bytes) -> dict[str, Any]:
         text = self.run(lambda session: read_event(session, self.agent, event_id))
-        return orjson.loads(text)
+        event: dict[str, Any] = orjson.loads(text)
+        return event
 
     def row(self, event_id: bytes) -> Any:
         """Return the event's inbox row, or None."""

@@ -5,6 +5,7 @@ full size.
 """
 
 from __future__ import annotations
+from restante.storage.session import FastSession
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -215,6 +216,7 @@ GUARDS: dict[str, Guards] = {
 def tried(session: Session, inbox: AgentInbox, request: ClaimOptions) -> None:
     """Run a claim without changing the inbox."""
     claim(session, inbox.agent, request)
+    assert isinstance(session, FastSession)
     session.rollback()
 
 

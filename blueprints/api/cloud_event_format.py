@@ -168,7 +168,7 @@ def translate_pointer(pointer: str) -> str:
 def serialize_event(
     event: Mapping[str, Any], content: Any, text: bytes | None, *, public_url: str
 ) -> bytes:
-    """Serialise an event as a CloudEvent.
+    """Serialize an event as a CloudEvent.
 
     An event that was published as a CloudEvent is returned as that CloudEvent. Any other payload
     becomes the `data` of a new one whose source is the producer. The server adds the event's state

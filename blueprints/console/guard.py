@@ -1,6 +1,7 @@
 """Access control for console views: host, CSRF token, session, permission and sudo mode."""
 
 from __future__ import annotations
+from restante_server.extensions import get_db_session
 
 import functools
 import hmac
@@ -286,7 +287,7 @@ def require_sudo(session: Session) -> SudoRequired:
 
 def _handle_invalid_session() -> Response:
     """Redirect to the sign-in page. If the session has just expired, save the submitted form."""
-    session = OrmSession(db.session())
+    session = get_db_session()
     operator = find_timed_out_operator(session, read_cookie(request, SESSION_COOKIE) or "")
     next_url = None if operator is None else _save_interrupted_form(session, operator)
     return _redirect_to_sign_in(next_url)

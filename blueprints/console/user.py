@@ -5,6 +5,7 @@ Flask-Login's "remember me" cookie are not used, so deleting the row signs the o
 """
 
 from __future__ import annotations
+from restante_server.extensions import get_db_session
 
 from dataclasses import fields, replace
 
@@ -102,7 +103,7 @@ def _load_user(http_request: Request) -> ConsoleUser | None:
     token = read_cookie(http_request, SESSION_COOKIE)
     if token is None or "extend_session" not in g:
         return None
-    login = resume_session(OrmSession(db.session()), token, extend=g.extend_session)
+    login = resume_session(get_db_session(), token, extend=g.extend_session)
     if login is None:
         forget_client()
         return None

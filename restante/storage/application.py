@@ -210,8 +210,7 @@ def join_transaction(session: AnySession, *, writes: bool = True) -> Session:
     """
     if isinstance(session, Session):
         return session
-    if isinstance(session, orm.scoped_session):
-        session = session()
+    session = _check_session(session)
     connection = _connection_of(session)
     joined = _transactions.get(connection)
     if joined is None:
@@ -237,7 +236,9 @@ def _write_mark(session: Session) -> None:
     vars(connection.connection.dbapi_connection)[_ON_COMMITTED] = write_mark(connection)
 
 
-def _connection_of(session: Any) -> Connection:
+def _check_session(session: object) -> orm.Session:
+    if isinstance(session, orm.scoped_session):
+        session = session()
     if not isinstance(session, orm.Session):
         kind = type(session)
         remedy = (
@@ -249,6 +250,10 @@ def _connection_of(session: Any) -> Connection:
             "Publishing in a transaction needs a sqlalchemy.orm.Session, but got "
             f"{kind.__module__}.{kind.__qualname__}: {remedy}."
         )
+    return session
+
+
+def _connection_of(session: orm.Session) -> Connection:
     try:
         bind = session.get_bind(clause=inbox)
     except UnboundExecutionError:

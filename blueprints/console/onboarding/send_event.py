@@ -1,6 +1,7 @@
 """The form that sends a test event to an agent."""
 
 from __future__ import annotations
+from restante_server.extensions import get_db_session
 
 import re
 from collections.abc import Mapping
@@ -66,7 +67,7 @@ class EventForm(EditForm):
     delay_seconds = DelayField(optional=True)
 
     def validate_recipient(self, field: TextField) -> None:
-        field.data = _find_recipient(db.session(), field.data)
+        field.data = _find_recipient(get_db_session(), field.data)
         if field.data is None:
             raise ValidationError("No agent has this name or ID. Choose an agent from the list.")
 

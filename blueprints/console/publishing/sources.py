@@ -5,6 +5,7 @@ is a step of its own (`source_secrets`), because each provider issues it at a di
 """
 
 from __future__ import annotations
+from restante_server.extensions import get_db_session
 
 from functools import partial
 from typing import Any
@@ -55,7 +56,7 @@ class RecipientsField(ListField):
             : manage.MAX_RECIPIENTS
         ]
         tenant_id, split = current_user.admin.tenant_id, super().parse
-        names = {line for line in unclear if find_agent_id_by_name(db.session(), tenant_id, line)}
+        names = {line for line in unclear if find_agent_id_by_name(get_db_session(), tenant_id, line)}
         return [item for line in lines for item in ([line] if line in names else split(line))]
 
 

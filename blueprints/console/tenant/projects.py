@@ -1,6 +1,7 @@
 """Projects and their settings."""
 
 from __future__ import annotations
+from restante_server.extensions import get_db_session
 
 from functools import partial
 
@@ -65,13 +66,13 @@ class EscalationField(EditField):
     def parse(self, text: str) -> str:
         if not (name := text.strip()[:190]):
             return projects.OPERATORS
-        agent_id = find_agent_id_by_name(db.session(), current_user.admin.tenant_id, name)
+        agent_id = find_agent_id_by_name(get_db_session(), current_user.admin.tenant_id, name)
         if agent_id is None:
             raise ValueError(UNKNOWN_AGENT)
         return encode_id(Prefix.AGENT, agent_id)
 
     def format(self, value: str) -> str:
-        return load_names(db.session(), [value]).get(value, "")
+        return load_names(get_db_session(), [value]).get(value, "")
 
 
 class ProjectForm(EditForm):
