@@ -117,7 +117,7 @@ def test_audit_failure_does_not_change_the_response(
     def busy(session: object, denial: object) -> None:
         raise Overloaded
 
-    monkeypatch.setattr("restante.auth.denials.record", busy)
+    monkeypatch.setattr("restante.auth.denials.record_entry", busy)
     response = narrow.post("A/inbox/claim", {})
     assert response.status_code == 403
     assert f"refusal_not_audited request_id={response.json['request_id']}" in caplog.text

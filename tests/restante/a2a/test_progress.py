@@ -223,8 +223,8 @@ def test_message_beyond_the_loop_limit_fails_its_task(inbox: AgentInbox) -> None
 def test_task_is_bounded(
     inbox: AgentInbox, tasks: A2ATasks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(send, "MAX_MESSAGES", 2)
-    monkeypatch.setattr(progress, "MAX_TASK_BYTES", 1)
+    monkeypatch.setattr("restante.a2a.tasks.MAX_MESSAGES", 2)
+    monkeypatch.setattr("restante.a2a.tasks.MAX_TASK_BYTES", 1)
     task = tasks.send(tasks.send())
     with pytest.raises(UnsupportedOperation, match="limit of 2 messages"):
         tasks.send(task)
@@ -234,7 +234,7 @@ def test_task_is_bounded(
     assert len(tasks.get(task)["history"]) == 2
     inbox.ack(inbox.take_one(), ASK_FOR_INPUT)
     assert "limit of 1 bytes" in get_text(tasks.get(task)["status"]["message"])
-    monkeypatch.setattr(send, "MAX_TASK_BYTES", 1)
+    monkeypatch.setattr("restante.a2a.tasks.MAX_TASK_BYTES", 1)
     with pytest.raises(UnsupportedOperation, match="or 1 bytes"):
         tasks.send(tasks.send())
 
