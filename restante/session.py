@@ -46,6 +46,8 @@ class Session(ABC):
         """Run a query of one column and return its first value, or None if it has no rows."""
         return self.connection().scalar(statement, parameters)
 
-    def scalars(self, statement: TypedReturnsRows[T], parameters: Parameters = None) -> ScalarResult[T]:
+    def scalars(
+        self, statement: TypedReturnsRows[T], parameters: Parameters = None
+    ) -> ScalarResult[T]:
         """Run a query of one column and return its values."""
         return self.connection().scalars(statement, parameters)

@@ -5,7 +5,6 @@
 """
 
 from __future__ import annotations
-from restante.storage.session import OrmSession
 
 import os
 from collections.abc import Callable
@@ -54,6 +53,7 @@ from restante.sources.refusals import RefusalCounter
 from restante.sources.secrets import SourceSecrets
 from restante.storage.engine import configure_engine, engine_options
 from restante.storage.group_commit import GroupCommitter
+from restante.storage.session import OrmSession
 from restante.storage.tables import metadata
 from restante.storage.transaction import Database
 from restante.webhooks.challenger import Challenger

@@ -5,7 +5,6 @@ full size.
 """
 
 from __future__ import annotations
-from restante.storage.session import FastSession
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -38,6 +37,7 @@ from restante.reporting.inbox_events import (
 )
 from restante.reporting.inboxes import InboxSort, list_inboxes, read_inbox
 from restante.session import Session
+from restante.storage.session import FastSession
 from testkit.factories import AgentInbox, pass_time
 from testkit.large_inbox import Large
 

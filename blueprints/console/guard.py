@@ -1,7 +1,6 @@
 """Access control for console views: host, CSRF token, session, permission and sudo mode."""
 
 from __future__ import annotations
-from restante_server.extensions import get_db_session
 
 import functools
 import hmac
@@ -32,9 +31,14 @@ from restante.errors import NotFound, RestanteError
 from restante.notifications.console_feed import Topic
 from restante.permissions.roles import RULES, Permission, SudoRequired, permission_error
 from restante.session import Session
-from restante.storage.session import OrmSession
 from restante.storage.transaction import after_commit
-from restante_server.extensions import app_state, db, htmx, login_manager, run_in_db_session
+from restante_server.extensions import (
+    app_state,
+    get_db_session,
+    htmx,
+    login_manager,
+    run_in_db_session,
+)
 
 View = Callable[..., Response | RestanteError]
 GuardedView = Callable[..., Response]

@@ -5,7 +5,6 @@ Flask-Login's "remember me" cookie are not used, so deleting the row signs the o
 """
 
 from __future__ import annotations
-from restante_server.extensions import get_db_session
 
 from dataclasses import fields, replace
 
@@ -20,9 +19,8 @@ from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.login.sessions import SignedIn, resume_session
 from restante.notifications.console_feed import PLATFORM_ID
 from restante.permissions.roles import Permission, role_allows
-from restante.storage.session import OrmSession
 from restante_server.config import is_loopback
-from restante_server.extensions import app_state, db, login_manager
+from restante_server.extensions import app_state, get_db_session, login_manager
 
 _PROXY_HEADERS = ("forwarded", "via", "x-forwarded-", "x-real-ip")
 """The beginnings of the names of the headers that proxies add."""

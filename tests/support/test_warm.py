@@ -1,12 +1,12 @@
 """Test applications share their routes, and nothing that a test can change."""
 
 from __future__ import annotations
-from pydantic import SecretStr
 
 from pathlib import Path
 
 import pytest
 from flask import Flask
+from pydantic import SecretStr
 
 from app import create_app
 from restante_server.config import Settings
@@ -16,7 +16,9 @@ from tests.support.warm import create_app_with_shared_routes
 
 @pytest.fixture
 def settings(tmp_path: Path) -> Settings:
-    return Settings(database_url=f"sqlite:///{tmp_path}/unused.db", secret_key=SecretStr(SECRET_KEY))
+    return Settings(
+        database_url=f"sqlite:///{tmp_path}/unused.db", secret_key=SecretStr(SECRET_KEY)
+    )
 
 
 def list_routes(app: Flask) -> list[tuple[object, ...]]:

@@ -1,7 +1,6 @@
 """The form that sends a test event to an agent."""
 
 from __future__ import annotations
-from restante_server.extensions import get_db_session
 
 import re
 from collections.abc import Mapping
@@ -31,7 +30,7 @@ from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
-from restante_server.extensions import app_state, db
+from restante_server.extensions import app_state, get_db_session
 
 blueprint = SectionBlueprint("test_event", __name__, section="events")
 

@@ -5,7 +5,6 @@ is a step of its own (`source_secrets`), because each provider issues it at a di
 """
 
 from __future__ import annotations
-from restante_server.extensions import get_db_session
 
 from functools import partial
 from typing import Any
@@ -30,7 +29,7 @@ from restante.session import Session
 from restante.sources import manage
 from restante.sources.counts import REFUSALS
 from restante.sources.schemes import Scheme
-from restante_server.extensions import app_state, db
+from restante_server.extensions import app_state, get_db_session
 
 blueprint = SectionBlueprint("sources", __name__, section="sources")
 
@@ -56,7 +55,9 @@ class RecipientsField(ListField):
             : manage.MAX_RECIPIENTS
         ]
         tenant_id, split = current_user.admin.tenant_id, super().parse
-        names = {line for line in unclear if find_agent_id_by_name(get_db_session(), tenant_id, line)}
+        names = {
+            line for line in unclear if find_agent_id_by_name(get_db_session(), tenant_id, line)
+        }
         return [item for line in lines for item in ([line] if line in names else split(line))]
 
 

@@ -1,7 +1,6 @@
 """Projects and their settings."""
 
 from __future__ import annotations
-from restante_server.extensions import get_db_session
 
 from functools import partial
 
@@ -20,7 +19,7 @@ from restante.errors import RecipientRefused, RestanteError, ValidationFailed
 from restante.permissions.roles import Permission
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
-from restante_server.extensions import db
+from restante_server.extensions import get_db_session
 
 blueprint = SectionBlueprint("projects", __name__, section="projects")
 

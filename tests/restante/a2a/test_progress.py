@@ -9,7 +9,7 @@ import orjson
 import pytest
 from sqlalchemy import func, select
 
-from restante.a2a import progress, send, views
+from restante.a2a import progress, views
 from restante.a2a.errors import TaskNotCancelable, TaskNotFound, UnsupportedOperation
 from restante.a2a.retention import prune_tasks
 from restante.a2a.tasks import KEPT_RETRY_ENTRIES
@@ -224,17 +224,16 @@ def test_task_is_bounded(
     inbox: AgentInbox, tasks: A2ATasks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("restante.a2a.tasks.MAX_MESSAGES", 2)
-    monkeypatch.setattr("restante.a2a.tasks.MAX_TASK_BYTES", 1)
     task = tasks.send(tasks.send())
     with pytest.raises(UnsupportedOperation, match="limit of 2 messages"):
         tasks.send(task)
+    monkeypatch.setattr("restante.a2a.tasks.MAX_TASK_BYTES", 1)
     for _ in range(KEPT_RETRY_ENTRIES):
         inbox.release(inbox.take_one())
     assert len(tasks.list_states(task)) == KEPT_RETRY_ENTRIES
     assert len(tasks.get(task)["history"]) == 2
     inbox.ack(inbox.take_one(), ASK_FOR_INPUT)
     assert "limit of 1 bytes" in get_text(tasks.get(task)["status"]["message"])
-    monkeypatch.setattr("restante.a2a.tasks.MAX_TASK_BYTES", 1)
     with pytest.raises(UnsupportedOperation, match="or 1 bytes"):
         tasks.send(tasks.send())
 

@@ -12,12 +12,12 @@ from sqlalchemy.exc import DBAPIError
 from restante.errors import UnsupportedDatabase
 from restante.storage.diagnostics import (
     MIN_VERSIONS,
+    Finding,
     ServerReport,
     Severity,
     _check_cluster,
     _check_isolation,
     _check_version,
-    _fatal,
     check_durability,
     parse_version,
 )
@@ -97,7 +97,7 @@ def test_binlog_settings_are_ignored_without_binlog() -> None:
 
 def test_fatal_finding_raises_unsupported_database() -> None:
     with pytest.raises(UnsupportedDatabase, match="because"):
-        ServerReport("MySQL", (8, 4), (_fatal("x", "because."),)).require_supported()
+        ServerReport("MySQL", (8, 4), (Finding.fatal("x", "because."),)).require_supported()
 
 
 def test_unreadable_group_members_finding_names_the_grant() -> None:
