@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 import secrets
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
@@ -159,7 +160,8 @@ def read_state_filter(states: Iterable[_State]) -> _State | None:
 
 def parse_count(text: str, max_digits: int = 9) -> int | None:
     """Parse a count that may have thousands separators. Return None if it is invalid."""
-    plain = text.replace(",", "").replace("\N{NO-BREAK SPACE}", "").strip()
+    # A comma elsewhere may be a decimal point, and "1,5" must not become 15.
+    plain = re.sub(r",(?=\d{3}\b)", "", text).replace("\N{NO-BREAK SPACE}", "").strip()
     return int(plain) if plain.isascii() and plain.isdigit() and len(plain) <= max_digits else None
 
 

@@ -14,11 +14,11 @@ from restante.storage.tables.accounts import tenant
 from testkit.factories import make_tenant
 from tests.support.databases import TestDatabase
 
-SLUG = select(tenant.c.slug)
+NAME = select(tenant.c.name)
 READS = {
-    "execute": lambda session: session.execute(SLUG).scalar_one(),
-    "scalar": lambda session: session.scalar(SLUG),
-    "scalars": lambda session: session.scalars(SLUG).one(),
+    "execute": lambda session: session.execute(NAME).scalar_one(),
+    "scalar": lambda session: session.scalar(NAME),
+    "scalars": lambda session: session.scalars(NAME).one(),
 }
 Read = Callable[[Session], str]
 
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.parametrize("read", READS.values(), ids=READS)
 
 def test_fast_and_orm_sessions_return_the_same_value(database: TestDatabase, read: Read) -> None:
     make_tenant(database)
-    database.run(lambda session: session.execute(tenant.update().values(slug="acme")))
+    database.run(lambda session: session.execute(tenant.update().values(name="acme")))
 
     assert database.run(read) == "acme"
     assert database.run(read, open_session=partial(orm.Session, database.engine)) == "acme"
@@ -38,7 +38,7 @@ def test_read_sees_deferred_statements(database: TestDatabase, read: Read) -> No
     make_tenant(database)
     session = database.new_session()
     try:
-        session.defer("UPDATE restante_tenant SET slug = 'deferred'")
+        session.defer("UPDATE restante_tenant SET name = 'deferred'")
         assert read(session) == "deferred"
     finally:
         session.close()

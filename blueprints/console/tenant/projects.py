@@ -47,8 +47,12 @@ class DurationField(WholeNumberField):
 
     max_digits = 9
 
+    def process_formdata(self, valuelist: list[str]) -> None:
+        if valuelist:
+            self.unit = request.form.get("unit", "")
+        super().process_formdata(valuelist)
+
     def parse(self, text: str) -> int:
-        self.unit = request.form.get("unit", "")
         return super().parse(text) * UNIT_SECONDS.get(self.unit, 1)
 
     def describe(self, value: int | None) -> str:
