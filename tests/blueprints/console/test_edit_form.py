@@ -64,7 +64,7 @@ def test_only_the_edited_field_is_saved(name: str, text: str | None, value: obje
     change.assert_called_once_with({name: value})
 
 
-@pytest.mark.parametrize("text", ["-1", "1.5", "\N{SUPERSCRIPT TWO}", "9" * 20])
+@pytest.mark.parametrize("text", ["-1", "1.5", "1,5", "\N{SUPERSCRIPT TWO}", "9" * 20])
 def test_invalid_number_is_reported_and_kept(text: str) -> None:
     change = Mock()
     form = submit({"limit": text, "note": "New"}, change)

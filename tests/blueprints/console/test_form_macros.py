@@ -81,3 +81,8 @@ def test_box_is_checked_only_on_request(render: Render, macro: str) -> None:
     call = f"forms.{macro}('force', value='yes', checked=checked)"
     assert "checked" in render(call, "Force", checked=True).one("input").attributes
     assert "checked" not in render(call, "Force", checked=False).one("input").attributes
+
+
+def test_shortened_value_is_still_too_long_to_save(render: Render) -> None:
+    page = render("forms.input_field('city', label, value, maxlength=3)")
+    assert page.one("input").attributes["value"] == "Port"

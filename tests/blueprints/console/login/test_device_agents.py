@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from restante.auth.oauth.device_flow import ANY_AGENT, DevicePollError
 from restante.auth.oauth.refresh_tokens import LoginGrant
-from tests.blueprints.console.login.test_device import browser, dock, submit_code
+from tests.blueprints.console.login.test_device import agent, browser, submit_code
 from tests.blueprints.console.support.browser import Browser, actions, device, poll_device
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
-__all__ = ["browser", "dock"]
+__all__ = ["agent", "browser"]
 
 
 def test_admin_picks_the_agent_when_device_names_none(
-    world: World, browser: Browser, dock: Caller
+    world: World, browser: Browser, agent: Caller
 ) -> None:
     for number in range(20):
         world.agent("acme", f"worker-{number:02}", verbs("main"))
@@ -28,12 +28,12 @@ def test_admin_picks_the_agent_when_device_names_none(
     assert browser.page.all("button", name="agent")[0].text.startswith("worker-11")
     browser.send("/device", named="DOCK")
     assert [item.attributes["value"] for item in browser.page.all("button", name="agent")] == [
-        dock.id
+        agent.id
     ]
     for named in ("%", "_", "no such"):
         browser.send("/device", named=named)
         assert browser.page.all("button", name="agent") == []
-    browser.send("/device", agent=dock.id)
+    browser.send("/device", agent=agent.id)
     assert browser.heading == "Approve this device for dock-tablet?"
     assert (
         "The device will get 2 of the agent\N{RIGHT SINGLE QUOTATION MARK}s 4 scopes"
@@ -67,12 +67,12 @@ def test_foreign_or_unknown_agent_cannot_be_picked(world: World, browser: Browse
 
 
 def test_agent_other_than_the_requested_one_is_rejected(
-    world: World, browser: Browser, dock: Caller
+    world: World, browser: Browser, agent: Caller
 ) -> None:
     other = world.agent("acme", "other", verbs("main"))
-    waiting = device(world, dock.id)
+    waiting = device(world, agent.id)
     submit_code(browser, waiting.user_code, agent=other.id)
     assert browser.heading == "Approve this device for dock-tablet?"
     browser.send("/device/approve", same="yes", agent=other.id)
     assert browser.answer.status_code == 409
-    assert poll_device(world, waiting, dock.id) is DevicePollError.PENDING
+    assert poll_device(world, waiting, agent.id) is DevicePollError.PENDING
