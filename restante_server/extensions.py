@@ -38,8 +38,15 @@ from restante.auth.signatures.signing_keys import SigningKeys
 from restante.auth.tenant_limiter import TenantLimiter
 from restante.cache import LRUCache
 from restante.cooperation import set_checkpoint_handler
-from restante.egress import connection
 from restante.egress.client import Egress
+from restante.egress.connection import (
+    RESOLVER_THREADS,
+    ConnectionTimeouts,
+    Connector,
+    ForwardProxy,
+    PooledResolver,
+    create_tls_context,
+)
 from restante.inbox.publishing.reachability import ReachabilityCache
 from restante.inbox.read_marks import ReadBuffer
 from restante.instrumentation import combine_listeners
@@ -85,21 +92,17 @@ login_manager = LoginManager()
 htmx = HTMX()
 
 
-def system_resolver() -> connection.PooledResolver:
+def system_resolver() -> PooledResolver:
     """Create a DNS resolver that runs the system's `getaddrinfo` on its own thread pool.
 
     Call this once per process, after the fork. It uses real threads even under gevent, because the
     system resolver blocks, and gevent's own pool is shared with file access and has no deadline.
     """
     if not monkey.is_module_patched("socket"):
-        threads: Executor = ThreadPoolExecutor(
-            connection.RESOLVER_THREADS, thread_name_prefix="lookup"
-        )
-        return connection.PooledResolver(threads, connection.RESOLVER_THREADS)
+        threads: Executor = ThreadPoolExecutor(RESOLVER_THREADS, thread_name_prefix="lookup")
+        return PooledResolver(threads, RESOLVER_THREADS)
     lookup = monkey.get_original("socket", "getaddrinfo")
-    return connection.PooledResolver(
-        RealThreads(connection.RESOLVER_THREADS), connection.RESOLVER_THREADS, lookup=lookup
-    )
+    return PooledResolver(RealThreads(RESOLVER_THREADS), RESOLVER_THREADS, lookup=lookup)
 
 
 def _yield_until_idle() -> None:
@@ -113,10 +116,10 @@ def make_egress(settings: Settings) -> Egress:
     """Create the outbound HTTP client. Each process needs one."""
     resolver = system_resolver()
     proxy = settings.forward_proxy
-    forward = None if proxy is None else connection.ForwardProxy(*proxy, resolver)
-    connector = connection.Connector(
-        connection.create_tls_context(settings.egress_ca_file),
-        connection.ConnectionTimeouts(),
+    forward = None if proxy is None else ForwardProxy(*proxy, resolver)
+    connector = Connector(
+        create_tls_context(settings.egress_ca_file),
+        ConnectionTimeouts(),
         proxy=forward,
     )
     return Egress(

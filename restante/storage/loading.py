@@ -6,13 +6,13 @@ enums belong to higher layers, and exports, copies and migrations need the value
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from enum import StrEnum
 from functools import partial
 from types import NoneType, UnionType
 from typing import Any, Generic, TypeVar, get_args, get_origin, get_type_hints
 
-import orjson
 from sqlalchemy import ColumnElement, Row, Select, SelectBase, Table, func, select, type_coerce
 
 from restante.errors import NotFound
@@ -110,9 +110,9 @@ def _convert_to(annotation: Any, column: ColumnElement[Any]) -> ColumnElement[An
     )
     if kind == tuple[str, ...]:
         if_null = None if NoneType in alternatives else ()
-        return converted(column, lambda text: tuple(orjson.loads(text)), if_null=if_null)
+        return converted(column, lambda text: tuple(json.loads(text)), if_null=if_null)
     if get_origin(kind) is dict:
-        return converted(column, orjson.loads)
+        return converted(column, json.loads)
     if isinstance(kind, type) and issubclass(kind, StrEnum):
         return converted(column, kind)
     return column

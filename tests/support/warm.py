@@ -60,7 +60,7 @@ def share_what_is_compiled() -> None:
     )
     patch.setattr("restante_server.extensions.db._make_engine", _shared_engine)
     patch.setattr("restante_server.extensions.configure_engine", cache(_configure_and_tune))
-    patch.setattr("restante.egress.connection.create_tls_context", cache(create_tls_context))
+    patch.setattr("restante_server.extensions.create_tls_context", cache(create_tls_context))
 
 
 _engines: dict[tuple[object, object], Engine] = {}

@@ -14,8 +14,7 @@ from tests.blueprints.support.world import Caller, World
 def test_capped_count_is_shown_with_a_plus(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("restante.reporting.inboxes", "restante.reporting.alerts"):
-        monkeypatch.setattr(f"{name}.INBOX_COUNT_CAP", 3)
+    monkeypatch.setattr("restante.reporting.inboxes.INBOX_COUNT_CAP", 3)
     monkeypatch.setattr("restante.reporting.inboxes.LIVE_COUNT_CAP", 2)
     browser = signed_in(world)
     for _ in range(3):

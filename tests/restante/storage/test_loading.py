@@ -78,6 +78,12 @@ def test_values_are_converted_to_the_types_of_their_fields(stored: Database) -> 
     assert found.scheme is Scheme.GITHUB
 
 
+def test_stored_json_with_a_lone_surrogate_stays_readable(stored: Database) -> None:
+    stored.run(lambda session: session.execute(source.update().values(name=r'{"\ud800": 1}')))
+    found = stored.run(lambda session: EXAMPLES.one(session, EXAMPLES.select()))
+    assert found.name == {"\ud800": 1}
+
+
 def test_build_takes_values_and_ignores_extra_columns(stored: Database) -> None:
     row = stored.run(lambda session: fetch_one(session, EXAMPLES.select(source.c.created_at)))
     assert (EXAMPLES.build(row, note="given").note, row.created_at) == ("given", AT)

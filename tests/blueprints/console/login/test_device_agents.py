@@ -51,8 +51,8 @@ def test_foreign_or_unknown_agent_cannot_be_picked(world: World, browser: Browse
     rival = world.agent("rival", "other", verbs("main"))
     waiting = device(world)
     answers = []
-    for agent in (rival.id, unknown_id("agt"), "nonsense"):
-        submit_code(browser, waiting.user_code, agent=agent)
+    for agent_id in (rival.id, unknown_id("agt"), "nonsense"):
+        submit_code(browser, waiting.user_code, agent=agent_id)
         answers.append((browser.answer.status_code, browser.page.one("p", role="alert").text))
         form = browser.page.form("/device/refuse") | {"same": "yes", "agent": agent}
         browser.post("/device/approve", form)
