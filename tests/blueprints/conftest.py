@@ -83,6 +83,6 @@ def outside(world: World) -> Outside:
 
 
 @pytest.fixture
-def hooked(world: World) -> Caller:
+def webhook_agent(world: World) -> Caller:
     """An agent that may register callbacks in main."""
     return world.agent("acme", "hooked", verbs("main", "read", "claim", "callback"))

@@ -18,9 +18,9 @@ def admin(world: World) -> Caller:
 
 
 def test_callback_shows_challenge_details_without_the_address(
-    outside: Outside, hooked: Caller, admin: Caller
+    outside: Outside, webhook_agent: Caller, admin: Caller
 ) -> None:
-    callback_id = registered(hooked)
+    callback_id = registered(webhook_agent)
     (reported,) = admin.get("admin/callbacks?status=pending_approval").json["callbacks"]
     assert reported == admin.get(f"admin/callbacks/{callback_id}").json
     assert (reported["callback_id"], reported["agent_name"]) == (callback_id, "hooked")
@@ -36,16 +36,16 @@ def test_callback_shows_challenge_details_without_the_address(
 
 
 def test_approve_suspend_resume_and_reject_change_the_status(
-    world: World, outside: Outside, hooked: Caller, admin: Caller
+    world: World, outside: Outside, webhook_agent: Caller, admin: Caller
 ) -> None:
-    callback_id = registered(hooked)
+    callback_id = registered(webhook_agent)
     seen = []
     for step in ("approve", "approve", "suspend", "resume", "reject", "reject"):
         response = decided(admin, callback_id, step)
         assert response.status_code == 200, response.text
         seen.append(response.json["status"])
     assert seen == ["active", "active", "suspended", "active", "rejected", "rejected"]
-    assert hooked.get(f"A/callbacks/{callback_id}").json["status_reason"] == "agreed"
+    assert webhook_agent.get(f"A/callbacks/{callback_id}").json["status_reason"] == "agreed"
     done = [(action, reason) for action, target, reason in audited(world, by=admin)]
     assert done == [
         (f"callback.{step}", "agreed") for step in ("approve", "suspend", "resume", "reject")
@@ -54,15 +54,15 @@ def test_approve_suspend_resume_and_reject_change_the_status(
         refused = decided(admin, callback_id, step)
         assert problem(refused) == (409, "callback-conflict")
         assert refused.json["callback_status"] == "rejected"
-    refused = hooked.post(f"A/callbacks/{callback_id}/challenge")
+    refused = webhook_agent.post(f"A/callbacks/{callback_id}/challenge")
     assert problem(refused) == (409, "callback-conflict")
     assert "change the webhook's url, mode or projects" in refused.json["detail"]
 
 
 def test_reason_allows_newlines_but_no_control_characters(
-    outside: Outside, hooked: Caller, admin: Caller
+    outside: Outside, webhook_agent: Caller, admin: Caller
 ) -> None:
-    path = f"admin/callbacks/{registered(hooked)}"
+    path = f"admin/callbacks/{registered(webhook_agent)}"
     for reason in ("a\0b", "a\x1bb", "a\x80b", " "):
         assert faults(admin.post(f"{path}/approve", {"reason": reason})) == ["/reason"]
     assert admin.get(path).json["status"] == "pending_approval"
@@ -70,10 +70,10 @@ def test_reason_allows_newlines_but_no_control_characters(
 
 
 def test_approval_requires_a_passed_challenge(
-    outside: Outside, hooked: Caller, admin: Caller
+    outside: Outside, webhook_agent: Caller, admin: Caller
 ) -> None:
     outside.receiver.answering = lambda _: http(b"no")
-    callback_id = register(hooked).json["callback_id"]
+    callback_id = register(webhook_agent).json["callback_id"]
     assert problem(decided(admin, callback_id, "approve")) == (409, "callback-conflict")
     without = admin.post(f"admin/callbacks/{callback_id}/reject", {})
     assert faults(without) == ["/reason"]
@@ -84,9 +84,9 @@ def test_approval_requires_a_passed_challenge(
 
 
 def test_approval_checks_the_url_again(
-    world: World, outside: Outside, hooked: Caller, admin: Caller
+    world: World, outside: Outside, webhook_agent: Caller, admin: Caller
 ) -> None:
-    callback_id = registered(hooked)
+    callback_id = registered(webhook_agent)
     outside.names._answers = [["10.0.0.1"]]
     refused = decided(admin, callback_id, "approve")
     assert problem(refused) == (422, "challenge-failed")
@@ -123,39 +123,39 @@ def test_one_delivering_callback_is_active_per_agent_and_project(
 
 
 def test_changing_the_mode_requires_a_new_approval(
-    outside: Outside, hooked: Caller, admin: Caller
+    outside: Outside, webhook_agent: Caller, admin: Caller
 ) -> None:
-    callback_id = registered(hooked)
+    callback_id = registered(webhook_agent)
     decided(admin, callback_id, "approve")
     path = f"A/callbacks/{callback_id}"
-    assert hooked.post(f"{path}/challenge").json["status"] == "active"
-    assert hooked.call("PATCH", path, json={"max_in_flight": 1}).json["status"] == "active"
-    changed = hooked.call("PATCH", path, json={"mode": "notify"}).json
+    assert webhook_agent.post(f"{path}/challenge").json["status"] == "active"
+    assert webhook_agent.call("PATCH", path, json={"max_in_flight": 1}).json["status"] == "active"
+    changed = webhook_agent.call("PATCH", path, json={"mode": "notify"}).json
     assert (changed["status"], changed["approved_at"]) == ("pending_approval", None)
 
 
 def test_three_failed_challenges_in_an_hour_suspend_the_callback(
-    world: World, outside: Outside, hooked: Caller, admin: Caller
+    world: World, outside: Outside, webhook_agent: Caller, admin: Caller
 ) -> None:
-    callback_id = registered(hooked)
+    callback_id = registered(webhook_agent)
     decided(admin, callback_id, "approve")
     outside.receiver.failing = FailureCause.CONNECT
     path = f"A/callbacks/{callback_id}"
     seen = []
     for _ in range(3):
-        assert hooked.post(f"{path}/challenge").json["reason"] == "unreachable"
-        seen.append(hooked.get(path).json["status"])
+        assert webhook_agent.post(f"{path}/challenge").json["reason"] == "unreachable"
+        seen.append(webhook_agent.get(path).json["status"])
     assert seen == ["active", "active", "suspended"]
-    assert "3 challenges" in hooked.get(path).json["status_reason"]
+    assert "3 challenges" in webhook_agent.get(path).json["status_reason"]
     outside.receiver.failing = None
-    assert hooked.post(f"{path}/challenge").json["status"] == "suspended"
+    assert webhook_agent.post(f"{path}/challenge").json["status"] == "suspended"
     assert decided(admin, callback_id, "resume").json["status"] == "active"
 
 
 def test_decisions_require_the_write_scope_and_the_same_tenant(
-    world: World, outside: Outside, hooked: Caller, admin: Caller
+    world: World, outside: Outside, webhook_agent: Caller, admin: Caller
 ) -> None:
-    callback_id = registered(hooked)
+    callback_id = registered(webhook_agent)
     reader = administrator(world, "acme", "reader", "tenant:callbacks:read")
     assert len(reader.get("admin/callbacks").json["callbacks"]) == 1
     for step in ("approve", "reject", "suspend", "resume"):

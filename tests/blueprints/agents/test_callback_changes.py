@@ -20,72 +20,76 @@ NEW_SECRET = "another secret, also of thirty-two bytes"
 
 
 def test_changing_url_needs_a_new_challenge_but_max_in_flight_does_not(
-    outside: Outside, hooked: Caller
+    outside: Outside, webhook_agent: Caller
 ) -> None:
-    path = f"A/callbacks/{registered(hooked)}"
-    same = hooked.call("PATCH", path, json={"max_in_flight": 2, "mode": "deliver"})
+    path = f"A/callbacks/{registered(webhook_agent)}"
+    same = webhook_agent.call("PATCH", path, json={"max_in_flight": 2, "mode": "deliver"})
     assert (same.json["status"], same.json["max_in_flight"]) == ("pending_approval", 2)
     assert len(outside.receiver.requests) == 1
     outside.receiver.answering = lambda _: http(b"no")
-    changed = hooked.call("PATCH", path, json={"url": "https://new.example.com"})
+    changed = webhook_agent.call("PATCH", path, json={"url": "https://new.example.com"})
     assert (problem(changed)[1], changed.json["reason"]) == ("challenge-failed", "body")
-    current = hooked.get(path).json
+    current = webhook_agent.get(path).json
     assert (current["status"], current["url"]) == ("challenge_failed", "https://new.example.com/")
     assert current["challenged_at"] is None
     outside.receiver.answering = right()
-    assert hooked.call("PATCH", path, json={"projects": ["main"]}).json["projects"] == ["main"]
-    every = hooked.call("PATCH", path, json={"projects": None}).json
+    assert webhook_agent.call("PATCH", path, json={"projects": ["main"]}).json["projects"] == [
+        "main"
+    ]
+    every = webhook_agent.call("PATCH", path, json={"projects": None}).json
     assert (every["projects"], every["status"]) == (None, "pending_approval")
 
 
-def test_challenge_uses_the_newest_secret(outside: Outside, hooked: Caller) -> None:
-    path = f"A/callbacks/{registered(hooked)}"
-    changed = hooked.post(f"{path}/secret", {"secret": NEW_SECRET})
+def test_challenge_uses_the_newest_secret(outside: Outside, webhook_agent: Caller) -> None:
+    path = f"A/callbacks/{registered(webhook_agent)}"
+    changed = webhook_agent.post(f"{path}/secret", {"secret": NEW_SECRET})
     assert changed.status_code == 200
     assert NEW_SECRET not in changed.text
-    assert hooked.post(f"{path}/challenge").json["reason"] == "signature"
+    assert webhook_agent.post(f"{path}/challenge").json["reason"] == "signature"
     outside.receiver.answering = right(NEW_SECRET)
-    assert hooked.post(f"{path}/challenge").json["status"] == "pending_approval"
-    keyed = hooked.post(f"{path}/secret", {"secret": SECRET}, headers={"Idempotency-Key": "k"})
+    assert webhook_agent.post(f"{path}/challenge").json["status"] == "pending_approval"
+    keyed = webhook_agent.post(
+        f"{path}/secret", {"secret": SECRET}, headers={"Idempotency-Key": "k"}
+    )
     assert faults(keyed) == ["Idempotency-Key"]
 
 
-def test_deleted_callback_returns_404(outside: Outside, hooked: Caller) -> None:
-    path = f"A/callbacks/{registered(hooked)}"
-    removed = hooked.call("DELETE", path)
+def test_deleted_callback_returns_404(outside: Outside, webhook_agent: Caller) -> None:
+    path = f"A/callbacks/{registered(webhook_agent)}"
+    removed = webhook_agent.call("DELETE", path)
     assert (removed.status_code, removed.json["status"]) == (200, "removed")
-    assert hooked.get("A/callbacks").json["callbacks"] == []
+    assert webhook_agent.get("A/callbacks").json["callbacks"] == []
     for method, below in (("GET", ""), ("DELETE", ""), ("POST", "/challenge")):
-        assert hooked.call(method, path + below).status_code == 404
+        assert webhook_agent.call(method, path + below).status_code == 404
 
 
 def test_change_or_delete_during_a_challenge_fails_the_registration(
-    outside: Outside, hooked: Caller
+    outside: Outside, webhook_agent: Caller
 ) -> None:
     def meanwhile(sent: dict[str, Any]) -> bytes:
         outside.receiver.answering = right()
         path = f"A/callbacks/{sent['callback_id']}"
-        hooked.call("PATCH", path, json={"mode": "notify"})
+        webhook_agent.call("PATCH", path, json={"mode": "notify"})
         return right()(sent)
 
     outside.receiver.answering = meanwhile
-    assert problem(register(hooked)) == (409, "callback-conflict")
-    (current,) = hooked.get("A/callbacks").json["callbacks"]
+    assert problem(register(webhook_agent)) == (409, "callback-conflict")
+    (current,) = webhook_agent.get("A/callbacks").json["callbacks"]
     assert (current["mode"], current["status"]) == ("notify", "pending_approval")
 
     def gone(sent: dict[str, Any]) -> bytes:
-        assert hooked.call("DELETE", f"A/callbacks/{sent['callback_id']}").status_code == 200
+        assert webhook_agent.call("DELETE", f"A/callbacks/{sent['callback_id']}").status_code == 200
         return right()(sent)
 
     outside.receiver.answering = gone
-    assert register(hooked).status_code == 404
+    assert register(webhook_agent).status_code == 404
 
 
 def test_other_agents_cannot_access_a_callback(
-    world: World, outside: Outside, hooked: Caller
+    world: World, outside: Outside, webhook_agent: Caller
 ) -> None:
     other = world.agent("acme", "neighbour", verbs("main", "callback"))
-    mine = registered(hooked)
+    mine = registered(webhook_agent)
     for callback_id in (mine, unknown_id("cb"), "cb_nonsense", "x"):
         for method, below, body in (
             ("GET", "", None),
@@ -98,17 +102,19 @@ def test_other_agents_cannot_access_a_callback(
             response = other.call(method, f"A/callbacks/{callback_id}{below}", **kwargs)
             assert problem(response) == (404, "not-found"), (method, below)
     assert other.get("A/callbacks").json["callbacks"] == []
-    without = world.narrowed(hooked, verbs("main", "read"))
+    without = world.narrowed(webhook_agent, verbs("main", "read"))
     assert problem(register(without)) == (403, "insufficient-scope")
 
 
 def test_callback_changes_are_audited_without_secrets(
-    world: World, outside: Outside, hooked: Caller
+    world: World, outside: Outside, webhook_agent: Caller
 ) -> None:
-    callback_id = registered(hooked, url="https://hooks.example.com/t0ps3cret")
-    hooked.post(f"A/callbacks/{callback_id}/secret", {"secret": NEW_SECRET})
-    hooked.call("DELETE", f"A/callbacks/{callback_id}")
-    entries = [entry for entry in audited(world, by=hooked) if entry[0].startswith("callback.")]
+    callback_id = registered(webhook_agent, url="https://hooks.example.com/t0ps3cret")
+    webhook_agent.post(f"A/callbacks/{callback_id}/secret", {"secret": NEW_SECRET})
+    webhook_agent.call("DELETE", f"A/callbacks/{callback_id}")
+    entries = [
+        entry for entry in audited(world, by=webhook_agent) if entry[0].startswith("callback.")
+    ]
     assert entries == [
         ("callback.register", callback_id, "mode deliver, host hooks.example.com"),
         ("callback.challenge", callback_id, ""),

@@ -28,9 +28,9 @@ from tests.blueprints.support.world import Caller, World, verbs
 
 
 def test_registration_succeeds_when_receiver_knows_the_secret(
-    outside: Outside, hooked: Caller
+    outside: Outside, webhook_agent: Caller
 ) -> None:
-    response = register(hooked, projects=["main"], max_in_flight=3)
+    response = register(webhook_agent, projects=["main"], max_in_flight=3)
     assert response.status_code == 201
     data = response.json
     (posted,) = outside.receiver.bodies
@@ -43,8 +43,8 @@ def test_registration_succeeds_when_receiver_knows_the_secret(
     expected = {"url": URL, "mode": "deliver", "projects": ["main"], "max_in_flight": 3}
     assert expected.items() <= data.items()
     assert data["status"] == "pending_approval"
-    assert hooked.get("A/callbacks").json["callbacks"] == [data]
-    assert hooked.get(f"A/callbacks/{data['callback_id']}").json == data
+    assert webhook_agent.get("A/callbacks").json["callbacks"] == [data]
+    assert webhook_agent.get(f"A/callbacks/{data['callback_id']}").json == data
     assert SECRET not in response.text
     assert outside.waited == []
 
@@ -60,17 +60,17 @@ def test_registration_succeeds_when_receiver_knows_the_secret(
     ids=["signature", "body", "status", "unreachable"],
 )
 def test_failed_challenge_returns_422_and_keeps_the_callback(
-    outside: Outside, hooked: Caller, answering: Any, reason: str
+    outside: Outside, webhook_agent: Caller, answering: Any, reason: str
 ) -> None:
     outside.receiver.answering = answering
-    response = register(hooked)
+    response = register(webhook_agent)
     assert problem(response) == (422, "challenge-failed")
     assert response.json["reason"] == reason
     path = f"A/callbacks/{response.json['callback_id']}"
-    current = hooked.get(path).json
+    current = webhook_agent.get(path).json
     assert (current["status"], current["challenge_reason"]) == ("challenge_failed", reason)
     outside.receiver.answering = right()
-    again = hooked.post(f"{path}/challenge")
+    again = webhook_agent.post(f"{path}/challenge")
     assert (again.status_code, again.json["status"]) == (200, "pending_approval")
     assert again.json["challenge_reason"] is None
 
@@ -90,14 +90,14 @@ def test_failed_challenge_returns_422_and_keeps_the_callback(
     ids=lambda given: str(next(iter(given.values())))[-40:],
 )
 def test_network_failures_have_identical_response_and_timing(
-    world: World, hooked: Caller, outside: dict[str, Any]
+    world: World, webhook_agent: Caller, outside: dict[str, Any]
 ) -> None:
     current = call_out_to(world, **outside)
-    response = register(hooked)
+    response = register(webhook_agent)
     data = dict(response.json)
     assert data.pop("callback_id")
     assert data.pop("request_id")
-    assert data.pop("instance") == hooked.address("A/callbacks")
+    assert data.pop("instance") == webhook_agent.address("A/callbacks")
     assert data == {
         "type": "/problems/challenge-failed",
         "title": "Webhook challenge failed",
@@ -112,109 +112,126 @@ def test_network_failures_have_identical_response_and_timing(
 
 
 def test_forbidden_url_is_rejected_without_a_request(
-    world: World, outside: Outside, hooked: Caller
+    world: World, outside: Outside, webhook_agent: Caller
 ) -> None:
     for path, body in (
         ("A/callbacks/check", {"url": "https://127.0.0.1/"}),
         ("A/callbacks", {"url": "http://hooks.example.com/", "secret": SECRET, "mode": "notify"}),
     ):
-        assert problem(hooked.post(path, body)) == (422, "callback-refused")
-    callback_id = registered(hooked)
-    changed = hooked.call("PATCH", f"A/callbacks/{callback_id}", json={"url": "https://x/"})
+        assert problem(webhook_agent.post(path, body)) == (422, "callback-refused")
+    callback_id = registered(webhook_agent)
+    changed = webhook_agent.call("PATCH", f"A/callbacks/{callback_id}", json={"url": "https://x/"})
     assert problem(changed) == (422, "callback-refused")
-    assert hooked.get(f"A/callbacks/{callback_id}").json["status"] == "pending_approval"
-    assert hooked.post("A/callbacks/check", {"url": URL}).json == {"allowed": True}
+    assert webhook_agent.get(f"A/callbacks/{callback_id}").json["status"] == "pending_approval"
+    assert webhook_agent.post("A/callbacks/check", {"url": URL}).json == {"allowed": True}
     assert len(outside.names.asked) == len(outside.receiver.requests) == 1
     refused = [
-        reason for action, _, reason in audited(world, by=hooked) if reason.startswith("the URL ")
+        reason
+        for action, _, reason in audited(world, by=webhook_agent)
+        if reason.startswith("the URL ")
     ]
     assert refused == ["the URL is not allowed (scheme)", "the URL is not allowed (single_label)"]
     for _ in range(3):
-        assert problem(register(hooked, url="http://hooks.example.com/"))[1] == "callback-refused"
-    assert len(audited(world, by=hooked)) == len(refused) + 2  # its registration and challenge
+        assert (
+            problem(register(webhook_agent, url="http://hooks.example.com/"))[1]
+            == "callback-refused"
+        )
+    assert (
+        len(audited(world, by=webhook_agent)) == len(refused) + 2
+    )  # its registration and challenge
 
 
-def test_invalid_callback_fields_are_reported(outside: Outside, hooked: Caller) -> None:
-    assert faults(register(hooked, secret="short")) == ["/secret"]
-    assert faults(register(hooked, secret="whsec_" + "!" * 40)) == ["/secret"]
-    assert faults(register(hooked, secret="whsec_" + b64encode(bytes(23)).decode())) == ["/secret"]
-    assert faults(register(hooked, mode="push")) == ["/mode"]
-    assert faults(register(hooked, max_in_flight=0)) == ["/max_in_flight"]
-    assert faults(register(hooked, projects=[])) == ["/projects"]
-    assert faults(register(hooked, colour="red")) == ["/colour"]
-    assert problem(register(hooked, projects=["other"])) == (403, "insufficient-scope")
-    callback_id = registered(hooked)
-    assert faults(hooked.call("PATCH", f"A/callbacks/{callback_id}", json={})) == [""]
+def test_invalid_callback_fields_are_reported(outside: Outside, webhook_agent: Caller) -> None:
+    assert faults(register(webhook_agent, secret="short")) == ["/secret"]
+    assert faults(register(webhook_agent, secret="whsec_" + "!" * 40)) == ["/secret"]
+    assert faults(register(webhook_agent, secret="whsec_" + b64encode(bytes(23)).decode())) == [
+        "/secret"
+    ]
+    assert faults(register(webhook_agent, mode="push")) == ["/mode"]
+    assert faults(register(webhook_agent, max_in_flight=0)) == ["/max_in_flight"]
+    assert faults(register(webhook_agent, projects=[])) == ["/projects"]
+    assert faults(register(webhook_agent, colour="red")) == ["/colour"]
+    assert problem(register(webhook_agent, projects=["other"])) == (403, "insufficient-scope")
+    callback_id = registered(webhook_agent)
+    assert faults(webhook_agent.call("PATCH", f"A/callbacks/{callback_id}", json={})) == [""]
     for name in ("url", "mode", "max_in_flight"):
-        nothing = hooked.call("PATCH", f"A/callbacks/{callback_id}", json={name: None})
+        nothing = webhook_agent.call("PATCH", f"A/callbacks/{callback_id}", json={name: None})
         assert faults(nothing) == [f"/{name}"]
-    (current,) = hooked.get("A/callbacks").json["callbacks"]
+    (current,) = webhook_agent.get("A/callbacks").json["callbacks"]
     assert (current["callback_id"], current["status"]) == (callback_id, "pending_approval")
     assert len(outside.receiver.requests) == 1
 
 
 def test_host_gets_ten_challenges_per_hour_across_tenants(
-    world: World, outside: Outside, hooked: Caller
+    world: World, outside: Outside, webhook_agent: Caller
 ) -> None:
     world.tenant("rival", "main")
     rival = world.agent("rival", "hooked", verbs("main", "callback"))
     outside.receiver.answering = lambda _: http(b"no")
     for number in range(10):
-        who = rival if number % 2 else hooked
+        who = rival if number % 2 else webhook_agent
         assert problem(register(who))[1] == "challenge-failed"
     full = register(rival, url="https://HOOKS.example.com:8443/another")
     assert problem(full) == (429, "rate-limited")
     assert 3500 <= int(full.headers["Retry-After"]) <= 3602
     assert len(rival.get("A/callbacks").json["callbacks"]) == 5
-    callback_id = hooked.get("A/callbacks").json["callbacks"][0]["callback_id"]
-    assert problem(hooked.post(f"A/callbacks/{callback_id}/challenge"))[0] == 429
+    callback_id = webhook_agent.get("A/callbacks").json["callbacks"][0]["callback_id"]
+    assert problem(webhook_agent.post(f"A/callbacks/{callback_id}/challenge"))[0] == 429
     assert len(outside.receiver.requests) == 10
     assert problem(register(rival, url="https://elsewhere.example.com/"))[1] == "challenge-failed"
     world.pass_time(3601)
-    hooked = world.narrowed(hooked, verbs("main", "callback"))
-    assert problem(hooked.post(f"A/callbacks/{callback_id}/challenge"))[1] == "challenge-failed"
+    webhook_agent = world.narrowed(webhook_agent, verbs("main", "callback"))
+    assert (
+        problem(webhook_agent.post(f"A/callbacks/{callback_id}/challenge"))[1] == "challenge-failed"
+    )
 
 
-def test_idempotent_registration_sends_one_challenge(outside: Outside, hooked: Caller) -> None:
+def test_idempotent_registration_sends_one_challenge(
+    outside: Outside, webhook_agent: Caller
+) -> None:
     key = {"Idempotency-Key": "register-1"}
-    first = register(hooked, headers=key)
-    again = register(hooked, headers=key)
+    first = register(webhook_agent, headers=key)
+    again = register(webhook_agent, headers=key)
     assert (again.status_code, again.json) == (201, first.json)
     assert again.headers["Idempotency-Replayed"] == "true"
-    assert problem(register(hooked, headers=key, mode="notify"))[1] == "idempotency-key-reused"
+    assert (
+        problem(register(webhook_agent, headers=key, mode="notify"))[1] == "idempotency-key-reused"
+    )
     assert len(outside.receiver.requests) == 1
     outside.receiver.answering = lambda _: http(b"no")
     key = {"Idempotency-Key": "register-2"}
-    failed = [register(hooked, headers=key) for _ in range(2)]
+    failed = [register(webhook_agent, headers=key) for _ in range(2)]
     assert [problem(response)[1] for response in failed] == ["challenge-failed"] * 2
     assert failed[0].json["callback_id"] == failed[1].json["callback_id"]
 
     def meanwhile(data: dict[str, Any]) -> bytes:
-        seen.append(problem(register(hooked, headers={"Idempotency-Key": "register-3"})))
+        seen.append(problem(register(webhook_agent, headers={"Idempotency-Key": "register-3"})))
         return right()(data)
 
     seen: list[tuple[int, str]] = []
     outside.receiver.answering = meanwhile
-    assert register(hooked, headers={"Idempotency-Key": "register-3"}).status_code == 201
+    assert register(webhook_agent, headers={"Idempotency-Key": "register-3"}).status_code == 201
     assert seen == [(409, "idempotency-in-flight")]
 
 
-def test_agent_is_limited_to_twenty_callbacks(outside: Outside, hooked: Caller) -> None:
+def test_agent_is_limited_to_twenty_callbacks(outside: Outside, webhook_agent: Caller) -> None:
     for number in range(20):
-        registered(hooked, url=f"https://h{number}.example.com/")
-    refused = register(hooked, url="https://h20.example.com/")
+        registered(webhook_agent, url=f"https://h{number}.example.com/")
+    refused = register(webhook_agent, url="https://h20.example.com/")
     assert problem(refused) == (409, "callback-conflict")
-    first = hooked.get("A/callbacks?limit=15").json
-    rest = hooked.get(f"A/callbacks?limit=15&page_token={first['next_page_token']}").json
+    first = webhook_agent.get("A/callbacks?limit=15").json
+    rest = webhook_agent.get(f"A/callbacks?limit=15&page_token={first['next_page_token']}").json
     assert (len(first["callbacks"]), len(rest["callbacks"])) == (15, 5)
     assert rest["next_page_token"] is None
 
 
-def test_response_to_an_earlier_challenge_is_rejected(outside: Outside, hooked: Caller) -> None:
+def test_response_to_an_earlier_challenge_is_rejected(
+    outside: Outside, webhook_agent: Caller
+) -> None:
     outside.receiver.answering = lambda _: http(b"no")
-    callback_id = register(hooked).json["callback_id"]
+    callback_id = register(webhook_agent).json["callback_id"]
     earlier = outside.receiver.bodies[0]["challenge"]
     outside.receiver.answering = lambda _: http(
         json.dumps({"challenge_response": compute_challenge_response(SECRET, earlier)}).encode()
     )
-    assert hooked.post(f"A/callbacks/{callback_id}/challenge").json["reason"] == "signature"
+    assert webhook_agent.post(f"A/callbacks/{callback_id}/challenge").json["reason"] == "signature"

@@ -117,10 +117,10 @@ def test_events_keep_their_producer_after_the_source_is_gone(world: World, alice
 
 
 def test_event_is_forwarded_to_an_agents_webhook(
-    world: World, outside: Outside, hooked: Caller
+    world: World, outside: Outside, webhook_agent: Caller
 ) -> None:
-    decided(world.service("acme", "boss", ALL_TENANT), registered(hooked), "approve")
-    sender = create_sender(world, recipients=[hooked.id])
+    decided(world.service("acme", "boss", ALL_TENANT), registered(webhook_agent), "approve")
+    sender = create_sender(world, recipients=[webhook_agent.id])
     sender.deliver(UNUSUAL)
     outside.receiver.answering = lambda _: http(b"")
     assert run_relay_once(outside) == 1
