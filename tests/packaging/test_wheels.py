@@ -33,14 +33,13 @@ from restante.auth.credentials import add_key
 from restante.auth.oauth import assertions
 from restante.auth.oauth.device_approval import approve
 from restante.permissions.roles import Role
-from restante.storage.ids import new_id
 from restante_server.config import Settings
 from testkit import unavailable
 from testkit.ports import free_port
 from testkit.processes import Process
 from testkit.waiting import wait_until
 from tests.architecture.sources import ROOT
-from tests.blueprints.oauth.login_helpers import Operator
+from tests.blueprints.oauth.login_helpers import make_approver
 from tests.packaging.environments import build, install_from_index
 from tests.support.databases import TestDatabase
 
@@ -237,7 +236,7 @@ def exercise(folder: Path, cwd: Path) -> None:
         tokens.append(post("token", grant_type="client_credentials", **assertion))
 
         device = post("device_authorization", client_id=client_id)
-        operator = Operator(new_id(), tenant.id, Role.TENANT_ADMIN)
+        operator = make_approver(tenant.id)
         database.run(lambda s: approve(s, operator, user_code=device["user_code"]))
         database.engine.dispose()
         code = {"grant_type": DEVICE_CODE_GRANT_TYPE, "device_code": device["device_code"]}
