@@ -184,10 +184,10 @@ def fails(scenario: Scenario, sqlite: Any) -> bool:
 def fixtures(
     scenario: Scenario, database: TestDatabase, patch: pytest.MonkeyPatch
 ) -> Iterator[tuple[str, Any]]:
-    """Yield the fixtures that a test needs, mirroring tests/restante/conftest.py."""
+    """Yield the fixtures that a test needs, mirroring tests/conftest.py."""
     tenant = make_tenant(database)
     inbox = tenant.agent()
-    given = {"database": database, "tenant": tenant, "mail": inbox, "monkeypatch": patch}
+    given = {"database": database, "tenant": tenant, "inbox": inbox, "monkeypatch": patch}
     bound = scenario.keywords if isinstance(scenario, partial) else {}
     for name in inspect.signature(scenario).parameters:
         if name in bound:
