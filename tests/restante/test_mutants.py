@@ -63,6 +63,8 @@ def scenarios_of(*modules: Any) -> list[Scenario]:
 def expand_parameters(test: Scenario) -> list[Scenario]:
     found = [test]
     for mark in getattr(test, "pytestmark", []):
+        if mark.name != "parametrize":
+            continue
         names = (
             [n.strip() for n in mark.args[0].split(",")]
             if isinstance(mark.args[0], str)
