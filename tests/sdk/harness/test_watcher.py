@@ -52,7 +52,7 @@ class Inbox:
 
 
 @pytest.fixture
-async def mail(real_server: Server, tmp_path: Path, clock: ManualClock) -> AsyncIterator[Inbox]:
+async def inbox(real_server: Server, tmp_path: Path, clock: ManualClock) -> AsyncIterator[Inbox]:
     account = real_server.agent()
     with account.client() as client:
         async with account.async_client() as async_client:
