@@ -44,7 +44,7 @@ class Session(ABC):
 
     def scalar(self, statement: TypedReturnsRows[T], parameters: Parameters = None) -> T | None:
         """Run a query of one column and return its first value, or None if it has no rows."""
-        return self.connection().scalar(statement, parameters)
+        return self.execute(statement, parameters).scalar()
 
     def scalars(
         self, statement: TypedReturnsRows[T], parameters: Parameters = None
