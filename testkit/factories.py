@@ -263,7 +263,7 @@ class AgentInbox:
         return self.run(lambda session: cancel.cancel(session, actor, event_id, reason))
 
     def redrive(self, event_id: bytes, **fields: Any) -> None:
-        defaults = {"actor": "opr_x", "reason": "mended"} | fields
+        defaults = {"actor": "opr_x", "reason": "fixed"} | fields
         self.run(lambda s: redrive.redrive(s, self.tenant.id, event_id, **defaults))
 
     def discard(self, event_id: bytes, reason: str = "useless") -> None:

@@ -104,7 +104,7 @@ class Group:
             timeout_seconds=300,
         )
 
-    def wait_until_whole(self, *, mending: Server) -> None:
+    def wait_until_whole(self, *, rejoining: Server) -> None:
         """Wait until every member sees all others. Expelled members are rejoined."""
         try:
             wait_until(
@@ -114,8 +114,8 @@ class Group:
             )
         except WaitTimeout:
             with suppress(pymysql.MySQLError):
-                mending.execute("STOP GROUP_REPLICATION")
-            self.bring_back(mending)
+                rejoining.execute("STOP GROUP_REPLICATION")
+            self.bring_back(rejoining)
             wait_until(
                 self._is_whole,
                 "all cluster members to be online",

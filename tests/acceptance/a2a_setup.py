@@ -8,34 +8,36 @@ from pathlib import Path
 from testkit.processes import Process
 from testkit.unavailable import had
 from testkit.waiting import wait_until
-from tests.acceptance.stage import Stage, call
+from tests.acceptance.deployment import Deployment, call
 from tests.support.a2a_clients.clients import Json, OfficialClient
 from tests.support.a2a_clients.install import HERE
 
 
-def turn_on_a2a(stage: Stage) -> None:
-    """Make the stage's agent an A2A agent."""
-    url = f"{stage.served.url}/api/v1/admin/agents/{stage.agent['agent_id']}"
+def turn_on_a2a(deployment: Deployment) -> None:
+    """Make the deployment's agent an A2A agent."""
+    url = f"{deployment.served.url}/api/v1/admin/agents/{deployment.agent['agent_id']}"
     changes = {"a2a": True, "description": "Shouts.", "capabilities": ["shout"]}
-    status, agent = call(url, stage.token(stage.administrator()), changes, method="PATCH")
+    status, agent = call(url, deployment.token(deployment.administrator()), changes, method="PATCH")
     assert status == 200, agent
 
 
-def start_agent(stage: Stage, folder: Path, *, lease_seconds: int) -> Process:
+def start_agent(deployment: Deployment, folder: Path, *, lease_seconds: int) -> Process:
     """Start the agent's process, with its state and log in `folder`."""
     variables = {
-        "RESTANTE_URL": stage.served.url,
-        "RESTANTE_CLIENT_ID": stage.agent["client_id"],
-        "RESTANTE_CLIENT_SECRET": stage.agent["client_secret"],
+        "RESTANTE_URL": deployment.served.url,
+        "RESTANTE_CLIENT_ID": deployment.agent["client_id"],
+        "RESTANTE_CLIENT_SECRET": deployment.agent["client_secret"],
         "RESTANTE_STATE_DIR": str(folder / "state"),
     }
     command = [sys.executable, "-u", str(HERE / "agent.py"), str(lease_seconds)]
     return Process(command, log=folder / "agent.log", env=variables)
 
 
-def connect(kind: type[OfficialClient], stage: Stage, caller: Json, folder: Path) -> OfficialClient:
-    """Return a client that calls the stage's agent as `caller`."""
-    url = f"{stage.served.url}/a2a/{stage.agent['agent_id']}"
+def connect(
+    kind: type[OfficialClient], deployment: Deployment, caller: Json, folder: Path
+) -> OfficialClient:
+    """Return a client that calls the deployment's agent as `caller`."""
+    url = f"{deployment.served.url}/a2a/{deployment.agent['agent_id']}"
     return had(lambda: kind(url, caller["client_id"], caller["client_secret"], folder))
 
 

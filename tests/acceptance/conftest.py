@@ -12,10 +12,10 @@ from restante.storage.transaction import Database
 from restante_server import migrate
 from restante_server.app_root import MIGRATIONS
 from testkit.serving import Served
-from tests.acceptance.stage import Stage
+from tests.acceptance.deployment import Deployment
 
 Serve = Callable[..., Served]
-SetUp = Callable[..., Stage]
+SetUp = Callable[..., Deployment]
 
 
 def upgraded(url: str) -> Database:
@@ -25,21 +25,21 @@ def upgraded(url: str) -> Database:
 
 
 @pytest.fixture
-def stage(
+def deploy(
     migrated_database_url: str, backend: str, serve: Serve, tmp_path: Path
 ) -> Iterator[SetUp]:
     """Return a factory that serves an empty database with the given settings."""
     database = upgraded(migrated_database_url)
-    stages: list[Stage] = []
+    deployments: list[Deployment] = []
 
-    def set_up(workers: int = 1, **settings: str) -> Stage:
+    def set_up(workers: int = 1, **settings: str) -> Deployment:
         given = {"RESTANTE_INSTANCE": str(tmp_path / "instance"), **settings}
         workers = 1 if backend == "sqlite" else workers
         served = serve(migrated_database_url, workers=workers, settings=given)
-        stages.append(Stage(database, served))
-        return stages[-1]
+        deployments.append(Deployment(database, served))
+        return deployments[-1]
 
     yield set_up
-    for made in stages:
+    for made in deployments:
         made.close()
     database.engine.dispose()

@@ -13,10 +13,10 @@ from typing import Any
 from testkit.processes import Process
 from testkit.serving import ROOT, environment
 from testkit.waiting import wait_until
-from tests.acceptance.arena import Arena
 from tests.acceptance.fire_publisher import PROJECT
 from tests.acceptance.roster import Member, Roster, enrol
 from tests.acceptance.strikes import KillSchedule
+from tests.acceptance.system import SystemUnderTest
 
 LIMIT_SECONDS = 900.0
 
@@ -46,7 +46,7 @@ SHORT = Load(
 class Fire:
     """The processes of one run. What they did is in their logs, one JSON line a step."""
 
-    arena: Arena
+    system: SystemUnderTest
     load: Load
     seed: int
     roster: Roster = field(init=False)
@@ -56,11 +56,11 @@ class Fire:
 
     @property
     def folder(self) -> Path:
-        return self.arena.folder
+        return self.system.folder
 
     def begin(self) -> None:
         """Create the clients and start their processes."""
-        self.roster = enrol(self.arena, PROJECT, self.load.agents)
+        self.roster = enrol(self.system, PROJECT, self.load.agents)
         names = [agent.client_id for agent in self.roster.agents]
         for number, share in enumerate(self._shares()):
             words = [f"p{number}", f"{self.seed}-{number}", str(share), *names]
@@ -71,7 +71,7 @@ class Fire:
 
     def kill_consumer(self) -> str:
         """SIGKILL to one, and another in its place; the leases of the dead one end by themselves."""
-        slot = self.arena.randomly.randrange(self.load.consumers)
+        slot = self.system.randomly.randrange(self.load.consumers)
         pid = self.consumers[slot].pid
         self.consumers[slot].kill()
         self.consumers[slot] = self._consumer(slot)
@@ -79,7 +79,7 @@ class Fire:
 
     def is_done(self, strikes: KillSchedule) -> bool:
         """Perform any kill that is due, and return whether all events are settled."""
-        completed = self.arena.number("SELECT COUNT(*) FROM restante_agent_inbox WHERE state = 6")
+        completed = self.system.number("SELECT COUNT(*) FROM restante_agent_inbox WHERE state = 6")
         strikes.due(completed / self.load.events)
         for process in (*self.publishers, *self.consumers):
             if not process.is_running() and process.popen.returncode:
@@ -132,7 +132,7 @@ class Fire:
 
     def _start(self, module: str, name: str, words: list[str], who: Member) -> Process:
         settings = {
-            "RESTANTE_URL": self.arena.served.url,
+            "RESTANTE_URL": self.system.served.url,
             "RESTANTE_CLIENT_ID": who.client_id,
             "RESTANTE_CLIENT_SECRET": who.client_secret,
         }
@@ -150,13 +150,13 @@ class Fire:
         )
 
 
-def burn(arena: Arena, load: Load, *, seed: int, say: Callable[[str], None]) -> Fire:
+def burn(system: SystemUnderTest, load: Load, *, seed: int, say: Callable[[str], None]) -> Fire:
     """Run the scenario to completion. fire_ledger.py checks the result."""
-    fire = Fire(arena, load, seed)
+    fire = Fire(system, load, seed)
     carry_out = {
         "consumer": fire.kill_consumer,
-        "web worker": arena.kill_web_worker,
-        "database": arena.kill_database,
+        "web worker": system.kill_web_worker,
+        "database": system.kill_database,
     }
     strikes = KillSchedule.draw(load.kills, carry_out, seed=seed, say=say)
     began = time.monotonic()

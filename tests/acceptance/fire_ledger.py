@@ -14,7 +14,7 @@ Line = dict[str, Any]
 
 def audit(fire: Fire) -> str:
     """Return a summary, or raise AssertionError naming the inconsistent events."""
-    rows = {f"evt_{row.event_id.hex()}": row for row in fire.arena.rows(_ROWS)}
+    rows = {f"evt_{row.event_id.hex()}": row for row in fire.system.rows(_ROWS)}
     published = fire.lines("p")
     steps: dict[str, list[Line]] = defaultdict(list)
     for line in fire.lines("c"):
@@ -46,7 +46,7 @@ def _nothing_lost_nothing_added(fire: Fire, rows: dict[str, Any], published: lis
         f"No publisher created these events: {sorted(rows.keys() - acknowledged)[:5]}"
     )
     for table in ("restante_scheduled_event", "restante_archived_event"):
-        assert fire.arena.number(f"SELECT COUNT(*) FROM {table}") == 0
+        assert fire.system.number(f"SELECT COUNT(*) FROM {table}") == 0
     open_ones = [event for event, row in rows.items() if row.state != COMPLETED]
     assert not open_ones, f"These events were not completed: {open_ones[:5]}"
 
@@ -55,7 +55,7 @@ def _dense(fire: Fire, rows: dict[str, Any], published: list[Line]) -> None:
     inboxes: dict[bytes, list[int]] = defaultdict(list)
     for row in rows.values():
         inboxes[row.recipient_id].append(row.sequence_number)
-    heads = {row.recipient_id: row.head for row in fire.arena.rows(_HEADS)}
+    heads = {row.recipient_id: row.head for row in fire.system.rows(_HEADS)}
     for recipient, numbers in inboxes.items():
         assert sorted(numbers) == list(range(1, len(numbers) + 1)), (
             f"Inbox {recipient.hex()} has gaps in its sequence numbers."

@@ -22,23 +22,23 @@ from tests.acceptance import (
     webhook_fire,
     webhook_ledger,
 )
-from tests.acceptance.arena import arena
 from tests.acceptance.fire import FULL, burn
 from tests.acceptance.github_bodies import BodiesUnavailable, bodies
 from tests.acceptance.real_input import deliver
 from tests.acceptance.seeds import new_seed, say
+from tests.acceptance.system import system
 
 
 def crash(backend: str, *, seed: int, folder: Path) -> None:
     """Run 10,000 events through 8 publishers and 8 consumers while killing processes."""
-    with arena(backend, folder, seed=seed) as one:
+    with system(backend, folder, seed=seed) as one:
         say(fire_ledger.audit(burn(one, FULL, seed=seed, say=say)))
 
 
 def demo(backend: str, *, seed: int, folder: Path) -> None:
     """Post all of GitHub's example webhooks to a source whose agents are offline."""
     texts = bodies()
-    with arena(backend, folder, seed=seed) as one:
+    with system(backend, folder, seed=seed) as one:
         say(real_input_ledger.audit(deliver(one, texts, seed=seed, say=say)))
 
 
@@ -67,7 +67,7 @@ def outbox(backend: str, *, seed: int, folder: Path) -> None:
     """Relay 10,000 transactions from `backend`. For PostgreSQL, Restante itself uses MariaDB."""
     with ExitStack() as stack:
         is_postgres = backend == "postgresql"
-        one = stack.enter_context(arena("mariadb" if is_postgres else backend, folder, seed=seed))
+        one = stack.enter_context(system("mariadb" if is_postgres else backend, folder, seed=seed))
         server = stack.enter_context(postgres.running(settings=())) if is_postgres else one.server
         assert server is not None
         url = server.create_database("application")

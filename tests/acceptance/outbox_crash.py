@@ -20,7 +20,6 @@ from restante_agent.outbox import enqueue
 from testkit.processes import Process
 from testkit.serving import environment
 from testkit.waiting import wait_until
-from tests.acceptance.arena import Arena
 from tests.acceptance.outbox_ledger import audit
 from tests.acceptance.outbox_writers import (
     CUSTOMERS,
@@ -33,6 +32,7 @@ from tests.acceptance.outbox_writers import (
 )
 from tests.acceptance.roster import enrol
 from tests.acceptance.strikes import KillSchedule
+from tests.acceptance.system import SystemUnderTest
 
 RESTANTE_AGENT = Path(sys.executable).with_name("restante-agent")
 LIMIT_SECONDS = 300.0
@@ -69,14 +69,14 @@ SHORT = Load(
 class OutboxCrash:
     """One run: concurrent writers in this process, and two relay processes."""
 
-    def __init__(self, arena: Arena, database_url: str, stack: ExitStack) -> None:
-        self.arena, self.database_url = arena, database_url
-        self.roster = enrol(arena, PROJECT, agents=1)
+    def __init__(self, system: SystemUnderTest, database_url: str, stack: ExitStack) -> None:
+        self.system, self.database_url = system, database_url
+        self.roster = enrol(system, PROJECT, agents=1)
         self.recipient = self.roster.agents[0].client_id
         self.environment = environment(
             "",
             {
-                "RESTANTE_URL": arena.served.url,
+                "RESTANTE_URL": system.served.url,
                 "RESTANTE_CLIENT_ID": self.roster.producer.client_id,
                 "RESTANTE_CLIENT_SECRET": self.roster.producer.client_secret,
             },
@@ -120,7 +120,7 @@ class OutboxCrash:
         return rolled_back
 
     def kill_relay(self) -> str:
-        return f"a relay (pid {self._replace_relay(self.arena.randomly.randrange(2))})"
+        return f"a relay (pid {self._replace_relay(self.system.randomly.randrange(2))})"
 
     def kill_both_relays(self) -> str:
         """Kill the relays between a publish and its mark, unless they run out of rows first."""
@@ -136,21 +136,21 @@ class OutboxCrash:
         return f"both relays (pids {pids}), with {unmarked} rows published but not marked"
 
     def kill_server(self) -> str:
-        pid = self.arena.served.process.pid
-        self.arena.served.restart()
+        pid = self.system.served.process.pid
+        self.system.served.restart()
         return f"the server (pid {pid})"
 
     def replay_poison_row(self) -> None:
         """Create the poison row's recipient, replay the row, and check the key of its event."""
         assert POISON_KEY in self.run_command("failed")
-        agent = self.arena.served.command.create_agent(
+        agent = self.system.served.command.create_agent(
             "acceptance", "late-agent", grants=(f"agent:{PROJECT}:read", f"agent:{PROJECT}:claim")
         )
         before = self._count_events()
         self.run_command("replay", "--key", POISON_KEY)
         self._wait_for_events(before + 1)
         producer = self.roster.producer
-        with Client(self.arena.served.url, producer.client_id, producer.client_secret) as client:
+        with Client(self.system.served.url, producer.client_id, producer.client_secret) as client:
             client.publish(replace(POISON, idempotency_key=POISON_KEY))
         events = self.read_inbox(agent["client_id"], agent["client_secret"])
         assert events == [Purchase(-1, 0, 0)], f"The replay did not keep the key: {events}"
@@ -159,7 +159,7 @@ class OutboxCrash:
     def read_inbox(self, client_id: str, secret: str) -> list[Purchase]:
         """Return the payloads of an agent's events, by sequence number."""
         events: list[Purchase] = []
-        with Client(self.arena.served.url, client_id, secret) as client:
+        with Client(self.system.served.url, client_id, secret) as client:
             page = client.read(0, limit=100)
             while page.events:
                 events += [Purchase(**event.payload) for event in page.events]
@@ -190,7 +190,7 @@ class OutboxCrash:
         return [str(RESTANTE_AGENT), "outbox", *words, "--database-url", self.database_url]
 
     def _start_relay(self, slot: int) -> Process:
-        log = self.arena.folder / f"relay-{slot}.log"
+        log = self.system.folder / f"relay-{slot}.log"
         return Process(self._command("relay"), log=log, env=self.environment)
 
     def _replace_relay(self, slot: int) -> int:
@@ -228,7 +228,7 @@ class OutboxCrash:
         wait_until(is_met, what, timeout_seconds=LIMIT_SECONDS)
 
     def _count_events(self) -> int:
-        return self.arena.number("SELECT SUM(head) FROM restante_inbox")
+        return self.system.number("SELECT SUM(head) FROM restante_inbox")
 
     def _count_unmarked(self) -> int:
         return self._count_events() - self._count_rows("sent_at IS NOT NULL")
@@ -240,12 +240,12 @@ class OutboxCrash:
 
 
 def run_outbox_crash(
-    arena: Arena, database_url: str, load: Load, *, seed: int, say: Callable[[str], None]
+    system: SystemUnderTest, database_url: str, load: Load, *, seed: int, say: Callable[[str], None]
 ) -> str:
     """Run the scenario on an empty application database, check it, and return a summary."""
     start = time.monotonic()
     with ExitStack() as stack:
-        run = OutboxCrash(arena, database_url, stack)
+        run = OutboxCrash(system, database_url, stack)
         carry_out = {
             "relay": run.kill_relay,
             "both relays": run.kill_both_relays,

@@ -13,12 +13,12 @@ from restante_agent.errors import RestanteError, StaleClaim
 from restante_agent.messages import Request
 from restante_agent.protocol.calls.base import Call
 from testkit.waiting import wait_until
-from tests.acceptance.arena import Arena
 from tests.acceptance.away import OfflineAgent
 from tests.acceptance.github_bodies import Body
 from tests.acceptance.github_sender import GitHubSender
 from tests.acceptance.roster import enrol
 from tests.acceptance.strikes import KillSchedule
+from tests.acceptance.system import SystemUnderTest
 
 LIMIT_SECONDS = 600.0
 PROJECT = "github"
@@ -32,7 +32,7 @@ KILLS = {"agent": 8, "web worker": 4, "database": 1}
 class RealInput:
     """One run. `sent`: what was published, by event id."""
 
-    arena: Arena
+    system: SystemUnderTest
     bodies: Sequence[Body]
     say: Callable[[str], None]
     agents: list[OfflineAgent] = field(default_factory=list)
@@ -43,9 +43,9 @@ class RealInput:
 
     def set_up(self) -> GitHubSender:
         """Create the offline agents and a source for them, which orders events by repository."""
-        served = self.arena.served
-        for number, member in enumerate(enrol(self.arena, PROJECT, AGENTS).agents):
-            folder = self.arena.folder / f"agent-{number}"
+        served = self.system.served
+        for number, member in enumerate(enrol(self.system, PROJECT, AGENTS).agents):
+            folder = self.system.folder / f"agent-{number}"
             self.agents.append(OfflineAgent(member, served.url, folder))
         source = served.command.json(
             *("source", "create", "--tenant", "acceptance", "--name", "github"),
@@ -92,7 +92,7 @@ class RealInput:
 
     def is_done(self, strikes: KillSchedule) -> bool:
         """Perform due kills and stale acks, and return whether all events are completed."""
-        completed = self.arena.number("SELECT COUNT(*) FROM restante_agent_inbox WHERE state = 6")
+        completed = self.system.number("SELECT COUNT(*) FROM restante_agent_inbox WHERE state = 6")
         strikes.due(completed / len(self.sent))
         self.haunt()
         for agent in self.agents:
@@ -104,7 +104,7 @@ class RealInput:
 
     def haunt(self) -> None:
         """Ack with the outdated generations of killed agents. Each ack must be rejected."""
-        rows = self.arena.rows("SELECT event_id, claim_generation FROM restante_agent_inbox")
+        rows = self.system.rows("SELECT event_id, claim_generation FROM restante_agent_inbox")
         present = {f"evt_{row.event_id.hex()}": row.claim_generation for row in rows}
         for agent in self.agents:
             for run in agent.runs():
@@ -123,10 +123,10 @@ class RealInput:
                     )
 
     def kill_agent(self) -> str:
-        return self.arena.randomly.choice(self.agents).kill()
+        return self.system.randomly.choice(self.agents).kill()
 
     def kill_database(self) -> str:
-        struck = self.arena.kill_database()
+        struck = self.system.kill_database()
         self.outages.append(time.monotonic_ns())
         return struck
 
@@ -162,7 +162,7 @@ class RealInput:
 
 
 def deliver(
-    arena: Arena,
+    system: SystemUnderTest,
     bodies: Sequence[Body],
     *,
     seed: int,
@@ -171,10 +171,10 @@ def deliver(
     kills: dict[str, int] | None = None,
 ) -> RealInput:
     """Run the scenario to completion. real_input_ledger.py checks the result."""
-    run = RealInput(arena, bodies, say)
+    run = RealInput(system, bodies, say)
     carry_out = {
         "agent": run.kill_agent,
-        "web worker": arena.kill_web_worker,
+        "web worker": system.kill_web_worker,
         "database": run.kill_database,
     }
     strikes = KillSchedule.draw(kills or KILLS, carry_out, seed=seed, say=say)

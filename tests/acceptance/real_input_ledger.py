@@ -14,7 +14,7 @@ from tests.acceptance.real_input import RealInput
 
 def audit(run: RealInput) -> str:
     """Every body arrived whole, its effect is there once, each repository in order."""
-    rows = run.arena.rows(_ROWS)
+    rows = run.system.rows(_ROWS)
     assert {f"evt_{row.event_id.hex()}" for row in rows} == run.sent.keys()
     assert all(row.state == 6 for row in rows)
     repeated = 0

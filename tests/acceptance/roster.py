@@ -15,7 +15,7 @@ from restante.session import Session
 from restante.storage.engine import make_engine
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Database
-from tests.acceptance.arena import Arena
+from tests.acceptance.system import SystemUnderTest
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,9 +32,9 @@ class Roster:
     producer: Member
 
 
-def enrol(arena: Arena, project: str, agents: int) -> Roster:
-    """Create the clients in an arena's database."""
-    engine = make_engine(arena.url)
+def enrol(system: SystemUnderTest, project: str, agents: int) -> Roster:
+    """Create the clients in the system's database."""
+    engine = make_engine(system.url)
     try:
         return enrol_in(Database(engine), project, agents)
     finally:

@@ -19,7 +19,7 @@ from tests.acceptance.a2a_setup import (
     wait_for_output,
 )
 from tests.acceptance.conftest import upgraded
-from tests.acceptance.stage import Stage
+from tests.acceptance.deployment import Deployment
 from tests.blueprints.support.a2a import build_message, get_state
 from tests.support.a2a_clients.clients import (
     CallFailed,
@@ -33,23 +33,23 @@ INVALID_PARAMS = {PythonClient: "InvalidParamsError", JavaScriptClient: "Request
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]:
     folder = tmp_path_factory.mktemp("a2a-server")
     url = f"sqlite:///{folder}/restante.db"
     database = upgraded(url)
     served = Served(url, log=folder / "serve.log")
     try:
         served.wait_until_ready()
-        stage = Stage(database, served)
-        turn_on_a2a(stage)
-        yield stage
+        deployment = Deployment(database, served)
+        turn_on_a2a(deployment)
+        yield deployment
     finally:
         served.kill()
         database.engine.dispose()
 
 
 @pytest.fixture(scope="module", autouse=True)
-def agent(server: Stage, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+def agent(server: Deployment, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     # The agent learns of a cancellation when it renews the lease.
     process = start_agent(server, tmp_path_factory.mktemp("a2a-agent"), lease_seconds=15)
     yield process
@@ -57,12 +57,12 @@ def agent(server: Stage, tmp_path_factory: pytest.TempPathFactory) -> Iterator[P
 
 
 @pytest.fixture(params=[PythonClient, JavaScriptClient], ids=["python", "javascript"])
-def client(request: pytest.FixtureRequest, server: Stage, tmp_path: Path) -> OfficialClient:
+def client(request: pytest.FixtureRequest, server: Deployment, tmp_path: Path) -> OfficialClient:
     """A client for a new caller, which has no tasks yet."""
     return connect(request.param, server, add_caller(server, "agent:p:publish"), tmp_path)
 
 
-def add_caller(server: Stage, grant: str) -> Json:
+def add_caller(server: Deployment, grant: str) -> Json:
     return server.enrol(f"caller-{uuid.uuid4().hex}", grants=[grant])
 
 
@@ -196,7 +196,7 @@ def test_errors_become_the_clients_exception_types(client: OfficialClient) -> No
 
 
 def test_other_callers_cannot_see_or_send(
-    client: OfficialClient, server: Stage, tmp_path: Path
+    client: OfficialClient, server: Deployment, tmp_path: Path
 ) -> None:
     task = send(client, "private")
     other = connect(type(client), server, add_caller(server, "agent:p:publish"), tmp_path)
@@ -205,6 +205,6 @@ def test_other_callers_cannot_see_or_send(
     assert "403" in catch_error(reader, "SendMessage", message=build_message("hi")).message
 
 
-def test_agent_without_a2a_has_no_card(client: OfficialClient, server: Stage) -> None:
+def test_agent_without_a2a_has_no_card(client: OfficialClient, server: Deployment) -> None:
     url = client.url.replace(server.agent["agent_id"], client.client_id)
     assert "404" in catch_error(replace(client, url=url), "GetAgentCard").message

@@ -27,9 +27,9 @@ from tests.support.a2a_clients.clients import PythonClient
     ],
 )
 def test_task_survives_sigkill_of_the_server_and_the_agent(
-    stage: SetUp, tmp_path: Path, next_folder: str, lease_seconds: int
+    deploy: SetUp, tmp_path: Path, next_folder: str, lease_seconds: int
 ) -> None:
-    server = stage(workers=2)
+    server = deploy(workers=2)
     turn_on_a2a(server)
     client = connect(PythonClient, server, server.producer, tmp_path)
     file = tmp_path / "go"

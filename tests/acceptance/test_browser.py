@@ -15,7 +15,7 @@ import pytest
 from testkit.processes import Process
 from testkit.waiting import wait_until
 from tests.acceptance.conftest import SetUp
-from tests.acceptance.stage import Stage, call
+from tests.acceptance.deployment import Deployment, call
 from tests.support.browsing import Page, browse
 
 SCRIPT = """
@@ -62,30 +62,32 @@ def show(tmp_path: Path) -> Iterator[Callable[[Page], None]]:
         page.close()
 
 
-def make_page(here: Stage, ticket: str = "") -> Page:
+def make_page(deployment: Deployment, ticket: str = "") -> Page:
     return Page(
         SCRIPT
         % {
-            "address": json.dumps(here.address("subscribe").removesuffix("/subscribe")),
-            "token": json.dumps(here.token(here.agent)),
+            "address": json.dumps(deployment.address("subscribe").removesuffix("/subscribe")),
+            "token": json.dumps(deployment.token(deployment.agent)),
             "ticket": json.dumps(ticket),
         }
     )
 
 
-def create_ticket(here: Stage) -> str:
-    status, body = call(here.address("subscribe-tickets"), here.token(here.agent), {})
+def create_ticket(deployment: Deployment) -> str:
+    status, body = call(
+        deployment.address("subscribe-tickets"), deployment.token(deployment.agent), {}
+    )
     assert status == 201
     return str(body["ticket"])
 
 
 def test_allowed_origin_receives_stream_until_revoked(
-    stage: SetUp, show: Callable[[Page], None]
+    deploy: SetUp, show: Callable[[Page], None]
 ) -> None:
-    here = stage(workers=2, RESTANTE_HEARTBEAT_SECONDS="1")
-    page = make_page(here)
-    admin = here.token(here.administrator())
-    settings = f"{here.served.url}/api/v1/admin/tenant"
+    deployment = deploy(workers=2, RESTANTE_HEARTBEAT_SECONDS="1")
+    page = make_page(deployment)
+    admin = deployment.token(deployment.administrator())
+    settings = f"{deployment.served.url}/api/v1/admin/tenant"
     status, body = call(settings, admin, {"allowed_origins": [page.origin]}, method="PATCH")
     assert status == 200, body
     show(page)
@@ -96,19 +98,19 @@ def test_allowed_origin_receives_stream_until_revoked(
     assert page.wait_for("claim") == 200
     assert page.wait_for("ticket") == 201
     assert page.wait_for("ready")["claimable"] == 0
-    here.publish()
+    deployment.publish()
     assert page.wait_for("inbox_updated") == {"cursor_hint": 1}
-    disable = f"{here.served.url}/api/v1/admin/agents/{here.agent['agent_id']}/disable"
+    disable = f"{deployment.served.url}/api/v1/admin/agents/{deployment.agent['agent_id']}/disable"
     assert call(disable, admin, {}, method="POST")[0] == 200
     assert page.wait_for("revoked") == {}
     # EventSource reconnects automatically, with the used ticket.
     page.wait_for("closed")
-    assert "rstt_" not in here.served.log.read_text()
+    assert "rstt_" not in deployment.served.log.read_text()
 
 
-def test_unlisted_origin_cannot_read_responses(stage: SetUp, show: Callable[[Page], None]) -> None:
-    here = stage()
-    page = make_page(here, create_ticket(here))
+def test_unlisted_origin_cannot_read_responses(deploy: SetUp, show: Callable[[Page], None]) -> None:
+    deployment = deploy()
+    page = make_page(deployment, create_ticket(deployment))
     show(page)
     for name in ("stats", "over", "claim", "ticket"):
         assert page.wait_for(name) == "TypeError", name
@@ -116,13 +118,13 @@ def test_unlisted_origin_cannot_read_responses(stage: SetUp, show: Callable[[Pag
     assert not page.of("ready")
 
 
-def test_ticket_is_single_use_across_workers(stage: SetUp) -> None:
-    here = stage(workers=2)
+def test_ticket_is_single_use_across_workers(deploy: SetUp) -> None:
+    deployment = deploy(workers=2)
 
     def open_one(ticket: str) -> int:
         try:
             with urllib.request.urlopen(
-                f"{here.address('subscribe')}?ticket={ticket}", timeout=40
+                f"{deployment.address('subscribe')}?ticket={ticket}", timeout=40
             ) as response:
                 return int(response.status)
         except urllib.error.HTTPError as error:
@@ -130,26 +132,30 @@ def test_ticket_is_single_use_across_workers(stage: SetUp) -> None:
 
     with ThreadPoolExecutor(6) as pool:
         for _ in range(4):
-            statuses = sorted(pool.map(open_one, [create_ticket(here)] * 6))
+            statuses = sorted(pool.map(open_one, [create_ticket(deployment)] * 6))
             assert statuses == [200, 401, 401, 401, 401, 401]
 
     def streams() -> int:
-        body: int = call(here.address("inbox/stats"), here.token(here.agent))[1]["streams"]
+        body: int = call(deployment.address("inbox/stats"), deployment.token(deployment.agent))[1][
+            "streams"
+        ]
         return body
 
     wait_until(lambda: streams() == 0, "the streams to be missed")
-    assert "rstt_" not in here.served.log.read_text()
+    assert "rstt_" not in deployment.served.log.read_text()
 
 
-def test_gunicorn_error_log_omits_tickets(stage: SetUp) -> None:
-    here = stage()
-    ticket = create_ticket(here)
-    target = f"{here.address('subscribe').removeprefix(here.served.url)}?ticket={ticket}"
+def test_gunicorn_error_log_omits_tickets(deploy: SetUp) -> None:
+    deployment = deploy()
+    ticket = create_ticket(deployment)
+    target = (
+        f"{deployment.address('subscribe').removeprefix(deployment.served.url)}?ticket={ticket}"
+    )
     for line in (f"GET {target}", f"GET\t{target} HTTP/1.1", f"G?T{target} {target} HTTP/1.1"):
-        with socket.create_connection(("127.0.0.1", here.served.port), 20) as connection:
+        with socket.create_connection(("127.0.0.1", deployment.served.port), 20) as connection:
             connection.sendall(f"{line}\r\nHost: x\r\n\r\n".encode())
             assert b" 400 " in connection.recv(4096)
     message = "Invalid request from ip=127.0.0.1: Invalid HTTP "
-    wait_until(lambda: here.served.log.read_text().count(message) == 3, "gunicorn to say so")
-    assert "rstt_" not in here.served.log.read_text()
-    assert "subscribe" not in here.served.log.read_text()
+    wait_until(lambda: deployment.served.log.read_text().count(message) == 3, "gunicorn to say so")
+    assert "rstt_" not in deployment.served.log.read_text()
+    assert "subscribe" not in deployment.served.log.read_text()

@@ -16,7 +16,7 @@ from restante.storage.ids import new_id
 from restante.storage.tables.notifications import node
 from restante.storage.transaction import Database
 from testkit.serving import RestanteCommand, Served
-from tests.acceptance.stage import Stage, call, fetch_token
+from tests.acceptance.deployment import Deployment, call, fetch_token
 
 
 @pytest.mark.timeout(300)
@@ -29,13 +29,15 @@ def test_cursors_and_leases_survive_copy(
     old, new = (RestanteCommand(url, settings=settings) for url in (old_url, empty_database_url))
     old.upgrade()
     engine = make_engine(old_url, busy_seconds=5)
-    stage = Stage(Database(engine), None)  # type: ignore[arg-type]  # set next: SQLite has one writer
+    deployment = Deployment(Database(engine), None)  # type: ignore[arg-type]  # set next: SQLite has one writer
     engine.dispose()
-    stage.served = served = serve(old_url, settings=settings)
+    deployment.served = served = serve(old_url, settings=settings)
     for number in range(4):
-        stage.publish(payload={"n": number}, ordering_key=None if number else "k")
-    page = call(stage.address("inbox?after_cursor=0&limit=2"), stage.token(stage.agent))[1]
-    (held,) = stage.claim(limit=1, lease_seconds=3_000)
+        deployment.publish(payload={"n": number}, ordering_key=None if number else "k")
+    page = call(
+        deployment.address("inbox?after_cursor=0&limit=2"), deployment.token(deployment.agent)
+    )[1]
+    (held,) = deployment.claim(limit=1, lease_seconds=3_000)
 
     new.upgrade()
     beside = old.run("db", "copy", "--to", empty_database_url, "--json")
@@ -56,17 +58,17 @@ def test_cursors_and_leases_survive_copy(
     assert (again.returncode, again.stdout) == (1, "")
     assert "is not empty" in again.stderr
 
-    stage.served = serve(empty_database_url, settings=settings)
-    token = fetch_token(stage.served.url, stage.agent)
+    deployment.served = serve(empty_database_url, settings=settings)
+    token = fetch_token(deployment.served.url, deployment.agent)
     cursor = f"after_cursor={page['next_cursor']}&epoch={page['epoch']}"
-    status, rest = call(stage.address(f"inbox?{cursor}"), token)
+    status, rest = call(deployment.address(f"inbox?{cursor}"), token)
     assert status == 200
     assert [e["sequence_number"] for e in rest["events"]] == [3, 4]
     order = {"claim_generation": held["claim_generation"], "result": {"ok": True}}
-    status, result = call(stage.address(f"inbox/{held['event_id']}/ack"), token, order)
+    status, result = call(deployment.address(f"inbox/{held['event_id']}/ack"), token, order)
     assert (status, result["status"]) == (200, "completed")
-    stage.tokens.clear()
-    assert stage.publish()["sequence_number"] == 5
+    deployment.tokens.clear()
+    assert deployment.publish()["sequence_number"] == 5
 
 
 def test_copy_rejects_served_identical_or_unusable_database(tmp_path: Path) -> None:

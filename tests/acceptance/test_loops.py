@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.acceptance.conftest import SetUp
-from tests.acceptance.stage import Stage, fetch_token
+from tests.acceptance.deployment import Deployment, fetch_token
 from tests.support.workers import Connection, connect_to_each
 
 pytestmark = pytest.mark.servers_only
@@ -31,7 +31,7 @@ class Ring:
         handled: The agent's name and the event, for each claimed event.
     """
 
-    stage: Stage
+    deployment: Deployment
     workers: list[Connection]
     agents: dict[str, dict[str, Any]]
     admin: dict[str, Any]
@@ -42,7 +42,7 @@ class Ring:
         self, worker: Connection, client: dict[str, Any], method: str, path: str, body: Any = None
     ) -> None:
         headers = {
-            "Authorization": f"Bearer {self.stage.token(client)}",
+            "Authorization": f"Bearer {self.deployment.token(client)}",
             "Content-Type": "application/json",
         }
         if path.endswith("/turn"):
@@ -116,26 +116,26 @@ def read_response(worker: Connection) -> dict[str, Any]:
     return body
 
 
-def start_ring(first: Stage, workers: list[Connection]) -> Ring:
+def start_ring(first: Deployment, workers: list[Connection]) -> Ring:
     """Create a ring in a new tenant of the server, and give its first agent the initial events."""
-    here = Stage(first.database, first.served, listeners=first.listeners)
+    deployment = Deployment(first.database, first.served, listeners=first.listeners)
     grants = [f"agent:p:{action}" for action in ("read", "claim", "publish")]
-    agents = {name: here.enrol(name, grants=grants) for name in NAMES}
+    agents = {name: deployment.enrol(name, grants=grants) for name in NAMES}
     for agent in agents.values():
-        here.tokens[agent["client_id"]] = fetch_token(
-            here.served.url, agent, scope=" ".join(grants)
+        deployment.tokens[agent["client_id"]] = fetch_token(
+            deployment.served.url, agent, scope=" ".join(grants)
         )
-    ring = Ring(here, workers, agents, here.administrator())
+    ring = Ring(deployment, workers, agents, deployment.administrator())
     ring.configure("projects/p", max_hops=MAX_HOPS)
     for _ in range(CHAINS):
-        event = here.publish(recipients=[NAMES[0]])
+        event = deployment.publish(recipients=[NAMES[0]])
         ring.published[event["event_id"]] = event["status"]
     return ring
 
 
-def test_ring_of_agents_stops_at_the_limit_and_loses_nothing(stage: SetUp) -> None:
+def test_ring_of_agents_stops_at_the_limit_and_loses_nothing(deploy: SetUp) -> None:
     """The three cases share one server, because starting it takes longer than they do."""
-    first = stage(workers=2)
+    first = deploy(workers=2)
     workers = connect_to_each(first.served)
     try:
         check_loop_limit(start_ring(first, workers), "causation_id")
@@ -162,7 +162,7 @@ def check_throttle(ring: Ring) -> None:
     assert Counter(name for name, _ in ring.handled) == dict.fromkeys(NAMES, MAX_CLAIMS)
     assert ring.count_statuses() == {"completed": 3 * MAX_CLAIMS, "pending": CHAINS}
 
-    stream = ring.stage.listen(agent=ring.agents[NAMES[0]])
+    stream = ring.deployment.listen(agent=ring.agents[NAMES[0]])
     assert stream.wait_for("ready").data["claimable"] == 0
     for path in paths:
         ring.configure(path, max_claims_per_hour=MAX_CLAIMS + 1)

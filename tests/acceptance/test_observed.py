@@ -22,7 +22,7 @@ from sqlalchemy.engine import make_url
 from testkit.serving import SECRET_KEY
 from testkit.waiting import wait_until
 from tests.acceptance.conftest import Serve, upgraded
-from tests.acceptance.stage import Stage, call, fetch_token
+from tests.acceptance.deployment import Deployment, call, fetch_token
 
 TRACE, SPAN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 MARK = "pl4nted"
@@ -101,46 +101,46 @@ def send_malformed_request(port: int) -> None:
         assert line.recv(12) == b"HTTP/1.1 400"
 
 
-def send_marked_requests(stage: Stage) -> list[str]:
+def send_marked_requests(deployment: Deployment) -> list[str]:
     """Send valid and invalid requests with marked content, and return the secrets used."""
-    url = stage.served.url
-    token, asks = stage.token(stage.agent), f"{url}/api/v1/events"
+    url = deployment.served.url
+    token, asks = deployment.token(deployment.agent), f"{url}/api/v1/events"
     fields = {"payload": {"type": MARK, "text": MARK}, "correlation_id": MARK, "ordering_key": MARK}
     for _ in range(3):
-        stage.publish(**fields)
-    (event,) = stage.claim()
-    at = stage.address(f"inbox/{event['event_id']}")
+        deployment.publish(**fields)
+    (event,) = deployment.claim()
+    at = deployment.address(f"inbox/{event['event_id']}")
     failure = {"code": MARK, "message": MARK, "outcome": "failed"}
     generation = {"claim_generation": event["claim_generation"]}
     call(f"{at}/renew", token, {**generation, "progress": {"text": MARK}})
     call(f"{at}/release", token, {**generation, "error": failure, "delay_seconds": 0})
-    (event,) = stage.claim()
-    at = stage.address(f"inbox/{event['event_id']}")
+    (event,) = deployment.claim()
+    at = deployment.address(f"inbox/{event['event_id']}")
     call(f"{at}/reject", token, {"claim_generation": event["claim_generation"], "reason": MARK})
     call(f"{at}/ack", token, {"claim_generation": 99, "result": {"text": MARK}})
-    call(stage.address(f"memory/p/{MARK}"), token, {"value": MARK}, method="PUT")
+    call(deployment.address(f"memory/p/{MARK}"), token, {"value": MARK}, method="PUT")
     call(f"{asks}?{MARK}={MARK}", token)
-    call(asks, stage.token(stage.producer), {MARK: MARK})
+    call(asks, deployment.token(deployment.producer), {MARK: MARK})
     bearer = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
     post_raw(asks, f'{{"payload": {MARK}'.encode(), **bearer)
     post_raw(asks, b"{}", **{**bearer, "Authorization": f"Bearer {MARK}"})
     post_raw(
         asks, b"{}", **{**bearer, "Idempotency-Key": f"{MARK} \u00e4".encode().decode("latin-1")}
     )
-    wrong = {**stage.agent, "client_secret": f"{MARK}-secret"}
+    wrong = {**deployment.agent, "client_secret": f"{MARK}-secret"}
     with pytest.raises(urllib.error.HTTPError):
         fetch_token(url, wrong)
     secret = f"whsec_{MARK}{'x' * 32}"
     hook = {"url": f"https://{MARK}.example.com/?k={MARK}", "secret": secret, "mode": "notify"}
-    call(stage.address("callbacks"), token, hook)
+    call(deployment.address("callbacks"), token, hook)
     post_raw(f"{url}/sign-in/{MARK}", b"csrf=")
     post_raw(f"{url}/{MARK}?ticket={MARK}", b"")
-    send_malformed_request(stage.served.port)
+    send_malformed_request(deployment.served.port)
     return [
         SECRET_KEY,
-        stage.agent["client_secret"],
-        stage.producer["client_secret"],
-        *stage.tokens.values(),
+        deployment.agent["client_secret"],
+        deployment.producer["client_secret"],
+        *deployment.tokens.values(),
     ]
 
 
@@ -155,7 +155,7 @@ def test_logs_and_spans_contain_ids_but_no_payloads_or_secrets(
         "OTEL_EXPORTER_OTLP_ENDPOINT": collector.url,
         "OTEL_BSP_SCHEDULE_DELAY": "100",
     }
-    one = Stage(upgraded(url), serve(url, settings=settings))
+    one = Deployment(upgraded(url), serve(url, settings=settings))
     scope = " ".join(
         f"agent:p:{verb}" for verb in ("read", "claim", "memory", "callback", "publish")
     )

@@ -25,7 +25,7 @@ from restante.inbox import message, producer_of, publish
 from restante_agent import Agent, Client
 from testkit.serving import Served
 from tests.acceptance.conftest import SetUp
-from tests.acceptance.stage import Stage
+from tests.acceptance.deployment import Deployment
 from tests.docs.pages import ROOT
 
 EXAMPLE = ROOT / "examples" / "orders"
@@ -45,10 +45,10 @@ shop, mailer = load("shop"), load("mailer")
 
 
 @dataclass
-class Scene:
+class OrdersExample:
     """The databases and clients of the example."""
 
-    stage: Stage
+    deployment: Deployment
     engine: Engine
     mails: Engine
     folder: Path
@@ -58,15 +58,15 @@ class Scene:
             "request": f"purchase-{number}",
             "customer": "Mina",
             "wanted": {"mug": 1, "tea": 2},
-            "service": self.stage.producer["client_id"],
-            "mailer": self.stage.agent["agent_id"],
+            "service": self.deployment.producer["client_id"],
+            "mailer": self.deployment.agent["agent_id"],
         }
         return shop.place_order(session, number, **(defaults | overrides))
 
     def work(self, handle: Any = None) -> None:
         """Run the agent until its inbox is empty."""
-        who = self.stage.agent
-        with Client(self.stage.served.url, who["client_id"], who["client_secret"]) as client:
+        who = self.deployment.agent
+        with Client(self.deployment.served.url, who["client_id"], who["client_secret"]) as client:
             handle = handle or mailer.make_handler(sessionmaker(self.mails))
             Agent(client, handle, state_dir=self.folder).run(until_empty=True)
 
@@ -80,8 +80,8 @@ class Scene:
 
 
 @pytest.fixture
-def scene(stage: SetUp, backend: str, tmp_path: Path) -> Iterator[Scene]:
-    made = stage()
+def example(deploy: SetUp, backend: str, tmp_path: Path) -> Iterator[OrdersExample]:
+    made = deploy()
     served: Served = made.served
     made.database.run(lambda s: create_project(s, made._tenant.id, "shop"))
     url = make_url(served.database_url)
@@ -93,75 +93,75 @@ def scene(stage: SetUp, backend: str, tmp_path: Path) -> Iterator[Scene]:
     with Session(engine) as session, session.begin():
         session.add(shop.Product(product_id="mug", price=Decimal("20.00"), stock=1))
         session.add(shop.Product(product_id="tea", price=Decimal("4.50"), stock=7))
-    yield Scene(made, engine, mails, tmp_path / "state")
+    yield OrdersExample(made, engine, mails, tmp_path / "state")
     shop.ShopBase.metadata.drop_all(engine)
     engine.dispose()
     mails.dispose()
 
 
 @pytest.mark.all_databases
-def test_order_and_event_commit_atomically(scene: Scene) -> None:
-    bell = scene.stage.listen()
+def test_order_and_event_commit_atomically(example: OrdersExample) -> None:
+    bell = example.deployment.listen()
     bell.wait_for("ready")
-    with Session(scene.engine) as session:
-        scene.order(session)
+    with Session(example.engine) as session:
+        example.order(session)
         session.rollback()
-    assert scene.count(shop.Order) == 0
-    with Session(scene.engine) as session, session.begin():
-        order = scene.order(session)
+    assert example.count(shop.Order) == 0
+    with Session(example.engine) as session, session.begin():
+        order = example.order(session)
         assert order.total == Decimal("29.00")
     # This process has no hub, so the server finds the commit by polling. The rollback left nothing.
     assert bell.wait_for("inbox_updated").data == {"cursor_hint": 1}
     # Retrying the purchase returns the same order and publishes no second event.
-    with Session(scene.engine) as session, session.begin():
-        assert scene.order(session).number == 103
+    with Session(example.engine) as session, session.begin():
+        assert example.order(session).number == 103
         for other in ({"wanted": {"tea": 1}}, {"customer": "Nina"}):
             with pytest.raises(shop.ConflictingOrder):
-                scene.order(session, **other)
-    scene.work()
-    assert (scene.sent(), scene.count(shop.Order), scene.count(shop.Line)) == (1, 1, 2)
-    with Session(scene.engine) as session, session.begin(), pytest.raises(shop.SoldOut):
-        scene.order(session, 104)
-    scene.work()
-    assert scene.sent() == 1
+                example.order(session, **other)
+    example.work()
+    assert (example.sent(), example.count(shop.Order), example.count(shop.Line)) == (1, 1, 2)
+    with Session(example.engine) as session, session.begin(), pytest.raises(shop.SoldOut):
+        example.order(session, 104)
+    example.work()
+    assert example.sent() == 1
 
 
-def test_redelivered_event_sends_only_one_email(scene: Scene) -> None:
+def test_redelivered_event_sends_only_one_email(example: OrdersExample) -> None:
     """The mailer stops after it accepts the email and before it acks the event."""
-    with Session(scene.engine) as session, session.begin():
-        scene.order(session)
-    (event,) = scene.stage.claim(lease_seconds=600)
-    with Session(scene.mails) as session:
+    with Session(example.engine) as session, session.begin():
+        example.order(session)
+    (event,) = example.deployment.claim(lease_seconds=600)
+    with Session(example.mails) as session:
         assert mailer.accept(session, event["payload"])
     results: list[dict[str, Any]] = []
-    handle = mailer.make_handler(sessionmaker(scene.mails))
+    handle = mailer.make_handler(sessionmaker(example.mails))
 
     def watched(delivery: Any) -> dict[str, Any]:
         results.append(handle(delivery))
         return results[-1]
 
-    who = scene.stage.agent
-    with Client(scene.stage.served.url, who["client_id"], who["client_secret"]) as client:
+    who = example.deployment.agent
+    with Client(example.deployment.served.url, who["client_id"], who["client_secret"]) as client:
         client.release(event["event_id"], event["claim_generation"])
-    scene.work(watched)
+    example.work(watched)
     assert results == [{"work_id": "order-103-ack", "duplicate": True}]
-    assert scene.sent() == 1
-    with Session(scene.mails) as session, pytest.raises(mailer.ConflictingEmail):
+    assert example.sent() == 1
+    with Session(example.mails) as session, pytest.raises(mailer.ConflictingEmail):
         mailer.accept(session, event["payload"] | {"total": "31.00"})
 
 
-def test_reused_idempotency_key_with_new_payload_is_rejected(scene: Scene) -> None:
-    with Session(scene.engine) as session, session.begin():
-        scene.order(session)
+def test_reused_idempotency_key_with_new_payload_is_rejected(example: OrdersExample) -> None:
+    with Session(example.engine) as session, session.begin():
+        example.order(session)
     changed = message(
-        [scene.stage.agent["agent_id"]],
+        [example.deployment.agent["agent_id"]],
         project="shop",
         type="order_received",
         correlation_id="order-103",
         idempotency_key="order-103-ack",
         payload={"work_id": "order-103-ack", "total": "31.00"},
     )
-    with Session(scene.engine) as session, pytest.raises(IdempotencyKeyReused):
-        publish(session, producer_of(session, scene.stage.producer["client_id"]), [changed])
-    scene.work()
-    assert scene.sent() == 1
+    with Session(example.engine) as session, pytest.raises(IdempotencyKeyReused):
+        publish(session, producer_of(session, example.deployment.producer["client_id"]), [changed])
+    example.work()
+    assert example.sent() == 1

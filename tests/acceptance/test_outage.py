@@ -12,7 +12,7 @@ from testkit.servers import Server
 from testkit.unavailable import Unavailable
 from testkit.waiting import wait_until
 from tests.acceptance.conftest import Serve, upgraded
-from tests.acceptance.stage import Stage, call
+from tests.acceptance.deployment import Deployment, call
 
 
 @pytest.fixture
@@ -34,25 +34,27 @@ def test_notifications_resume_after_database_outage(
         "RESTANTE_INSTANCE": str(tmp_path / "instance"),
         "RESTANTE_HEARTBEAT_SECONDS": "2",
     }
-    here = Stage(upgraded(url), serve(url, settings=settings))
-    stream = here.listen()
+    deployment = Deployment(upgraded(url), serve(url, settings=settings))
+    stream = deployment.listen()
     stream.wait_for("heartbeat")
-    token = here.token(here.agent)
+    token = deployment.token(deployment.agent)
     server.kill()
     # The stream keeps sending heartbeats for a while.
     beats = len(stream.of("heartbeat"))
     stream.wait_for("heartbeat", count=beats + 1)
-    status, problem = call(here.address("inbox/stats"), token)
+    status, problem = call(deployment.address("inbox/stats"), token)
     assert (status, problem["type"]) == (503, "/problems/overloaded")
-    assert call(f"{here.served.url}/health/ready")[0] == 503
+    assert call(f"{deployment.served.url}/health/ready")[0] == 503
     # It closes eventually, because revocation cannot be checked.
     assert stream.wait_for("reconnect", timeout_seconds=60).data["reason"] == "lifetime"
     server.restart()
     wait_until(
-        lambda: call(f"{here.served.url}/health/ready")[0] == 200, "ready again", timeout_seconds=30
+        lambda: call(f"{deployment.served.url}/health/ready")[0] == 200,
+        "ready again",
+        timeout_seconds=30,
     )
-    again = here.listen()
+    again = deployment.listen()
     again.wait_for("ready")
-    here.publish()
+    deployment.publish()
     again.wait_for("inbox_updated")
-    assert len(here.claim()) == 1
+    assert len(deployment.claim()) == 1

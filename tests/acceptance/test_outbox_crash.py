@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.arena import arena
 from tests.acceptance.outbox_crash import SHORT, run_outbox_crash
 from tests.acceptance.outbox_ledger import audit
 from tests.acceptance.outbox_writers import Purchase
 from tests.acceptance.seeds import new_seed, say
+from tests.acceptance.system import system
 
 FIRST, SECOND, OTHER = Purchase(1, 0, 1), Purchase(2, 0, 2), Purchase(3, 1, 1)
 ROLLED_BACK = Purchase(4, 1, 2)
@@ -23,7 +23,7 @@ def test_each_committed_row_is_one_event_despite_kills(
 ) -> None:
     """`make acceptance` runs the same with 10,000 transactions."""
     seed = new_seed()
-    with arena("sqlite", tmp_path, seed=seed) as one:
+    with system("sqlite", tmp_path, seed=seed) as one:
         say(run_outbox_crash(one, application_database_url, SHORT, seed=seed, say=say))
 
 

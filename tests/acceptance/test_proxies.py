@@ -20,8 +20,8 @@ from testkit.serving import RestanteCommand, Served
 from testkit.unavailable import had
 from testkit.waiting import wait_until
 from tests.acceptance.conftest import upgraded
+from tests.acceptance.deployment import Deployment
 from tests.acceptance.proxies import Caddy, HAProxy, Nginx, Proxy
-from tests.acceptance.stage import Stage
 from tests.acceptance.test_sources import SECRET, GitHub
 from tests.support.listening import Listener
 from tests.support.octokit import sign_with_octokit
@@ -49,7 +49,7 @@ def kind(request: pytest.FixtureRequest) -> type[Proxy]:
 
 
 @pytest.fixture
-def before(
+def start_proxy(
     kind: type[Proxy], authority: trustme.CA, tmp_path: Path
 ) -> Iterator[Callable[..., Proxy]]:
     """Return a factory that starts a proxy in front of an upstream address."""
@@ -106,9 +106,9 @@ def get(url: str, path: str, tls: ssl.SSLContext, **fields: str) -> tuple[int, b
 
 
 def test_proxy_preserves_path_and_overwrites_forwarded_headers(
-    before: Callable[..., Proxy], echo: str, tls: ssl.SSLContext
+    start_proxy: Callable[..., Proxy], echo: str, tls: ssl.SSLContext
 ) -> None:
-    proxy = before(echo)
+    proxy = start_proxy(echo)
     claimed = {"X-Forwarded-For": "192.0.2.1", "X-Forwarded-Proto": "http"}
 
     def seen() -> dict[str, Any] | None:
@@ -129,9 +129,9 @@ def test_proxy_preserves_path_and_overwrites_forwarded_headers(
 
 
 @pytest.fixture(scope="module")
-def stage(
+def server_and_port(
     migrated_on: Callable[[str], str], tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[tuple[Stage, int]]:
+) -> Iterator[tuple[Deployment, int]]:
     """Yield a server and the proxy port that its public URL names."""
     url, port, folder = migrated_on("sqlite"), free_port(), tmp_path_factory.mktemp("served")
     settings = {
@@ -142,7 +142,7 @@ def stage(
     served = Served(url, log=folder / "log", settings=settings)
     try:
         served.wait_until_ready()
-        one = Stage(upgraded(url), served)
+        one = Deployment(upgraded(url), served)
         yield one, port
         one.close()
         one.database.engine.dispose()
@@ -150,22 +150,22 @@ def stage(
         served.process.kill_group()
 
 
-def listen(stage: Stage, proxy: Proxy, tls: ssl.SSLContext) -> Listener:
-    address = stage.address("subscribe", url=proxy.url)
-    stage.listeners.append(Listener(address, stage.token(stage.agent), tls=tls))
-    return stage.listeners[-1]
+def listen(deployment: Deployment, proxy: Proxy, tls: ssl.SSLContext) -> Listener:
+    address = deployment.address("subscribe", url=proxy.url)
+    deployment.listeners.append(Listener(address, deployment.token(deployment.agent), tls=tls))
+    return deployment.listeners[-1]
 
 
 def test_stream_and_doctor_work_through_proxy(
-    before: Callable[..., Proxy],
-    stage: tuple[Stage, int],
+    start_proxy: Callable[..., Proxy],
+    server_and_port: tuple[Deployment, int],
     tls: ssl.SSLContext,
     authority: trustme.CA,
     tmp_path: Path,
 ) -> None:
     """A buffering proxy would hold back the first frames, which are far smaller than its buffer."""
-    one, port = stage
-    proxy = before(urlsplit(one.served.url).netloc, port)
+    one, port = server_and_port
+    proxy = start_proxy(urlsplit(one.served.url).netloc, port)
     wait_until(lambda: get(proxy.url, "/problems", tls)[0] == 200, "the proxy has found it")
     listener = listen(one, proxy, tls)
     listener.wait_for("ready")
@@ -184,15 +184,18 @@ def test_stream_and_doctor_work_through_proxy(
 
 
 @pytest.fixture(scope="module")
-def github(stage: tuple[Stage, int], tls: ssl.SSLContext) -> GitHub:
-    return GitHub(stage[0], tls)
+def github(server_and_port: tuple[Deployment, int], tls: ssl.SSLContext) -> GitHub:
+    return GitHub(server_and_port[0], tls)
 
 
 def test_inbound_webhook_works_through_proxy(
-    before: Callable[..., Proxy], stage: tuple[Stage, int], tls: ssl.SSLContext, github: GitHub
+    start_proxy: Callable[..., Proxy],
+    server_and_port: tuple[Deployment, int],
+    tls: ssl.SSLContext,
+    github: GitHub,
 ) -> None:
-    one, port = stage
-    proxy = before(urlsplit(one.served.url).netloc, port)
+    one, port = server_and_port
+    proxy = start_proxy(urlsplit(one.served.url).netloc, port)
     wait_until(lambda: get(proxy.url, "/problems", tls)[0] == 200, "the proxy has found it")
     body = f'{{ "zen": "\u00e4" ,\r\n"proxy": "{type(proxy).__name__}" }}\n'.encode()
     accepted = github.count("accepted")
@@ -202,10 +205,10 @@ def test_inbound_webhook_works_through_proxy(
 
 @pytest.mark.parametrize("kind", [Nginx, HAProxy], indirect=True)
 def test_proxy_reload_closes_streams_after_grace_period(
-    before: Callable[..., Proxy], stage: tuple[Stage, int], tls: ssl.SSLContext
+    start_proxy: Callable[..., Proxy], server_and_port: tuple[Deployment, int], tls: ssl.SSLContext
 ) -> None:
-    one, port = stage
-    proxy = before(urlsplit(one.served.url).netloc, port)
+    one, port = server_and_port
+    proxy = start_proxy(urlsplit(one.served.url).netloc, port)
     wait_until(lambda: get(proxy.url, "/problems", tls)[0] == 200, "the proxy has found it")
     listener = listen(one, proxy, tls)
     listener.wait_for("ready")
@@ -214,13 +217,13 @@ def test_proxy_reload_closes_streams_after_grace_period(
     assert not listener.ended.is_set()
     listener.wait_for_ring(one.publish()["sequence_number"])
 
-    def listens_anew() -> Listener | None:
+    def reconnect() -> Listener | None:
         """None: one of the old processes has taken it, which had not heard of the new settings yet."""
         again = listen(one, proxy, tls)
         again.wait_for("ready")
         return again if "x-generation" in again.head.lower() else None
 
-    again = wait_until(listens_anew, "a stream by the new settings")
+    again = wait_until(reconnect, "a stream by the new settings")
     wait_until(listener.ended.is_set, "the old stream's end")
     again.wait_for_ring(one.publish()["sequence_number"])
 

@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 
 from testkit.unavailable import Unavailable
-from tests.acceptance.arena import arena
 from tests.acceptance.github_bodies import Body, bodies
 from tests.acceptance.real_input import deliver
 from tests.acceptance.real_input_ledger import audit
 from tests.acceptance.seeds import new_seed, say
+from tests.acceptance.system import system
 
 KILLS = {"agent": 3, "web worker": 1, "database": 1}
 POSTING_KILLS = {"web worker": 1}
@@ -34,7 +34,7 @@ def test_github_webhooks_reach_offline_agents_despite_kills(
     backend: str, tmp_path: Path, real_bodies: list[Body]
 ) -> None:
     seed = new_seed()
-    with arena(backend, tmp_path, seed=seed) as one:
+    with system(backend, tmp_path, seed=seed) as one:
         run = deliver(
             one, real_bodies, seed=seed, say=say, posting_kills=POSTING_KILLS, kills=KILLS
         )

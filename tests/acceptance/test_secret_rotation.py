@@ -26,7 +26,7 @@ from restante.storage.transaction import Database
 from testkit.serving import SECRET_KEY, RestanteCommand, Served
 from testkit.signer import Signer
 from tests.acceptance.conftest import upgraded
-from tests.acceptance.stage import call, fetch_token
+from tests.acceptance.deployment import call, fetch_token
 from tests.blueprints.api.test_signed_served import Caller
 
 NEWER_KEY = "another-secret-key-for-tests-that-is-long"
@@ -61,7 +61,7 @@ class Browser:
 
 
 @dataclass
-class House:
+class SignedTenant:
     """A tenant that requires signatures, with credentials that depend on the secret key."""
 
     served: Served
@@ -125,59 +125,61 @@ class House:
 
 
 @pytest.fixture
-def house(serve: Callable[..., Served], migrated_database_url: str, backend: str) -> House:
+def signed_tenant(
+    serve: Callable[..., Served], migrated_database_url: str, backend: str
+) -> SignedTenant:
     database = upgraded(migrated_database_url)
     command = RestanteCommand(migrated_database_url)
     tenant = command.json("tenant", "create", "acme")["tenant_id"]
     command.create_project(tenant, "main")
     agent = command.create_agent(tenant, "alice", grants=(SCOPE, "agent:main:claim"))
     served = serve(migrated_database_url, workers=1 if backend == "sqlite" else 2)
-    return House(served, database, agent)
+    return SignedTenant(served, database, agent)
 
 
-def rotate(house: House) -> dict[str, Any]:
-    result = house.served.command.json("secrets", "rotate")
+def rotate(signed_tenant: SignedTenant) -> dict[str, Any]:
+    result = signed_tenant.served.command.json("secrets", "rotate")
     return {name: result[name] for name in ("ok", "reencrypted", "already_current")}
 
 
 @pytest.mark.timeout(300)
-def test_secret_rotation_keeps_tokens_keys_and_sessions_valid(house: House) -> None:
-    house.check()
+def test_secret_rotation_keeps_tokens_keys_and_sessions_valid(signed_tenant: SignedTenant) -> None:
+    signed_tenant.check()
     # Both keys decrypt, and the new key encrypts.
-    house.serve_with(NEWER_KEY, SECRET_KEY)
-    house.check()
-    house.mint()
-    assert rotate(house) == {"ok": True, "reencrypted": 2, "already_current": 1}
-    assert rotate(house) == {"ok": True, "reencrypted": 0, "already_current": 3}
-    house.check()
+    signed_tenant.serve_with(NEWER_KEY, SECRET_KEY)
+    signed_tenant.check()
+    signed_tenant.mint()
+    assert rotate(signed_tenant) == {"ok": True, "reencrypted": 2, "already_current": 1}
+    assert rotate(signed_tenant) == {"ok": True, "reencrypted": 0, "already_current": 3}
+    signed_tenant.check()
     # Now only the new key is needed.
-    house.serve_with(NEWER_KEY)
-    house.check()
-    assert rotate(house) == {"ok": True, "reencrypted": 0, "already_current": 3}
-    house.database.engine.dispose()
+    signed_tenant.serve_with(NEWER_KEY)
+    signed_tenant.check()
+    assert rotate(signed_tenant) == {"ok": True, "reencrypted": 0, "already_current": 3}
+    signed_tenant.database.engine.dispose()
 
 
 @pytest.mark.timeout(300)
-def test_removing_old_secret_key_too_early_fails_at_startup(house: House) -> None:
+def test_removing_old_secret_key_too_early_fails_at_startup(signed_tenant: SignedTenant) -> None:
     """No data is lost: the server starts again once the old key is set as the previous key."""
-    assert house.served.stop() == 0
+    assert signed_tenant.served.stop() == 0
     early = RestanteCommand(
-        house.served.database_url,
-        settings={**house.served.settings, "RESTANTE_SECRET_KEY": NEWER_KEY},
+        signed_tenant.served.database_url,
+        settings={**signed_tenant.served.settings, "RESTANTE_SECRET_KEY": NEWER_KEY},
     )
-    refused = early.run("serve", "--port", str(house.served.port))
+    refused = early.run("serve", "--port", str(signed_tenant.served.port))
     assert refused.returncode == 1
     assert "RESTANTE_SECRET_KEY_PREVIOUS" in refused.stderr
     told = early.run("secrets", "rotate", "--json")
     assert told.returncode == 1
     columns = json.loads(told.stdout)["columns"]
     assert columns["restante_signing_key.secret_encrypted"]["undecryptable"] == [
-        house.signers[0].key_id
+        signed_tenant.signers[0].key_id
     ]
     assert len(columns["restante_server_key.private_encrypted"]["undecryptable"]) == 1
     words = early.run("secrets", "rotate")
     assert (
-        f"Cannot decrypt restante_signing_key.secret_encrypted in row {house.signers[0].key_id}"
+        f"Cannot decrypt restante_signing_key.secret_encrypted in row {signed_tenant.signers[0].key_id}"
         in (words.stdout)
     )
     assert NEWER_KEY not in words.stdout + words.stderr
@@ -185,9 +187,9 @@ def test_removing_old_secret_key_too_early_fails_at_startup(house: House) -> Non
     keys = early.run("keys", "rotate")
     assert keys.returncode == 1
     assert "RESTANTE_SECRET_KEY_PREVIOUS" in keys.stderr
-    house.serve_with(NEWER_KEY, SECRET_KEY)
-    house.check()
-    house.database.engine.dispose()
+    signed_tenant.serve_with(NEWER_KEY, SECRET_KEY)
+    signed_tenant.check()
+    signed_tenant.database.engine.dispose()
 
 
 def test_maintenance_rotates_old_token_key(migrated_database_url: str) -> None:

@@ -13,20 +13,20 @@ from restante_agent import Agent, Client
 from testkit.waiting import wait_until
 from tests.acceptance import github_bodies
 from tests.acceptance.conftest import SetUp
-from tests.acceptance.stage import Stage, call
+from tests.acceptance.deployment import Deployment, call
 from tests.support.octokit import sign_with_octokit
 
 SECRET = "It's a Secret to Everybödy"
 
 
 class GitHub:
-    """A source for the stage's agent, and a sender of deliveries to it."""
+    """A source for the deployment's agent, and a sender of deliveries to it."""
 
-    def __init__(self, stage: Stage, tls: ssl.SSLContext | None = None) -> None:
+    def __init__(self, deployment: Deployment, tls: ssl.SSLContext | None = None) -> None:
         self.tls = tls or ssl.create_default_context()
         scopes = ("tenant:sources:write", "tenant:events:publish")
-        self.token = stage.token(stage.administrator(scopes))
-        sources = f"{stage.served.url}/api/v1/admin/sources"
+        self.token = deployment.token(deployment.administrator(scopes))
+        sources = f"{deployment.served.url}/api/v1/admin/sources"
         wanted = {"name": "github", "project": "p", "recipients": ["a"], "scheme": "github"}
         status, created = call(sources, self.token, {**wanted, "secret": SECRET})
         assert status == 201, created
@@ -42,18 +42,20 @@ class GitHub:
         return int(call(self.admin_url, self.token)[1]["deliveries"][outcome]["count"])
 
 
-def run_agent(stage: Stage, folder: Path) -> list[Any]:
+def run_agent(deployment: Deployment, folder: Path) -> list[Any]:
     """Start the agent, and return the events that it handled before its inbox was empty."""
     handled: list[Any] = []
-    with Client(stage.served.url, stage.agent["client_id"], stage.agent["client_secret"]) as client:
+    with Client(
+        deployment.served.url, deployment.agent["client_id"], deployment.agent["client_secret"]
+    ) as client:
         Agent(client, lambda d: handled.append(d.event), state_dir=folder).run(until_empty=True)
     return handled
 
 
 def test_webhook_delivered_three_times_to_an_offline_agent_is_handled_once(
-    stage: SetUp, tmp_path: Path
+    deploy: SetUp, tmp_path: Path
 ) -> None:
-    served = stage(workers=2)
+    served = deploy(workers=2)
     github = GitHub(served)
     examples = list({example.name: example for example in github_bodies.bodies()}.values())[::4]
     bodies = [example.text + b"\n" for example in examples]

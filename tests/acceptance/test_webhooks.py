@@ -19,7 +19,7 @@ from restante_agent.webhook import Delivery, Receiver, VerificationError
 from testkit.serving import RestanteCommand, Served
 from testkit.unavailable import had
 from testkit.waiting import wait_until
-from tests.acceptance.stage import call, fetch_token
+from tests.acceptance.deployment import call, fetch_token
 from tests.acceptance.verifiers import (
     ReceivedRequest,
     load_python_snippets,

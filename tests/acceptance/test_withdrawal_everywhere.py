@@ -22,7 +22,7 @@ from restante.storage.transaction import Database
 from testkit.serving import Served
 from testkit.waiting import wait_until
 from tests.acceptance.conftest import upgraded
-from tests.acceptance.stage import Stage, call, fetch_token
+from tests.acceptance.deployment import Deployment, call, fetch_token
 from tests.support.databases import create_empty
 from tests.support.workers import Connection, connect_to_each
 
@@ -45,7 +45,7 @@ class Nodes:
 class Victim:
     """An agent of a new tenant, and its token."""
 
-    stage: Stage
+    deployment: Deployment
     agent: dict[str, Any]
     token: str
     administrator: str  # The admin's access token.
@@ -55,7 +55,7 @@ class Victim:
 
     def administer(self, method: str, path: str, body: Any = None) -> dict[str, Any]:
         """Send an admin request about this agent and return the response body."""
-        url = f"{self.stage.served.url}/api/v1/admin/agents/{self.agent['agent_id']}/{path}"
+        url = f"{self.deployment.served.url}/api/v1/admin/agents/{self.agent['agent_id']}/{path}"
         status, result = call(url, self.administrator, body, method=method)
         assert status == 200, result
         return result
@@ -91,9 +91,14 @@ def nodes(backend: str, worker_folder: Path, worker_name: str) -> Iterator[Nodes
 
 @pytest.fixture
 def victim(nodes: Nodes) -> Victim:
-    stage = Stage(nodes.database, nodes.served[0])
-    administrator = stage.token(stage.administrator())
-    return Victim(stage, stage.agent, fetch_token(nodes.served[0].url, stage.agent), administrator)
+    deployment = Deployment(nodes.database, nodes.served[0])
+    administrator = deployment.token(deployment.administrator())
+    return Victim(
+        deployment,
+        deployment.agent,
+        fetch_token(nodes.served[0].url, deployment.agent),
+        administrator,
+    )
 
 
 def disable(victim: Victim) -> None:
@@ -111,7 +116,7 @@ def revoke_credential(victim: Victim) -> None:
 
 def revoke_token(victim: Victim) -> None:
     request = urllib.request.Request(
-        f"{victim.stage.served.url}/oauth/revoke", f"token={victim.token}".encode()
+        f"{victim.deployment.served.url}/oauth/revoke", f"token={victim.token}".encode()
     )
     pair = f"{victim.agent['client_id']}:{victim.agent['client_secret']}".encode()
     request.add_header("Authorization", f"Basic {base64.b64encode(pair).decode()}")
@@ -126,7 +131,7 @@ def kid_of(token: str) -> str:
 
 def remove_key(victim: Victim) -> None:
     kid = kid_of(victim.token)
-    result = victim.stage.served.command.json("keys", "rotate", f"--emergency={kid}")
+    result = victim.deployment.served.command.json("keys", "rotate", f"--emergency={kid}")
     assert result["removed"] == [kid]
     assert [key["kid"] for key in result["keys"]] == result["created"]
 
@@ -149,8 +154,8 @@ def test_revocation_takes_effect_on_every_worker(
     # Every worker now has the token cached.
     assert [one.call(stats, victim.token)[0] for one in calling] == [200] * len(calling)
     for _ in waiting:
-        victim.stage.publish()
-    claimed = victim.stage.claim(limit=len(waiting))
+        victim.deployment.publish()
+    claimed = victim.deployment.claim(limit=len(waiting))
     streams = []
     for one in listening:
         one.send(victim.path("subscribe"), victim.token)
@@ -188,7 +193,7 @@ def test_revocation_takes_effect_on_every_worker(
 
 
 def test_rotated_key_is_published_everywhere_before_it_signs(nodes: Nodes, victim: Victim) -> None:
-    result = victim.stage.served.command.json("keys", "rotate")
+    result = victim.deployment.served.command.json("keys", "rotate")
     (new,) = result["created"]
     connections = nodes.connections()
     for one in connections:

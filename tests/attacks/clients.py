@@ -14,7 +14,7 @@ from restante.auth.credentials import add_client_key
 from restante.auth.oauth.assertions import ASSERTION_TYPE
 from restante.storage.ids import new_id
 from testkit.signer import public_jwk
-from tests.attacks.arena import Attacker
+from tests.attacks.target_server import Attacker
 from tests.attacks.wire import Answer, Wire
 from tests.blueprints.oauth.forged_tokens import encode
 
@@ -44,11 +44,11 @@ class KeyClient:
 
     @property
     def token_endpoint(self) -> str:
-        return f"{self.who.arena.issuer}/oauth/token"
+        return f"{self.who.target_server.issuer}/oauth/token"
 
     def assertion(self, *, header: dict[str, Any] | None = None, **claims: Any) -> str:
         """Return a valid assertion with the given overrides. None removes a claim."""
-        now = self.who.arena.now()
+        now = self.who.target_server.now()
         all_claims: dict[str, Any] = {
             "iss": self.who.id,
             "sub": self.who.id,
@@ -85,5 +85,5 @@ def present(wire: Wire, assertion: str, **form: str) -> Answer:
 def keyed(who: Attacker, key: Any = None) -> KeyClient:
     """Register a new key for the client."""
     own = key or ed25519.Ed25519PrivateKey.generate()
-    who.arena.run(lambda s: add_client_key(s, who.raw, public_jwk(own)))
+    who.target_server.run(lambda s: add_client_key(s, who.raw, public_jwk(own)))
     return KeyClient(who, own)

@@ -10,13 +10,13 @@ import pytest
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from testkit.serving import Served
-from tests.attacks.arena import Arena, Attacker, Tenant
+from tests.attacks.target_server import Attacker, TargetServer, Tenant
 from tests.attacks.wire import new_address
 from tests.support.databases import create_migrated
 
 
 @pytest.fixture(scope="package")
-def arena(backend: str, worker_folder: Path, worker_name: str) -> Iterator[Arena]:
+def target_server(backend: str, worker_folder: Path, worker_name: str) -> Iterator[TargetServer]:
     url = create_migrated(backend, f"restante_{worker_name}_attacks", worker_folder)
     engine = make_engine(url)
     log = worker_folder / f"attacks-{backend}.log"
@@ -29,16 +29,16 @@ def arena(backend: str, worker_folder: Path, worker_name: str) -> Iterator[Arena
     )
     try:
         served.wait_until_ready()
-        yield Arena(served, Database(engine), log)
+        yield TargetServer(served, Database(engine), log)
     finally:
         served.process.kill_group()
         engine.dispose()
 
 
 @pytest.fixture
-def acme(arena: Arena) -> Tenant:
+def acme(target_server: TargetServer) -> Tenant:
     """A tenant with projects a and b."""
-    return arena.tenant()
+    return target_server.tenant()
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ from typing import Any
 from restante.storage.tables.auth import device_authorization as device
 from restante.storage.tables.auth import refresh_family
 from restante.tokens import hash_secret
-from tests.attacks.arena import Attacker
 from tests.attacks.operators import new_operator
+from tests.attacks.target_server import Attacker
 from tests.attacks.wire import Answer
 
 DEVICE = "urn:ietf:params:oauth:grant-type:device_code"
@@ -50,10 +50,10 @@ def log_in(who: Attacker, client: str | None = None, **form: str) -> dict[str, A
 def change_device(who: Attacker, code: str, **values: Any) -> None:
     """Update the device authorization row, to simulate the passage of time."""
     own = device.c.device_code_hash == hash_secret(code)
-    who.arena.change(device.update().where(own).values(**values))
+    who.target_server.change(device.update().where(own).values(**values))
 
 
 def change_login(who: Attacker, **values: Any) -> None:
     """Update all logins of the agent, to simulate the passage of time."""
     own = refresh_family.c.principal_id == who.raw
-    who.arena.change(refresh_family.update().where(own).values(**values))
+    who.target_server.change(refresh_family.update().where(own).values(**values))

@@ -13,7 +13,7 @@ from restante.accounts.operators import invite_operator
 from restante.auth.login.sessions import LoginMethod, begin_session
 from restante.permissions.roles import Role
 from restante.storage.tables.accounts import operator
-from tests.attacks.arena import Tenant
+from tests.attacks.target_server import Tenant
 from tests.attacks.wire import FORM, Answer, Wire, new_address
 
 _CSRF = re.compile(rb'name="csrf" value="([^"]+)"')
@@ -54,8 +54,12 @@ class Operator:
 
 def new_operator(tenant: Tenant, role: Role = Role.TENANT_ADMIN) -> Operator:
     """Create an operator of the tenant who has just signed in."""
-    arena, email = tenant.arena, f"{secrets.token_hex(6)}@example.com"
-    who = arena.run(lambda s: invite_operator(s, tenant.id, email=email, role=role))
-    arena.change(update(operator).where(operator.c.operator_id == who.id).values(status="active"))
-    session = arena.run(lambda s: begin_session(s, who, method=LoginMethod.LINK))
-    return Operator(who.id, who.public_id, session, arena.wire(new_address()), arena.issuer)
+    target_server, email = tenant.target_server, f"{secrets.token_hex(6)}@example.com"
+    who = target_server.run(lambda s: invite_operator(s, tenant.id, email=email, role=role))
+    target_server.change(
+        update(operator).where(operator.c.operator_id == who.id).values(status="active")
+    )
+    session = target_server.run(lambda s: begin_session(s, who, method=LoginMethod.LINK))
+    return Operator(
+        who.id, who.public_id, session, target_server.wire(new_address()), target_server.issuer
+    )

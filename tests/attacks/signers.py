@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from testkit.signer import Signer
-from tests.attacks.arena import JSON, Attacker
+from tests.attacks.target_server import JSON, Attacker
 from tests.attacks.wire import Answer, bearer
 
 SCOPES = ("agent:a:read", "agent:a:claim", "agent:a:publish")
@@ -49,4 +49,4 @@ def registered(who: Attacker, jwk: dict[str, str], key: Any) -> Signing:
 
 
 def signing(who: Attacker, key_id: str, key: Any) -> Signing:
-    return Signing(who, Signer(key_id, key, who.arena.issuer.removeprefix("http://")))
+    return Signing(who, Signer(key_id, key, who.target_server.issuer.removeprefix("http://")))

@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from restante.auth.oauth.assertions import ASSERTION_TYPE, MAX_LIFETIME_SECONDS, SKEW_SECONDS
 from restante.auth.rate_limits import MAX_FAILURES
-from tests.attacks.arena import Attacker, Tenant, unknown_id
 from tests.attacks.clients import KeyClient, keyed, present
+from tests.attacks.target_server import Attacker, Tenant, unknown_id
 from tests.attacks.wire import FORM, new_address
 from tests.blueprints.oauth.forged_tokens import encode
 
@@ -41,7 +41,7 @@ def elsewhere(carol: KeyClient) -> KeyClient:
 
 
 def test_jo_084_wrong_audience_is_rejected(carol: KeyClient) -> None:
-    issuer = carol.who.arena.issuer
+    issuer = carol.who.target_server.issuer
     for aud in (
         *("https://other.example", f"{issuer}/", carol.token_endpoint.replace("http:", "https:")),
         *(f"{issuer}/oauth/revoke", f"{carol.token_endpoint}?x", issuer.upper()),

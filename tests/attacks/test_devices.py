@@ -21,9 +21,9 @@ from restante.storage.clock import database_now
 from restante.storage.tables.accounts import failed_attempt
 from restante.storage.tables.auth import device_authorization as device
 from restante.tokens import hash_secret
-from tests.attacks.arena import Attacker, Tenant
 from tests.attacks.logins import DEVICE, begin, change_device, poll
 from tests.attacks.operators import Operator, new_operator
+from tests.attacks.target_server import Attacker, Tenant
 from tests.attacks.wire import new_address
 
 
@@ -42,11 +42,11 @@ def manager(acme: Tenant) -> Operator:
 
 def row_of(bob: Attacker, code: str) -> object:
     wanted = select(device).where(device.c.device_code_hash == hash_secret(code))
-    return bob.arena.run(lambda s: s.execute(wanted).one())
+    return bob.target_server.run(lambda s: s.execute(wanted).one())
 
 
 def polled_before(bob: Attacker, code: str, seconds: float) -> None:
-    now = bob.arena.run(database_now)
+    now = bob.target_server.run(database_now)
     change_device(bob, code, polled_at=now - timedelta(seconds=seconds))
 
 
@@ -73,7 +73,7 @@ def test_jo_075_unapproved_code_is_pending(bob: Attacker) -> None:
 
 def test_jo_076_expired_code_is_rejected(bob: Attacker, manager: Operator) -> None:
     begun = begin(bob)
-    over = bob.arena.run(database_now) - timedelta(seconds=1)
+    over = bob.target_server.run(database_now) - timedelta(seconds=1)
     change_device(bob, begun["device_code"], expires_at=over)
     assert poll(bob, begun["device_code"]).error == "400 expired_token"
     page = manager.approve(begun["user_code"])
@@ -104,7 +104,7 @@ def test_jo_078_device_code_works_only_once(bob: Attacker, manager: Operator) ->
     assert sorted(answer.status for answer in answers) == [200] + [400] * 5
     assert {a.error for a in answers if a.status == 400} == {"400 invalid_grant"}
     assert poll(bob, begun["device_code"]).error == "400 invalid_grant"
-    assert len(bob.arena.audited("token.issue", bob.id)) == 1
+    assert len(bob.target_server.audited("token.issue", bob.id)) == 1
 
 
 def test_jo_079_code_of_another_client_is_rejected(
@@ -122,7 +122,7 @@ def test_jo_080_user_code_guessing_is_rate_limited(
     bob: Attacker, acme: Tenant, manager: Operator
 ) -> None:
     """The limits per minute are 10 per operator or address, and 200 per tenant."""
-    bob.arena.change(failed_attempt.delete())
+    bob.target_server.change(failed_attempt.delete())
     code = begin(bob)["user_code"]
     csrf = csrf_of(manager)
     for _ in range(MAX_WRONG_CODES):
@@ -132,7 +132,7 @@ def test_jo_080_user_code_guessing_is_rate_limited(
         assert answer.status == 429
         assert 1 <= int(answer.headers["Retry-After"]) <= 60
     # The limit follows the operator to another address, and applies to others at the same address.
-    moved = replace(manager, wire=bob.arena.wire(new_address()))
+    moved = replace(manager, wire=bob.target_server.wire(new_address()))
     assert moved.post("/device", csrf=csrf, user_code=code).status == 429
     beside = replace(new_operator(acme), wire=manager.wire)
     assert beside.post("/device", user_code=code).status == 429
@@ -140,13 +140,13 @@ def test_jo_080_user_code_guessing_is_rate_limited(
     subject = f"user_code:{acme.id.hex()}"
     together = failed_attempt.c.subject_hash == sha256(subject.encode()).digest()
     counted = failed_attempt.update().where(together)
-    bob.arena.change(counted.values(failures=MAX_WRONG_CODES_PER_TENANT - 2))
+    bob.target_server.change(counted.values(failures=MAX_WRONG_CODES_PER_TENANT - 2))
     for _ in range(2):
         assert new_operator(acme).approve("BCDFG-BCDFG").status == 404
     assert new_operator(acme).approve(code).status == 429
     # The guesses allowed during a code's lifetime succeed with a probability of at most 2^-32.
     assert len(USER_CODE_ALPHABET) ** USER_CODE_LENGTH / 2**32 >= MAX_WRONG_CODES_PER_TENANT * 10
-    bob.arena.change(failed_attempt.delete())
+    bob.target_server.change(failed_attempt.delete())
     assert manager.approve(code).status == 200
 
 
@@ -160,7 +160,7 @@ def csrf_of(manager: Operator) -> str:
 def test_jo_081_opening_verification_url_does_not_approve(bob: Attacker, manager: Operator) -> None:
     """Approval needs the form, which is bound to the operator's session."""
     begun = begin(bob)
-    target = begun["verification_uri_complete"].removeprefix(bob.arena.issuer)
+    target = begun["verification_uri_complete"].removeprefix(bob.target_server.issuer)
     for _ in range(2):
         page = manager.get(target)
         assert page.status == 200
@@ -182,7 +182,7 @@ def test_jo_081_opening_verification_url_does_not_approve(bob: Attacker, manager
 
 def test_jo_082_operator_of_another_tenant_cannot_approve(bob: Attacker, manager: Operator) -> None:
     begun = begin(bob)
-    stranger = new_operator(bob.arena.tenant())
+    stranger = new_operator(bob.target_server.tenant())
     for target in ("/device", "/device/approve", "/device/refuse"):
         foreign, nobody = (
             stranger.post(target, user_code=code, same="yes")

@@ -11,7 +11,7 @@ from joserfc.jwk import OKPKey
 
 from restante.auth.access_tokens import LEEWAY_SECONDS, LIFETIME_SECONDS
 from restante.auth.credentials import add_client_key
-from tests.attacks.arena import Attacker, Tenant, unknown_id
+from tests.attacks.target_server import Attacker, Tenant, unknown_id
 from tests.blueprints.oauth.forged_tokens import decode, encode, header_of, payload_of
 
 ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
@@ -75,7 +75,7 @@ def test_jo_019_noncanonical_encoding_is_rejected(alice: Attacker) -> None:
 
 def test_jo_020_expired_token_is_rejected(alice: Attacker) -> None:
     """There is no leeway, because tokens are issued and checked with the same clock."""
-    now = alice.arena.now()
+    now = alice.target_server.now()
     assert_rejected(
         alice, alice.bent(iat=now - 60, exp=now - 1), alice.bent(iat=now - 700, exp=now - 100)
     )
@@ -84,14 +84,14 @@ def test_jo_020_expired_token_is_rejected(alice: Attacker) -> None:
 
 
 def test_jo_021_future_nbf_is_rejected(alice: Attacker) -> None:
-    now = alice.arena.now()
+    now = alice.target_server.now()
     assert_rejected(
         alice, alice.bent(nbf=now + 600), alice.bent(nbf=str(now)), alice.bent(nbf=now + 60)
     )
 
 
 def test_jo_022_future_iat_is_rejected(alice: Attacker) -> None:
-    now = alice.arena.now()
+    now = alice.target_server.now()
     assert_rejected(alice, alice.bent(iat=now + 600, exp=now + 1200), alice.bent(iat=now + 60))
 
 
@@ -106,12 +106,12 @@ def test_jo_024_invalid_exp_is_rejected(alice: Attacker, exp: str) -> None:
     claims = {k: v for k, v in payload_of(alice.token).items() if k != "exp"}
     text = json.dumps(claims)[:-1] + f',"exp":{exp}}}'
     assert_rejected(alice, alice.forged(claims=text.encode()))
-    now = alice.arena.now()
+    now = alice.target_server.now()
     assert_rejected(alice, alice.bent(iat=now, exp=now + LIFETIME_SECONDS + 1))
 
 
 def test_jo_025_wrong_audience_is_rejected(alice: Attacker) -> None:
-    issuer = alice.arena.issuer
+    issuer = alice.target_server.issuer
     for aud in (
         "https://other.example",
         f"{issuer}/",
@@ -128,12 +128,12 @@ def test_jo_026_missing_audience_is_rejected(alice: Attacker) -> None:
 
 
 def test_jo_027_audience_list_with_the_server_is_accepted(alice: Attacker) -> None:
-    assert_accepted(alice, alice.bent(aud=["https://other.example", alice.arena.issuer]))
-    assert_accepted(alice, alice.bent(aud=[alice.arena.issuer]))
+    assert_accepted(alice, alice.bent(aud=["https://other.example", alice.target_server.issuer]))
+    assert_accepted(alice, alice.bent(aud=[alice.target_server.issuer]))
 
 
 def test_jo_028_wrong_issuer_is_rejected(alice: Attacker) -> None:
-    issuer = alice.arena.issuer
+    issuer = alice.target_server.issuer
     for iss in (
         *("https://other.example", f"{issuer}/", issuer.upper()),
         *(issuer.replace("http:", "https:"), [issuer], None),
@@ -142,7 +142,7 @@ def test_jo_028_wrong_issuer_is_rejected(alice: Attacker) -> None:
 
 
 def test_jo_029_id_token_is_not_an_access_token(alice: Attacker) -> None:
-    now = alice.arena.now()
+    now = alice.target_server.now()
     idp = OKPKey.generate_key("Ed25519")
     claims = {
         "iss": "https://accounts.example",
@@ -157,7 +157,12 @@ def test_jo_029_id_token_is_not_an_access_token(alice: Attacker) -> None:
         alice.forged(header={"alg": "EdDSA", "typ": "JWT", "kid": "i"}, claims=claims, key=idp),
     )
     assert_rejected(alice, alice.with_header(typ="JWT"))
-    own = {**claims, "iss": alice.arena.issuer, "aud": alice.arena.issuer, "sub": alice.id}
+    own = {
+        **claims,
+        "iss": alice.target_server.issuer,
+        "aud": alice.target_server.issuer,
+        "sub": alice.id,
+    }
     assert_rejected(
         alice, alice.forged(header={**header_of(alice.token), "typ": "JWT"}, claims=own)
     )
@@ -176,14 +181,14 @@ def test_jo_031_typ_is_case_insensitive(alice: Attacker) -> None:
 
 
 def test_jo_032_assertions_and_tokens_are_not_interchangeable(alice: Attacker) -> None:
-    arena, key = alice.arena, Ed25519PrivateKey.generate()
+    target_server, key = alice.target_server, Ed25519PrivateKey.generate()
     jwk = OKPKey.import_key(key.public_key()).as_dict(private=False)
-    arena.run(lambda s: add_client_key(s, alice.raw, jwk))
-    now = arena.now()
+    target_server.run(lambda s: add_client_key(s, alice.raw, jwk))
+    now = target_server.now()
     claims = {
         "iss": alice.id,
         "sub": alice.id,
-        "aud": arena.issuer,
+        "aud": target_server.issuer,
         "jti": unknown_id("x"),
         "iat": now,
         "exp": now + 60,

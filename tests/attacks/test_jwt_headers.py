@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from joserfc.jwk import OKPKey
 
-from tests.attacks.arena import Attacker
+from tests.attacks.target_server import Attacker
 from tests.blueprints.oauth.forged_tokens import decode, encode, header_of, payload_of
 
 ALGORITHMS = ("none", "nOnE", "None", "NONE", "")
@@ -74,7 +74,7 @@ def test_jo_004_algorithm_must_match_the_key(alice: Attacker) -> None:
 
 
 def test_jo_005_hmac_with_a_known_secret_is_rejected(alice: Attacker) -> None:
-    for secret in (b"", b"secret", b"changeme", alice.arena.issuer.encode(), bytes(32)):
+    for secret in (b"", b"secret", b"changeme", alice.target_server.issuer.encode(), bytes(32)):
         assert_rejected(alice, sign_with_hmac(alice, secret))
     keys = alice.wire.send("GET", "/oauth/jwks.json").json["keys"]
     assert {key["kty"] for key in keys} == {"OKP"}

@@ -14,10 +14,10 @@ from restante.storage.clock import database_now
 from restante.storage.tables.accounts import server_key
 from testkit.serving import SECRET_KEY
 from testkit.waiting import wait_until
-from tests.attacks.arena import Attacker, Tenant
 from tests.attacks.clients import algorithm, keyed
 from tests.attacks.logins import begin, log_in, poll, refresh
 from tests.attacks.operators import new_operator
+from tests.attacks.target_server import Attacker, Tenant
 from tests.attacks.wire import new_address
 from tests.blueprints.oauth.forged_tokens import header_of
 
@@ -40,7 +40,7 @@ def get_metadata(who: Attacker) -> dict[str, Any]:
 def test_jo_102_forged_host_does_not_appear_in_metadata(
     alice: Attacker, fields: dict[str, str]
 ) -> None:
-    issuer = alice.arena.issuer
+    issuer = alice.target_server.issuer
     for target in (METADATA, KEYS):
         answer = alice.wire.send("GET", target, fields)
         assert b"evil" not in answer.body
@@ -91,24 +91,24 @@ def test_jo_104_key_rotation_overlaps_old_and_new_keys(alice: Attacker) -> None:
 
     A key can also be retired immediately. The test simulates time by editing the key rows.
     """
-    arena, secret_keys = alice.arena, [SECRET_KEY]
+    target_server, secret_keys = alice.target_server, [SECRET_KEY]
     old = header_of(alice.token)["kid"]
-    arena.run(lambda s: rotate_keys(s, secret_keys, audit=IN_PROCESS))
+    target_server.run(lambda s: rotate_keys(s, secret_keys, audit=IN_PROCESS))
     published = kids(alice)
     assert len(published) > 1
     assert old in published
     assert header_of(alice.signed_in().token)["kid"] == old
-    now, row = arena.run(database_now), server_key.update().where(server_key.c.kid == old)
-    arena.change(row.values(signs_until=now - timedelta(seconds=1)))
+    now, row = target_server.run(database_now), server_key.update().where(server_key.c.kid == old)
+    target_server.change(row.values(signs_until=now - timedelta(seconds=1)))
     newer = alice.signed_in()
     assert header_of(newer.token)["kid"] in published - {old}
     for _ in range(6):
         assert (alice.stats().status, newer.stats().status) == (200, 200)
-    arena.change(row.values(verifies_until=now - timedelta(seconds=1)))
+    target_server.change(row.values(verifies_until=now - timedelta(seconds=1)))
     ends(alice)
     assert old not in kids(alice)
     assert newer.stats().status == 200
-    arena.run(
+    target_server.run(
         lambda s: remove_server_key(s, header_of(newer.token)["kid"], secret_keys, audit=IN_PROCESS)
     )
     ends(newer)
@@ -121,7 +121,7 @@ def test_jo_105_metadata_matches_what_the_server_supports(acme: Tenant) -> None:
     one = acme.agent("agent:a:read")
     one.address = new_address()
     advertised = get_metadata(one)
-    issuer = one.arena.issuer
+    issuer = one.target_server.issuer
     assert advertised["response_types_supported"] == ["code"]
     assert advertised["grant_types_supported"] == [
         "client_credentials",

@@ -15,9 +15,9 @@ from restante.storage.tables import metadata
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.auth import refresh_family, refresh_token
 from testkit.waiting import wait_until
-from tests.attacks.arena import Attacker, Tenant
 from tests.attacks.logins import begin, change_login, log_in, poll, refresh
 from tests.attacks.operators import new_operator
+from tests.attacks.target_server import Attacker, Tenant
 from tests.attacks.wire import new_address
 
 ROUNDS = 50
@@ -42,7 +42,7 @@ def later(bob: Attacker, seconds: float) -> None:
                 own = refresh_token.c.token_hash == row.token_hash
                 connection.execute(refresh_token.update().where(own).values(used_at=earlier))
 
-    bob.arena.run(move)
+    bob.target_server.run(move)
 
 
 def is_dead(bob: Attacker, *tokens: str) -> bool:
@@ -72,7 +72,7 @@ def test_jo_066_reusing_a_spent_token_revokes_the_login(bob: Attacker, reused: i
     assert refresh(bob, made[-1]["refresh_token"]).error == "400 invalid_grant"
     tokens = [one["access_token"] for one in made]
     wait_until(lambda: is_dead(bob, *tokens), "the tokens of a stolen login to end")
-    (alarm,) = bob.arena.audited("refresh.reuse", bob.id)
+    (alarm,) = bob.target_server.audited("refresh.reuse", bob.id)
     assert (alarm.outcome, alarm.address) == ("refused", bob.address)
     assert alarm.request_id
     assert not any(one["refresh_token"] in str(alarm) for one in made)
@@ -97,19 +97,19 @@ def test_jo_067_concurrent_refreshes_get_the_same_token(
         answers = [one.result() for one in both]
         assert [answer.status for answer in answers] == [200, 200]
         (token,) = {answer.json["refresh_token"] for answer in answers}
-    assert bob.arena.audited("refresh.reuse", bob.id) == []
+    assert bob.target_server.audited("refresh.reuse", bob.id) == []
     living = select(refresh_token.c.token_hash).join(
         refresh_family, refresh_family.c.family_id == refresh_token.c.family_id
     )
     mine = refresh_family.c.principal_id == bob.raw, refresh_token.c.used_at.is_(None)
-    assert len(bob.arena.run(lambda s: s.execute(living.where(*mine)).all())) == 1
+    assert len(bob.target_server.run(lambda s: s.execute(living.where(*mine)).all())) == 1
 
 
 def test_jo_068_token_of_another_client_is_rejected(bob: Attacker, acme: Tenant) -> None:
     eve = acme.agent()
     token = log_in(bob)["refresh_token"]
     assert refresh(bob, token, eve.id).error == "400 invalid_grant"
-    (alarm,) = bob.arena.audited("refresh.reuse", bob.id)
+    (alarm,) = bob.target_server.audited("refresh.reuse", bob.id)
     assert (alarm.actor_kind, alarm.actor_id) == ("client", eve.id)
     assert refresh(bob, token).error == "400 invalid_grant"
     # An authenticated client is rejected too.
@@ -143,10 +143,10 @@ def test_jo_070_narrowed_scope_can_be_restored(bob: Attacker) -> None:
 
 def test_jo_071_expired_login_cannot_refresh(bob: Attacker) -> None:
     token = refresh(bob, log_in(bob)["refresh_token"]).json["refresh_token"]
-    now = bob.arena.run(database_now)
+    now = bob.target_server.run(database_now)
     change_login(bob, expires_at=now - timedelta(seconds=1))
     assert refresh(bob, token).error == "400 invalid_grant"
-    assert bob.arena.audited("refresh.reuse", bob.id) == []
+    assert bob.target_server.audited("refresh.reuse", bob.id) == []
     change_login(bob, expires_at=now + timedelta(days=1))
     assert refresh(bob, token).status == 200
 
@@ -154,10 +154,10 @@ def test_jo_071_expired_login_cannot_refresh(bob: Attacker) -> None:
 def test_jo_072_disabled_agent_cannot_refresh(bob: Attacker) -> None:
     token = log_in(bob)["refresh_token"]
     own = update(principal).where(principal.c.principal_id == bob.raw)
-    bob.arena.change(own.values(status="disabled"))
+    bob.target_server.change(own.values(status="disabled"))
     assert refresh(bob, token).error == "400 invalid_grant"
     assert refresh(bob, token, scope="agent:b:read").error == "400 invalid_grant"
-    bob.arena.change(own.values(status="active"))
+    bob.target_server.change(own.values(status="active"))
     assert refresh(bob, token).status == 200
 
 
@@ -172,7 +172,7 @@ def test_jo_073_database_dump_contains_no_secrets(bob: Attacker, acme: Tenant) -
         *(bob.secret, key["secret"]),
     ]
     for table in metadata.sorted_tables:
-        rows = bob.arena.run(lambda s, t=table: s.execute(select(t)).all())
+        rows = bob.target_server.run(lambda s, t=table: s.execute(select(t)).all())
         dump = repr([tuple(row) for row in rows])
         assert not [secret for secret in secrets if secret in dump], table.name
     assert new_operator(acme).approve(begun["user_code"]).status == 200

@@ -7,9 +7,9 @@ from sqlalchemy import update
 
 from restante.storage.tables.accounts import principal
 from testkit.waiting import wait_until
-from tests.attacks.arena import Attacker, Tenant
 from tests.attacks.clients import keyed
 from tests.attacks.logins import log_in, refresh
+from tests.attacks.target_server import Attacker, Tenant
 from tests.attacks.wire import Answer, basic, bearer, new_address
 
 INACTIVE = b'{"active": false}'
@@ -51,7 +51,7 @@ def test_jo_093_revoking_an_unknown_token_returns_200(alice: Attacker) -> None:
 def test_jo_094_revoking_another_clients_token_has_no_effect(
     alice: Attacker, bob: Attacker
 ) -> None:
-    stranger = bob.arena.tenant().agent()
+    stranger = bob.target_server.tenant().agent()
     login = log_in(bob)
     for token in (alice.token, login["access_token"], login["refresh_token"]):
         thief = bob if token == alice.token else alice
@@ -61,8 +61,8 @@ def test_jo_094_revoking_another_clients_token_has_no_effect(
             assert bob.wire.form("/oauth/revoke", client_id=named, token=token).status == 200
     # Knowing the client_id is not enough to revoke a token that was obtained with a secret.
     assert bob.wire.form("/oauth/revoke", client_id=alice.id, token=alice.token).status == 200
-    assert alice.arena.audited("token.revoke", alice.id) == []
-    assert alice.arena.audited("token.revoke", bob.id) == []
+    assert alice.target_server.audited("token.revoke", alice.id) == []
+    assert alice.target_server.audited("token.revoke", bob.id) == []
     assert alice.stats().status == 200
     assert bob.stats(login["access_token"]).status == 200
     assert refresh(bob, login["refresh_token"]).status == 200
@@ -80,7 +80,7 @@ def test_jo_095_revoking_a_refresh_token_ends_the_login(bob: Attacker) -> None:
     ends(bob, first["access_token"], second["access_token"])
     assert bob.stats(other["access_token"]).status == 200
     assert refresh(bob, other["refresh_token"]).status == 200
-    assert len(bob.arena.audited("token.revoke", bob.id)) == 1
+    assert len(bob.target_server.audited("token.revoke", bob.id)) == 1
 
 
 def test_jo_096_revocation_requires_authentication(alice: Attacker, bob: Attacker) -> None:
@@ -116,8 +116,8 @@ def test_jo_098_introspection_requires_authentication(alice: Attacker, bob: Atta
 
 def test_jo_099_introspection_hides_tokens_of_other_clients(alice: Attacker, acme: Tenant) -> None:
     strangers = [
-        alice.arena.tenant().agent(),
-        alice.arena.tenant().service("tenant:audit:read"),
+        alice.target_server.tenant().agent(),
+        alice.target_server.tenant().service("tenant:audit:read"),
         acme.agent(),
         acme.service("tenant:agents:read", "tenant:audit:read"),
     ]
@@ -125,7 +125,7 @@ def test_jo_099_introspection_hides_tokens_of_other_clients(alice: Attacker, acm
         answer = introspect(one, alice.token)
         assert (answer.status, answer.body) == (200, INACTIVE)
     own = introspect(alice, alice.token).json
-    issuer = alice.arena.issuer
+    issuer = alice.target_server.issuer
     assert own | {"iat": 0, "exp": 0, "jti": ""} == {
         "active": True,
         "scope": "agent:a:claim agent:a:read",
@@ -144,7 +144,7 @@ def test_jo_099_introspection_hides_tokens_of_other_clients(alice: Attacker, acm
 def test_jo_100_inactive_tokens_get_identical_responses(
     alice: Attacker, acme: Tenant, bob: Attacker
 ) -> None:
-    now = alice.arena.now()
+    now = alice.target_server.now()
     revoked = alice.signed_in()
     assert introspect(alice, revoked.token).json["active"] is True
     assert revoke(alice, revoked.token).status == 200
@@ -153,7 +153,7 @@ def test_jo_100_inactive_tokens_get_identical_responses(
     after = refresh(bob, login["refresh_token"]).json
     disabled = acme.agent().signed_in()
     own = update(principal).where(principal.c.principal_id == disabled.raw)
-    alice.arena.change(own.values(status="disabled"))
+    alice.target_server.change(own.values(status="disabled"))
     answers = [
         introspect(alice, alice.bent(iat=now - 700, exp=now - 100)),
         introspect(alice, revoked.token),
@@ -176,7 +176,7 @@ def test_jo_101_methods_other_than_post_return_405(alice: Attacker, method: str)
     for name in ("introspect", "revoke", "device_authorization"):
         answer = alice.wire.send(method, f"/oauth/{name}?token={alice.token}", alice.basic)
         assert (answer.status, answer.headers["Allow"]) == (405, "POST")
-    assert alice.token not in alice.arena.log.read_text()
+    assert alice.token not in alice.target_server.log.read_text()
     answer = alice.wire.form(f"/oauth/introspect?token={alice.token}", alice.basic, token="x")
     assert answer.error == "400 invalid_request"
 

@@ -8,7 +8,7 @@ from base64 import b64encode
 import pytest
 
 from restante.auth.oauth.assertions import ASSERTION_TYPE
-from tests.attacks.arena import Attacker
+from tests.attacks.target_server import Attacker
 from tests.attacks.wire import FORM, new_address
 
 NAMES = (
@@ -97,7 +97,7 @@ def test_floods_of_parameters_and_chunks_are_handled(alice: Attacker, path: str)
     "target", ["/device/approve", "/sign-out", "/sign-in/x", "/api/v1/events", "/oauth/token"]
 )
 def test_malformed_chunked_forms_are_rejected(alice: Attacker, target: str) -> None:
-    host = alice.arena.issuer.removeprefix("http://")
+    host = alice.target_server.issuer.removeprefix("http://")
     head = (
         f"POST {target} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Type: {FORM}\r\n"
         f"Origin: http://{host}\r\nAuthorization: Bearer {alice.token}\r\n"

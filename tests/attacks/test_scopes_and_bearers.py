@@ -6,7 +6,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from tests.attacks.arena import Attacker, Tenant, unknown_id
+from tests.attacks.target_server import Attacker, Tenant, unknown_id
 from tests.attacks.wire import FORM, bearer
 
 
@@ -101,7 +101,7 @@ def test_jo_039_token_in_query_is_ignored_and_not_logged(alice: Attacker) -> Non
     assert alice.token not in str(answer.headers)
     for target in (f"/?access_token={alice.token}", f"/api/docs?access_token={alice.token}"):
         assert alice.token.encode() not in alice.wire.send("GET", target).body
-    assert alice.token not in alice.arena.log.read_text()
+    assert alice.token not in alice.target_server.log.read_text()
 
 
 def test_jo_040_token_sent_in_two_ways_returns_400(alice: Attacker) -> None:

@@ -16,8 +16,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from testkit.signer import COMPONENTS, b64, public_jwk
 from testkit.waiting import wait_until
-from tests.attacks.arena import Attacker, unknown_id
 from tests.attacks.signers import SCOPES, Signing, minted, registered, signing
+from tests.attacks.target_server import Attacker, unknown_id
 
 COPIES = 12
 CLAIM = b'{"limit": 1}'
@@ -27,7 +27,7 @@ STATS = "A/inbox/stats"
 @pytest.fixture
 def dora(alice: Attacker) -> Signing:
     """Return an agent that must sign requests, with a shared secret and one pending event."""
-    tenant = alice.arena.tenant(require_signatures=True)
+    tenant = alice.target_server.tenant(require_signatures=True)
     who = tenant.agent(*SCOPES)
     who.address = alice.address
     one = minted(who.signed_in(" ".join(SCOPES)))
@@ -120,7 +120,7 @@ def test_jo_109_replayed_nonce_is_rejected(dora: Signing) -> None:
     nonce = secrets.token_urlsafe(16)
     assert dora.call("GET", STATS, nonce=nonce).status == 200
     assert dora.call("POST", "A/inbox/claim", CLAIM, nonce=nonce).problem == replayed
-    served = dora.who.arena.served
+    served = dora.who.target_server.served
     before = set(served.worker_pids())
     for worker in before:
         served.kill_worker(worker)
@@ -178,8 +178,8 @@ def test_jo_113_unsigned_query_is_rejected(dora: Signing) -> None:
 
 def test_jo_114_key_of_another_client_is_rejected(dora: Signing) -> None:
     """Foreign and unknown keys get the same response."""
-    arena = dora.who.arena
-    foreign = minted(arena.tenant().agent(*SCOPES).signed_in())
+    target_server = dora.who.target_server
+    foreign = minted(target_server.tenant().agent(*SCOPES).signed_in())
     beside = minted(dora.who.tenant.agent(*SCOPES).signed_in())
     answers = [
         signing(dora.who, key_id, dora.signer.key).call("GET", STATS)

@@ -11,14 +11,14 @@ from sqlalchemy import func, select
 
 from restante.storage.tables.auth import signing_key
 from testkit.signer import b64url, number, public_jwk
-from tests.attacks.arena import JSON, Attacker
 from tests.attacks.signers import SCOPES, minted, signing
+from tests.attacks.target_server import JSON, Attacker
 from tests.attacks.wire import bearer
 from tests.vectors import rfc9421 as vectors
 
 
 def test_jo_117_token_and_key_must_belong_to_the_same_client(alice: Attacker) -> None:
-    tenant = alice.arena.tenant()
+    tenant = alice.target_server.tenant()
     one, other = (minted(tenant.agent(*SCOPES).signed_in()) for _ in range(2))
     mixed = signing(one.who, other.signer.key_id, other.signer.key)
     for method, path, body in (("GET", "A/inbox/stats", b""), ("POST", "A/inbox/claim", b"{}")):
@@ -30,7 +30,11 @@ def test_jo_117_token_and_key_must_belong_to_the_same_client(alice: Attacker) ->
 
 
 def test_jo_118_missing_required_signature_is_rejected(alice: Attacker) -> None:
-    who = alice.arena.tenant(require_signatures=True).agent(*SCOPES).signed_in(" ".join(SCOPES))
+    who = (
+        alice.target_server.tenant(require_signatures=True)
+        .agent(*SCOPES)
+        .signed_in(" ".join(SCOPES))
+    )
     sent: list[tuple[str, str, Any]] = [
         ("POST", "A/inbox/claim", {}),
         ("POST", "A/inbox/commit", {"through_cursor": 0}),
@@ -92,7 +96,7 @@ def test_jo_119_published_test_keys_cannot_be_registered(alice: Attacker) -> Non
 
 def count_stored_keys(alice: Attacker) -> int:
     counted = select(func.count()).where(signing_key.c.principal_id == alice.raw)
-    return int(alice.arena.run(lambda s: s.execute(counted).scalar_one()))
+    return int(alice.target_server.run(lambda s: s.execute(counted).scalar_one()))
 
 
 def weak() -> dict[str, dict[str, Any]]:
@@ -141,7 +145,7 @@ def test_jo_120_weak_or_malformed_keys_are_rejected(alice: Attacker, what: str) 
     assert count_stored_keys(alice) == 0
     if "d" in jwk:
         assert jwk["d"] not in answer.body.decode()
-        assert jwk["d"] not in alice.arena.log.read_text()
+        assert jwk["d"] not in alice.target_server.log.read_text()
     content = b'{"public_jwk": ' + b"[" * 3000 + b"]" * 3000 + b"}"
     fields = {**bearer(alice.token), **JSON}
     deep = alice.wire.send("POST", alice.path("A/signing-keys"), fields, content)

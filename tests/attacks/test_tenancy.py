@@ -13,7 +13,7 @@ from restante.permissions.roles import Role
 from restante.storage.tables.accounts import operator, principal
 from restante.storage.tables.inbox import agent_inbox
 from testkit.waiting import wait_until
-from tests.attacks.arena import Attacker, Tenant, unknown_id
+from tests.attacks.target_server import Attacker, Tenant, unknown_id
 from tests.attacks.wire import bearer
 from tests.blueprints.oauth.forged_tokens import payload_of
 
@@ -25,7 +25,7 @@ ON_EVERY_WORKER = 12
 @pytest.fixture
 def rival(alice: Attacker) -> Attacker:
     """Return an agent of another tenant with one pending event."""
-    one = alice.arena.tenant().agent(*ALL).signed_in(SCOPES)
+    one = alice.target_server.tenant().agent(*ALL).signed_in(SCOPES)
     assert one.publish(one).status == 201
     return one
 
@@ -156,15 +156,15 @@ def test_jo_048_page_token_of_another_tenant_is_rejected(bob: Attacker, rival: A
     assert other.problem == "400 page-token-invalid"
 
 
-def status_of(arena: Any, who: Attacker, status: str) -> None:
+def status_of(target_server: Any, who: Attacker, status: str) -> None:
     mine = update(principal).where(principal.c.principal_id == who.raw)
-    arena.change(mine.values(status=status))
+    target_server.change(mine.values(status=status))
 
 
 def test_jo_049_disabled_agent_loses_access_on_every_worker(alice: Attacker, acme: Tenant) -> None:
     service = acme.service("tenant:agents:read").signed_in()
     assert alice.stats().status == 200
-    status_of(alice.arena, alice, "disabled")
+    status_of(alice.target_server, alice, "disabled")
     wait_until(
         lambda: all(alice.stats().is_invalid_token for _ in range(ON_EVERY_WORKER)),
         "every worker to refuse a disabled agent",
@@ -174,7 +174,7 @@ def test_jo_049_disabled_agent_loses_access_on_every_worker(alice: Attacker, acm
     assert introspection.json == {"active": False}
     own = alice.wire.form("/oauth/introspect", alice.basic, token=alice.token)
     assert own.error == "401 invalid_client"
-    status_of(alice.arena, alice, "active")
+    status_of(alice.target_server, alice, "active")
     wait_until(
         lambda: all(alice.stats().status == 200 for _ in range(ON_EVERY_WORKER)),
         "every worker to take it again",
@@ -190,22 +190,24 @@ def test_jo_050_revoked_access_token_is_rejected(alice: Attacker) -> None:
         "every worker to refuse a revoked token",
     )
     assert other.stats().status == 200
-    (entry,) = alice.arena.audited("token.revoke", alice.id)
+    (entry,) = alice.target_server.audited("token.revoke", alice.id)
     assert (entry.actor_kind, entry.actor_id, entry.outcome) == ("agent", alice.id, "done")
 
 
 def test_jo_051_agent_cannot_impersonate_an_operator(acme: Tenant, alice: Attacker) -> None:
     """IDs have a type prefix, so agent and operator IDs never collide."""
-    arena = alice.arena
-    boss = arena.run(
+    target_server = alice.target_server
+    tenant_admin = target_server.run(
         lambda s: invite_operator(s, acme.id, email="admin@example.com", role=Role.TENANT_ADMIN)
     )
     mimic = acme.agent("agent:a:read", name="admin").signed_in()
     assert payload_of(mimic.token)["sub"].startswith("agt_")
-    for sub in (boss.public_id, "admin", "admin@example.com"):
+    for sub in (tenant_admin.public_id, "admin", "admin@example.com"):
         assert mimic.stats(mimic.bent(sub=sub, client_id=sub)).is_invalid_token
-    arena.change(update(operator).where(operator.c.operator_id == boss.id).values(status="active"))
-    session = arena.run(lambda s: begin_session(s, boss, method=LoginMethod.LINK))
+    target_server.change(
+        update(operator).where(operator.c.operator_id == tenant_admin.id).values(status="active")
+    )
+    session = target_server.run(lambda s: begin_session(s, tenant_admin, method=LoginMethod.LINK))
     cookie = {"Cookie": f"restante-session={session}"}
     page = mimic.wire.send("GET", "/account", cookie)
     assert page.status == 200
@@ -219,4 +221,4 @@ def test_jo_051_agent_cannot_impersonate_an_operator(acme: Tenant, alice: Attack
 
 def test_attacks_leave_no_foreign_rows(alice: Attacker, rival: Attacker) -> None:
     counted = select(func.count()).where(agent_inbox.c.recipient_id == rival.raw)
-    assert alice.arena.run(lambda s: s.execute(counted).scalar_one()) == 1
+    assert alice.target_server.run(lambda s: s.execute(counted).scalar_one()) == 1

@@ -7,7 +7,7 @@ from urllib.parse import urlencode
 import pytest
 
 from restante.auth.rate_limits import MAX_FAILURES
-from tests.attacks.arena import Attacker, Tenant, unknown_id
+from tests.attacks.target_server import Attacker, Tenant, unknown_id
 from tests.attacks.wire import FORM, Answer, basic
 
 PLAIN = {"grant_type": "client_credentials"}
@@ -33,7 +33,7 @@ def test_jo_052_secret_in_query_is_rejected(alice: Attacker) -> None:
         assert (
             alice.wire.form(f"{TOKEN}?{more}", alice.basic, **PLAIN).error == "400 invalid_request"
         )
-    assert alice.secret not in alice.arena.log.read_text()
+    assert alice.secret not in alice.target_server.log.read_text()
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"])
@@ -83,7 +83,7 @@ def test_jo_056_secret_guessing_is_rate_limited(alice: Attacker) -> None:
         answer = alice.wire.form(TOKEN, wrong, **PLAIN)
         statuses.append(answer.status)
     assert statuses == [401] * MAX_FAILURES + [429] * (30 - MAX_FAILURES)
-    entries = alice.arena.audited("token.refuse", alice.id)
+    entries = alice.target_server.audited("token.refuse", alice.id)
     assert len(entries) in (1, 2), "one from each worker that was asked"
     assert {(e.actor_kind, e.actor_id, e.address) for e in entries} == {
         ("client", alice.id, alice.address)
@@ -150,7 +150,7 @@ def test_jo_061_ungranted_scope_is_rejected(alice: Attacker) -> None:
 
 def test_jo_062_project_of_another_tenant_looks_nonexistent(alice: Attacker) -> None:
     """A grant for all projects covers only the client's own tenant."""
-    alice.arena.tenant("theirs")
+    alice.target_server.tenant("theirs")
     greedy = alice.tenant.agent("agent:*:read")
     foreign, nobody = greedy.ask("agent:theirs:read"), greedy.ask("agent:nowhere:read")
     assert foreign.error == nobody.error == "400 invalid_scope"

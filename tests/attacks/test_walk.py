@@ -14,7 +14,7 @@ from joserfc.jwk import OKPKey
 from app import create_app
 from restante_server.config import Settings
 from testkit.serving import SECRET_KEY
-from tests.attacks.arena import Attacker
+from tests.attacks.target_server import Attacker
 from tests.attacks.wire import Answer, bearer
 from tests.blueprints.support.route_requests import A2A, PROTOCOL_RULES, Ids, Route, routes
 
@@ -41,7 +41,7 @@ def send(route: Route, who: Attacker, token: str | None, ids: Ids) -> Answer:
 def test_every_route_rejects_missing_invalid_and_foreign_tokens(
     alice: Attacker, tmp_path: Any
 ) -> None:
-    rival = alice.arena.tenant("main").agent(*(f"agent:main:{verb}" for verb in VERBS))
+    rival = alice.target_server.tenant("main").agent(*(f"agent:main:{verb}" for verb in VERBS))
     ours = alice.tenant.agent(*(f"agent:a:{verb}" for verb in VERBS)).signed_in(
         " ".join(f"agent:a:{verb}" for verb in VERBS)
     )
@@ -49,12 +49,13 @@ def test_every_route_rejects_missing_invalid_and_foreign_tokens(
         "none": None,
         "rubbish": "rubbish",
         "of another server": ours.forged(key=OKPKey.generate_key("Ed25519")),
-        "over": ours.bent(iat=alice.arena.now() - 900, exp=alice.arena.now() - 300),
+        "over": ours.bent(iat=alice.target_server.now() - 900, exp=alice.target_server.now() - 300),
         "for another": ours.bent(aud="https://other.example"),
         "typ": ours.with_header(typ="JWT"),
     }
     for_protocol = {
-        rule: ours.bent(aud=f"{alice.arena.issuer}/{name}") for rule, name in PROTOCOL_RULES.items()
+        rule: ours.bent(aud=f"{alice.target_server.issuer}/{name}")
+        for rule, name in PROTOCOL_RULES.items()
     }
     absent, theirs = Ids(), Ids(agent_id=rival.id)
     walked = routes(application(tmp_path))
@@ -66,7 +67,7 @@ def test_every_route_rejects_missing_invalid_and_foreign_tokens(
                 continue
             assert answer.problem == "401 unauthenticated", (str(route), kind)
             if name := PROTOCOL_RULES.get(route.rule):
-                url = f"{alice.arena.issuer}/.well-known/oauth-protected-resource/{name}"
+                url = f"{alice.target_server.issuer}/.well-known/oauth-protected-resource/{name}"
                 error = "" if token is None else ', error="invalid_token"'
                 challenge = f'Bearer resource_metadata="{url}"{error}'
                 assert answer.headers["WWW-Authenticate"] == challenge, kind

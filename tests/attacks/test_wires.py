@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.attacks.arena import Attacker
+from tests.attacks.target_server import Attacker
 from tests.fuzz import raw_http
 from tests.fuzz.raw_http import MIB, REJECTED, RawClient
 
@@ -23,7 +23,7 @@ def publisher(alice: Attacker) -> Attacker:
 
 @pytest.fixture
 def raw_client(publisher: Attacker) -> RawClient:
-    return RawClient("127.0.0.1", publisher.arena.served.port, publisher.token)
+    return RawClient("127.0.0.1", publisher.target_server.served.port, publisher.token)
 
 
 @pytest.mark.parametrize("target", [EVENTS, "/oauth/token", "/device"])

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from sqlalchemy import Engine, event
 
-from tests.blueprints.support.callbacks import Outside, call_out_to
+from tests.blueprints.support.callbacks import FakeReceiver, call_out_to
 from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases import empty_tables
 
@@ -58,7 +58,7 @@ def ci(world: World) -> Caller:
 
 
 @pytest.fixture
-def counted(world: World) -> Callable[[], Any]:
+def record_statements(world: World) -> Callable[[], Any]:
     """Return a context manager that collects the SQL statements run inside it."""
 
     @contextmanager
@@ -77,7 +77,7 @@ def counted(world: World) -> Callable[[], Any]:
 
 
 @pytest.fixture
-def outside(world: World) -> Outside:
+def fake_receiver(world: World) -> FakeReceiver:
     """Route outgoing requests to a fake receiver that knows the webhook secret."""
     return call_out_to(world)
 

@@ -70,7 +70,7 @@ def shift_process_clock(world: World, seconds: float) -> None:
 
 @pytest.mark.parametrize(("name", "transactions"), [("publish", 1), ("read", 1), ("claim", 2)])
 def test_request_after_a_pause_runs_only_its_own_transaction_and_the_nonce(
-    world: World, alice: Caller, counted: Callable[[], Any], name: str, transactions: int
+    world: World, alice: Caller, record_statements: Callable[[], Any], name: str, transactions: int
 ) -> None:
     signer = create_signer(alice)
     send = {
@@ -79,13 +79,13 @@ def test_request_after_a_pause_runs_only_its_own_transaction_and_the_nonce(
         "claim": lambda: signed(alice, signer, "POST", "A/inbox/claim", CLAIM).json["events"],
     }[name]
     send()
-    with counted() as warm:
+    with record_statements() as warm:
         send()
     shift_process_clock(world, 20)
     begun: list[object] = []
     record = begun.append
     event.listen(world.state.database.engine, "begin", record)
-    with counted() as cold:
+    with record_statements() as cold:
         send()
     event.remove(world.state.database.engine, "begin", record)
     assert len(begun) == transactions
@@ -160,21 +160,21 @@ def test_repeated_transaction_uses_the_nonce_and_the_rate_limit_once(
 
 
 def test_rate_limited_request_runs_no_statement(
-    world: World, alice: Caller, counted: Callable[[], Any]
+    world: World, alice: Caller, record_statements: Callable[[], Any]
 ) -> None:
     vars(world.state.rate_limiter).update(vars(RateLimiter(0.001)))
     alice.claim()
-    with counted() as statements:
+    with record_statements() as statements:
         assert alice.get("A/inbox").status_code == 429
     assert statements == []
 
 
 def test_token_known_to_be_revoked_runs_no_statement(
-    world: World, alice: Caller, counted: Callable[[], Any]
+    world: World, alice: Caller, record_statements: Callable[[], Any]
 ) -> None:
     revoke(world, alice, "credential")
     assert alice.get("A/inbox").status_code == 401
-    with counted() as statements:
+    with record_statements() as statements:
         assert alice.get("A/inbox").status_code == 401
     assert statements == []
 
@@ -192,7 +192,7 @@ def test_only_the_database_clock_ends_a_token_or_a_signature(world: World, alice
 
 
 def test_one_statement_confirms_a_group_and_detects_any_changed_member(
-    world: World, alice: Caller, bob: Caller, counted: Callable[[], Any]
+    world: World, alice: Caller, bob: Caller, record_statements: Callable[[], Any]
 ) -> None:
     authenticator = world.state.authenticator
     tokens = [alice.token, bob.token, world.narrowed(bob, ["agent:main:read"]).token]
@@ -203,7 +203,7 @@ def test_one_statement_confirms_a_group_and_detects_any_changed_member(
         assert all(caller.confirmed for caller in callers)
 
     confirm_all()
-    with counted() as statements:
+    with record_statements() as statements:
         confirm_all()
     assert len(statements) == 2
     revoke(world, bob, "token")

@@ -152,12 +152,12 @@ def test_changed_project_setting_reaches_cached_callers(
 
 
 def test_refusals_and_new_tokens_do_not_reload_the_projects(
-    world: World, ci: Caller, worker: Caller, counted: Callable[[], Any]
+    world: World, ci: Caller, worker: Caller, record_statements: Callable[[], Any]
 ) -> None:
     ci.publish(worker)
     renewed = world.narrowed(ci, ["tenant:events:publish"])
     body = {"recipients": [worker.id], "project": "nowhere", "type": "note", "payload": {}}
-    with counted() as statements:
+    with record_statements() as statements:
         assert ci.post("events", body).status_code == 422
         assert renewed.post("events", body).status_code == 422
         assert ci.post("events", body).status_code == 422

@@ -201,7 +201,7 @@ def home(
         assert {
             caller.get("A/inbox/stats").status_code for caller in (resources.agent, worker)
         } == {200}
-        assert resources.boss.get("admin/tenant").status_code == 200
+        assert resources.admin_service.get("admin/tenant").status_code == 200
         yield Home(world, resources, worker, second, work, inbox)
 
 

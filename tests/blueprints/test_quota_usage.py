@@ -72,10 +72,13 @@ def test_schedules_progress_errors_and_patches_count(
     world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(usage, "RECHECK_BYTES", 0)
-    meter, boss = UsageMeter(world.state.database), world.service("acme", "boss", ALL_TENANT)
+    meter, admin_service = (
+        UsageMeter(world.state.database),
+        world.service("acme", "boss", ALL_TENANT),
+    )
     large = {"text": "x" * 1_000}
     event = {**PUBLICATION, "recipients": [alice.id], "payload": large}
-    event_id = boss.publish(alice)[0]["event_id"]
+    event_id = admin_service.publish(alice)[0]["event_id"]
     alice.claim()
     schedule = ("schedules", {"name": "s", "cron": LEAP_DAY, "event": event})
     patch = (
@@ -83,16 +86,18 @@ def test_schedules_progress_errors_and_patches_count(
         {"event_ids": [event_id], "reason": "x", "merge_patch": large},
     )
     for caller, (path, body) in (
-        (boss, schedule),
+        (admin_service, schedule),
         (alice, (f"A/inbox/{event_id}/renew", {"claim_generation": 1, "progress": large})),
         (alice, (f"A/inbox/{event_id}/reject", {"claim_generation": 1, "reason": "é" * 500})),
-        (boss, patch),
+        (admin_service, patch),
     ):
         before = measure(world, meter)["stored_bytes"]
         assert caller.post(path, body).status_code < 300, path
         assert measure(world, meter)["stored_bytes"] >= before + 1_000, path
     set_quotas(world, stored_bytes=measure(world, meter)["stored_bytes"] + 500)
-    assert {get_refusal(boss.post(*request)) for request in (schedule, patch)} == {"stored_bytes"}
+    assert {get_refusal(admin_service.post(*request)) for request in (schedule, patch)} == {
+        "stored_bytes"
+    }
 
 
 def test_claims_stop_once_results_are_far_beyond_the_quota(
@@ -117,13 +122,19 @@ def test_claims_stop_once_results_are_far_beyond_the_quota(
 
 
 def test_kept_payload_counts_until_it_is_erased(world: World, alice: Caller) -> None:
-    meter, boss = UsageMeter(world.state.database), world.service("acme", "boss", ALL_TENANT)
-    boss.call("PATCH", "admin/projects/main", json={"keep_payload_seconds": 600})
-    (event,) = boss.publish(alice)
+    meter, admin_service = (
+        UsageMeter(world.state.database),
+        world.service("acme", "boss", ALL_TENANT),
+    )
+    admin_service.call("PATCH", "admin/projects/main", json={"keep_payload_seconds": 600})
+    (event,) = admin_service.publish(alice)
     settle(alice, alice.claim()[0])
     assert measure(world, meter)["stored_bytes"] == SIZE
     set_quotas(world, stored_bytes=0, pending_events=0)
-    assert boss.post(f"admin/events/{event['event_id']}/erase", {"reason": "x"}).status_code == 200
+    assert (
+        admin_service.post(f"admin/events/{event['event_id']}/erase", {"reason": "x"}).status_code
+        == 200
+    )
     assert measure(world, meter)["stored_bytes"] == 0
 
 
@@ -163,23 +174,23 @@ def test_erased_and_pruned_data_is_noticed_in_the_next_pass(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(usage, "RECHECK_BYTES", 0)
-    database, boss = world.state.database, world.service("acme", "boss", ALL_TENANT)
+    database, admin_service = world.state.database, world.service("acme", "boss", ALL_TENANT)
     meter, why = UsageMeter(database), {"reason": "x"}
-    events = [boss.publish(alice)[0] for _ in range(2)]
+    events = [admin_service.publish(alice)[0] for _ in range(2)]
     room = bob.post("rooms", {"name": "r", "project": "main", "members": []}).json
     bob.post(f"rooms/{room['room_id']}/posts", {"content": PAYLOAD})
     alice.call("PUT", "A/memory/main/k", json={"value": 12345})
     world.pass_time(31 * 86_400)
     make_job("retention", database).run_once()
     assert measure(world, meter)["stored_bytes"] == 3 * SIZE + 5
-    boss.post(f"admin/events/{events[0]['event_id']}/erase", why)
+    admin_service.post(f"admin/events/{events[0]['event_id']}/erase", why)
     assert measure(world, meter)["stored_bytes"] == 2 * SIZE + 5
     make_job("pruner", database).run_once()
     assert measure(world, meter)["stored_bytes"] == SIZE + 5
     world.pass_time(366 * 86_400)
     make_job("retention", database).run_once()
     assert measure(world, meter)["stored_bytes"] == 5
-    step(boss, alice, "remove")
-    boss.post(f"admin/agents/{alice.id}/erase", why)
+    step(admin_service, alice, "remove")
+    admin_service.post(f"admin/agents/{alice.id}/erase", why)
     run_triage_jobs(world)
     assert measure(world, meter)["stored_bytes"] == 0

@@ -43,9 +43,11 @@ def main(words: list[str]) -> None:
 def _create_example_ids(server: SeededServer) -> dict[str, str]:
     """Return example IDs for the pages that the seed data does not cover."""
     found = {"operator_id": server.operators[Role.OPERATOR].public_id}
-    if server.boss is not None:
+    if server.admin_service is not None:
         order = {"filter": {}, "reason": "the field is there now", "stagger_seconds": 60}
-        found["job_id"] = server.boss.post("admin/quarantine/redrive", order).json["job_id"]
+        found["job_id"] = server.admin_service.post("admin/quarantine/redrive", order).json[
+            "job_id"
+        ]
         found["entry_id"] = latest_entry_id(server.world, TENANT)
     return found
 

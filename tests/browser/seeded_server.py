@@ -68,7 +68,7 @@ class SeededServer:
     operators: dict[Role, Operator] = field(default_factory=dict)
     agents: dict[str, Caller] = field(default_factory=dict)
     ids: dict[str, str] = field(default_factory=dict)
-    boss: Caller | None = None
+    admin_service: Caller | None = None
 
     @property
     def url(self) -> str:
@@ -140,16 +140,19 @@ def _fill(one: SeededServer, poison: int) -> None:
     world = one.world
     for name, project in AGENTS.items():
         one.agents[name] = world.agent(TENANT, name, verbs(project, *ALL_VERBS, "callback"))
-    boss = one.boss = world.service(TENANT, "alder-erp", SERVICE_SCOPES)
+    admin_service = one.admin_service = world.service(TENANT, "alder-erp", SERVICE_SCOPES)
     clerk, planner = one.agents["invoice-reconciler"], one.agents["route-planner"]
     waits = publications(clerk, "billing", "invoice.reconcile", poison)
-    send(boss, waits)
+    send(admin_service, waits)
     fail(clerk, poison, 'E_SCHEMA: missing field "currency"')
-    send(boss, publications(clerk, "billing", "invoice.reconcile", 3))
+    send(admin_service, publications(clerk, "billing", "invoice.reconcile", 3))
     fail(clerk, 3, "E_TIMEOUT: the ledger did not answer")
-    one.ids["job_id"] = _add_stopped_job(one, boss, clerk)
+    one.ids["job_id"] = _add_stopped_job(one, admin_service, clerk)
     for number, (name, agent) in enumerate(one.agents.items()):
-        send(boss, publications(agent, AGENTS[name], f"{AGENTS[name]}.updated", 3 + 7 * number))
+        send(
+            admin_service,
+            publications(agent, AGENTS[name], f"{AGENTS[name]}.updated", 3 + 7 * number),
+        )
     held = planner.claim(limit=3, lease_seconds=43_200)
     done = {"claim_generation": 1, "result": {"route": "A7"}}
     answer = planner.post(f"A/inbox/{held[0]['event_id']}/ack", done)
@@ -171,9 +174,9 @@ def _fill(one: SeededServer, poison: int) -> None:
         one.agents["translator-eu"], mode="notify", url=f"https://{WEBHOOK_HOST}/mail"
     )
     active = registered(planner, mode="deliver", url="https://push.example.com/restante")
-    assert decided(boss, active, "approve").status_code == 200
+    assert decided(admin_service, active, "approve").status_code == 200
     one.run(lambda s: write_sample_history(s, world.tenants[TENANT]))
-    group = boss.get("admin/quarantine").json["groups"][0]
+    group = admin_service.get("admin/quarantine").json["groups"][0]
     admin = one.operators[Role.TENANT_ADMIN]
     one.ids |= {
         "operator_id": admin.public_id,
@@ -186,15 +189,15 @@ def _fill(one: SeededServer, poison: int) -> None:
         "callback_id": callback_id,
         "unwanted": unwanted,
         "wanted": wanted,
-        "service_id": boss.id,
+        "service_id": admin_service.id,
         "template_id": make_template(world, TENANT, "billing"),
         "source_id": _add_sources(one),
-        "schedule_id": _add_schedules(one, boss),
+        "schedule_id": _add_schedules(one, admin_service),
         "slug": "billing",
         "failed_event_id": add_conversation(world, TENANT),
         "question_id": _add_questions(one),
     }
-    one.ids |= _add_webhooks(one.world, boss)
+    one.ids |= _add_webhooks(one.world, admin_service)
 
 
 def _add_webhooks(world: World, admin: Caller) -> dict[str, str]:
@@ -276,7 +279,7 @@ def _add_sources(one: SeededServer) -> str:
     return source_id
 
 
-def _add_schedules(one: SeededServer, boss: Caller) -> str:
+def _add_schedules(one: SeededServer, admin_service: Caller) -> str:
     """Create a schedule that paused itself and an active one. Return the ID of the active one."""
     writer, event = one.agents["report-writer"], {"project": "research"}
     make_schedule(writer, writer, event, name="Refresh the index", cron="*/15 * * * *")
@@ -287,7 +290,9 @@ def _add_schedules(one: SeededServer, boss: Caller) -> str:
         record_failure(session, list_due(session, limit=1)[0][0], NotFound())
 
     one.run(pause_itself)
-    return make_schedule(boss, writer, event, name="Monthly freight report", cron="0 9 1 * *")
+    return make_schedule(
+        admin_service, writer, event, name="Monthly freight report", cron="0 9 1 * *"
+    )
 
 
 def publications(agent: Caller, project: str, type_: str, count: int) -> list[dict[str, Any]]:

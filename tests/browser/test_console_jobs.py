@@ -22,22 +22,22 @@ from tests.support.databases import create_empty
 from tests.support.session import known_url
 
 pytestmark = pytest.mark.timeout(400)
-WAVE_MILLISECONDS = 300_000
+REDRIVE_TIMEOUT_MS = 300_000
 INDIA = timezone(timedelta(hours=5, minutes=30))
 
 
 @pytest.fixture(scope="module")
-def wave(pytestconfig: pytest.Config) -> int:
+def failure_count(pytestconfig: pytest.Config) -> int:
     """The number of events with the same failure, above the cap on the console's counts."""
     return 5_000 if pytestconfig.getoption("--full") else 1_100
 
 
 @pytest.fixture(scope="module")
-def server(worker_folder: Path, worker_name: str, wave: int) -> Iterator[SeededServer]:
+def server(worker_folder: Path, worker_name: str, failure_count: int) -> Iterator[SeededServer]:
     """A seeded server, on MySQL if available."""
     kind = next(one for one in ("mysql", "mariadb", "sqlite") if one == "sqlite" or known_url(one))
     url = create_empty(kind, f"restante_{worker_name}_jobs", worker_folder)
-    with seeded_server(url, worker_folder, poison=wave) as one:
+    with seeded_server(url, worker_folder, poison=failure_count) as one:
         yield one
 
 
@@ -61,30 +61,32 @@ def page(browser: Browser, server: SeededServer) -> Iterator[Page]:
 
 def status(server: SeededServer, path: str) -> Any:
     """Return the JSON response of an API GET request."""
-    assert server.boss is not None
-    response = server.boss.get(path)
+    assert server.admin_service is not None
+    response = server.admin_service.get(path)
     assert response.status_code == 200, response.text
     return response.json
 
 
-def test_bulk_redrive_requeues_failed_events(server: SeededServer, page: Page, wave: int) -> None:
+def test_bulk_redrive_requeues_failed_events(
+    server: SeededServer, page: Page, failure_count: int
+) -> None:
     page.goto("/overview")
     expect(page).to_have_title(re.compile(r"^\(!\) Overview"))
     page.locator("#alerts").get_by_role("link", name="View events").first.click()
     expect(page.get_by_role("heading", level=1)).to_contain_text("E_SCHEMA")
-    page.get_by_role("link", name=f"Redrive {wave:,} events").click()
-    expect(page.locator(".totals")).to_contain_text(f"{wave:,}")
+    page.get_by_role("link", name=f"Redrive {failure_count:,} events").click()
+    expect(page.locator(".totals")).to_contain_text(f"{failure_count:,}")
     page.get_by_label("All at once").check()
     page.get_by_label("Reason").fill("the field is there now")
-    page.get_by_role("button", name=f"Redrive {wave:,} events").click()
-    expect(page.get_by_role("heading", level=1)).to_contain_text(f"{wave:,}")
+    page.get_by_role("button", name=f"Redrive {failure_count:,} events").click()
+    expect(page.get_by_role("heading", level=1)).to_contain_text(f"{failure_count:,}")
     expect(page.get_by_text("Completed on")).to_be_visible(
-        timeout=WAVE_MILLISECONDS
+        timeout=REDRIVE_TIMEOUT_MS
     )  # without a reload
     left = status(server, "admin/quarantine?limit=1")
     assert sum(group["count"] for group in left["groups"]) == 3
     clerk = server.agents["invoice-reconciler"]
-    assert clerk.get("A/inbox/stats").json["pending"] >= wave
+    assert clerk.get("A/inbox/stats").json["pending"] >= failure_count
 
 
 def test_callbacks_can_be_approved_and_rejected(server: SeededServer, page: Page) -> None:
@@ -172,27 +174,27 @@ def test_event_search_shows_timeline_and_audits_payload_read(
 
 
 def test_pages_update_live_and_show_when_offline(server: SeededServer, page: Page) -> None:
-    assert server.boss is not None
+    assert server.admin_service is not None
     agent = server.agents["report-writer"]
     page.goto("/inboxes")
     row = page.get_by_role("row").filter(has_text="report-writer")
     before = int(row.locator("td").nth(1).inner_text().split()[0])
-    send(server.boss, publications(agent, "research", "late", 7))
+    send(server.admin_service, publications(agent, "research", "late", 7))
     expect(row.locator("td").nth(1)).to_contain_text(str(before + 7))
     another = server.world.agent(TENANT, "another-one", ["agent:research:read"])
     newer = page.get_by_role("button", name="Show 1 new inbox")
-    send(server.boss, publications(agent, "research", "late", 1))
+    send(server.admin_service, publications(agent, "research", "late", 1))
     expect(newer).to_be_visible()
     expect(page.get_by_role("row").filter(has_text="another-one")).to_have_count(0)
     page.keyboard.press("n")
     expect(page.get_by_role("row").filter(has_text="another-one")).to_have_count(1)
     page.goto(f"/inboxes/{another.id}")
     expect(page.locator("#events")).to_contain_text("No open events")
-    send(server.boss, publications(another, "research", "late", 1))
+    send(server.admin_service, publications(another, "research", "late", 1))
     expect(page.locator("#events tbody tr")).to_have_count(1)
     expect(page.locator("#states")).to_contain_text(re.compile(r"1\s*pending"))
     page.context.set_offline(True)
-    send(server.boss, publications(agent, "research", "late", 1))
+    send(server.admin_service, publications(agent, "research", "late", 1))
     expect(page.get_by_text("Retrying every 10 s")).to_be_visible()
     page.context.set_offline(False)
     expect(page.get_by_text("Retrying every 10 s")).to_be_hidden()
@@ -267,7 +269,7 @@ def test_lease_countdown_updates_without_layout_shift(server: SeededServer, page
 
 
 def test_two_tabs_share_one_stream(server: SeededServer, page: Page) -> None:
-    assert server.boss is not None
+    assert server.admin_service is not None
     page.goto("/overview")
     requested: list[str] = []
     other = page.context.new_page()
@@ -275,7 +277,7 @@ def test_two_tabs_share_one_stream(server: SeededServer, page: Page) -> None:
     other.goto("/overview")
     pending = other.locator("[data-stat=pending]")
     before = pending.inner_text()
-    send(server.boss, publications(server.agents["report-writer"], "research", "late", 3))
+    send(server.admin_service, publications(server.agents["report-writer"], "research", "late", 3))
     expect(pending).not_to_have_text(before)
     assert not [url for url in requested if url.endswith("/live")]
     with other.expect_request(re.compile("/live$")):

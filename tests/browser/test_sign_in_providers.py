@@ -49,14 +49,16 @@ class AtMock:
 
 
 @pytest.fixture(params=["oidc-provider", "oidc-provider-mock"])
-def at(request: pytest.FixtureRequest) -> AtNpm | AtMock:
+def provider_driver(request: pytest.FixtureRequest) -> AtNpm | AtMock:
     return AtNpm() if request.param == "oidc-provider" else AtMock()
 
 
 @pytest.fixture
-def provider(at: AtNpm | AtMock, port: int, tmp_path: Path) -> Iterator[RunningProvider]:
+def provider(
+    provider_driver: AtNpm | AtMock, port: int, tmp_path: Path
+) -> Iterator[RunningProvider]:
     log = tmp_path / "provider.log"
-    if isinstance(at, AtNpm):
+    if isinstance(provider_driver, AtNpm):
         back = f"http://127.0.0.1:{port}/sign-in/oidc/return"
         made = had(lambda: start_npm_provider(back, log))
     else:
@@ -118,11 +120,11 @@ def begin(page: Page, served: Served) -> None:
 def test_sign_in_reauthenticate_and_sign_out(
     visit: Callable[[], Page],
     served: Served,
-    at: AtNpm | AtMock,
+    provider_driver: AtNpm | AtMock,
 ) -> None:
     page = visit()
     begin(page, served)
-    at.sign_in(page, "ops")
+    provider_driver.sign_in(page, "ops")
     page.wait_for_url(f"{served.url}/device")
     page.goto(f"{served.url}/account")
     expect(page.get_by_role("heading", level=1)).to_have_text("Your account")
@@ -131,13 +133,13 @@ def test_sign_in_reauthenticate_and_sign_out(
     page.goto(f"{served.url}/sign-in/again?next=/account")
     page.get_by_role("button", name="Confirm with").click()
     page.wait_for_url(lambda url: not url.startswith(served.url))
-    at.sign_in(page, "ops")  # prompt=login makes oidc-provider show its form again.
+    provider_driver.sign_in(page, "ops")  # prompt=login makes oidc-provider show its form again.
     page.wait_for_url(f"{served.url}/account")
 
     page.goto(f"{served.url}/sign-in/again?next=/account")
     page.get_by_role("button", name="Confirm with").click()
     page.wait_for_url(lambda url: not url.startswith(served.url))
-    at.sign_in(page, "nobody")
+    provider_driver.sign_in(page, "nobody")
     expect(page.get_by_role("heading", level=1)).to_have_text(
         "You signed in with a different account"
     )
@@ -158,17 +160,17 @@ def test_sign_in_reauthenticate_and_sign_out(
 def test_rejected_user_sees_their_email_and_can_switch_account(
     visit: Callable[[], Page],
     served: Served,
-    at: AtNpm | AtMock,
+    provider_driver: AtNpm | AtMock,
     name: str,
     heading: str,
 ) -> None:
     page = visit()
     begin(page, served)
-    at.sign_in(page, name)
+    provider_driver.sign_in(page, name)
     expect(page.get_by_role("heading", level=1)).to_have_text(heading)
     expect(page.get_by_text(f"{name}@example.com")).to_be_visible()
     assert "acme" not in page.content()
     page.get_by_role("button", name="Use another account").click()
     page.wait_for_url(lambda url: not url.startswith(served.url))
-    at.sign_in(page, "ops")
+    provider_driver.sign_in(page, "ops")
     page.wait_for_url(re.compile(f"^{served.url}/(overview|device)$"))

@@ -31,11 +31,11 @@ from testkit.ports import free_port
 from testkit.servers import Server
 from testkit.serving import Alone, RestanteCommand, Served
 from testkit.waiting import wait_until
+from tests.acceptance.deployment import Deployment, call
 from tests.acceptance.seeds import say
-from tests.acceptance.stage import Stage, call
 from tests.chaos.checker import Violation
-from tests.chaos.house import BROKEN, node_settings
 from tests.chaos.proxy import Proxy
+from tests.chaos.system import BROKEN, node_settings
 from tests.support.replication import promote, replicate, start_replicable, wait_until_caught_up
 
 DATABASE = "restante"
@@ -155,10 +155,12 @@ class History:
 class FailoverRun:
     """A producer and a consumer on the first host, and an idle second host."""
 
-    def __init__(self, servers: Replicated, stage: Stage, hosts: list[Served], seed: int) -> None:
+    def __init__(
+        self, servers: Replicated, deployment: Deployment, hosts: list[Served], seed: int
+    ) -> None:
         self.history = History()
         self.found: list[Violation] = []
-        self._servers, self._stage, self._hosts = servers, stage, hosts
+        self._servers, self._deployment, self._hosts = servers, deployment, hosts
         self._draw = random.Random(f"{seed} failover")
 
     def promote_current_replica(self) -> None:
@@ -212,9 +214,9 @@ class FailoverRun:
 
     @contextmanager
     def _load(self) -> Iterator[None]:
-        self._stage.tokens.clear()  # A long run outlasts them.
-        for client in (self._stage.producer, self._stage.agent):
-            self._stage.token(client)
+        self._deployment.tokens.clear()  # A long run outlasts them.
+        for client in (self._deployment.producer, self._deployment.agent):
+            self._deployment.token(client)
         stop = threading.Event()
 
         def repeat(step: Callable[[], None]) -> None:
@@ -234,24 +236,29 @@ class FailoverRun:
                 thread.join()
 
     def _publish(self) -> None:
-        stage = self._stage
-        body = {"recipients": [stage.agent["agent_id"]], "project": "p", "type": "t", "payload": {}}
-        response = self._post(f"{stage.served.url}/api/v1/events", stage.producer, body)
+        deployment = self._deployment
+        body = {
+            "recipients": [deployment.agent["agent_id"]],
+            "project": "p",
+            "type": "t",
+            "payload": {},
+        }
+        response = self._post(f"{deployment.served.url}/api/v1/events", deployment.producer, body)
         for event in (response or {}).get("events", ()):
             self._accept("publish", event["event_id"], event["sequence_number"])
 
     def _consume(self) -> None:
-        stage = self._stage
-        response = self._post(stage.address("inbox/claim"), stage.agent, {"limit": 3})
+        deployment = self._deployment
+        response = self._post(deployment.address("inbox/claim"), deployment.agent, {"limit": 3})
         for event in (response or {}).get("events", ()):
             event_id, generation = event["event_id"], event["claim_generation"]
             self._accept("claim", event_id, generation)
-            url = stage.address(f"inbox/{event_id}/ack")
-            if self._post(url, stage.agent, {"claim_generation": generation}) is not None:
+            url = deployment.address(f"inbox/{event_id}/ack")
+            if self._post(url, deployment.agent, {"claim_generation": generation}) is not None:
                 self._accept("ack", event_id, generation)
 
     def _post(self, url: str, client: dict[str, Any], body: object) -> dict[str, Any] | None:
-        status, response = call(url, self._stage.token(client), body)
+        status, response = call(url, self._deployment.token(client), body)
         if status == 500:
             self.history.server_errors.append(f"{url} returned 500.")
         return response if status < 300 else None
@@ -260,7 +267,7 @@ class FailoverRun:
         self.history.accepted.append(Accepted(verb, event_id, number, time.monotonic()))
 
     def _get(self, path: str) -> tuple[int, dict[str, Any]]:
-        return call(self._stage.address(path), self._stage.token(self._stage.agent))
+        return call(self._deployment.address(path), self._deployment.token(self._deployment.agent))
 
     def _state(self) -> dict[str, Any]:
         return wait_until(
@@ -316,7 +323,7 @@ def run_failovers(
             stack.callback(hosts[-1].kill)
             hosts[-1].wait_until_ready()
         engine = make_engine(servers.url)
-        run = FailoverRun(servers, Stage(Database(engine), hosts[0]), hosts, seed)
+        run = FailoverRun(servers, Deployment(Database(engine), hosts[0]), hosts, seed)
         engine.dispose()
         steps = [run.promote_current_replica, run.promote_lagging_replica, run.rebuild_replica]
         for step in (steps * rounds)[:-1]:

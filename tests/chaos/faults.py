@@ -17,8 +17,8 @@ from testkit.servers import Server
 from testkit.serving import Served
 from tests.chaos.disk import filled
 from tests.chaos.group_faults import IN_A_GROUP, Fault
-from tests.chaos.house import House
 from tests.chaos.proxy import NetworkFault, Proxy
+from tests.chaos.system import SystemUnderTest
 
 SHORTEST_SECONDS, LONGEST_SECONDS = 0.2, 2.5
 FEW_CONNECTIONS = 12
@@ -31,18 +31,18 @@ def _web_worker(node: Served, draw: random.Random) -> int | None:
     return draw.choice(pids) if pids else None
 
 
-def web_worker_killed(house: House, draw: random.Random) -> Iterator[None]:
+def web_worker_killed(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """SIGKILL; its master starts another."""
-    node = draw.choice(house.nodes)
+    node = draw.choice(system.nodes)
     if (pid := _web_worker(node, draw)) is not None:
         with suppress(ProcessLookupError, ValueError):
             node.kill_worker(pid)
     yield
 
 
-def web_worker_stopped(house: House, draw: random.Random) -> Iterator[None]:
+def web_worker_stopped(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """SIGSTOP, as on a machine that swaps; its leases and locks go on without it."""
-    pid = _web_worker(draw.choice(house.nodes), draw)
+    pid = _web_worker(draw.choice(system.nodes), draw)
     if pid is None:
         yield
         return
@@ -53,87 +53,87 @@ def web_worker_stopped(house: House, draw: random.Random) -> Iterator[None]:
         os.kill(pid, signal.SIGCONT)
 
 
-def web_restarted(house: House, draw: random.Random) -> Iterator[None]:
+def web_restarted(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """SIGTERM to all web workers of a node: they drain; then they are started again."""
-    node = draw.choice(house.nodes)
+    node = draw.choice(system.nodes)
     node.stop()
     yield
     node.restart()
 
 
-def web_killed(house: House, draw: random.Random) -> Iterator[None]:
+def web_killed(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """SIGKILL to all web workers of a node and their master at once."""
-    node = draw.choice(house.nodes)
+    node = draw.choice(system.nodes)
     node.kill()
     yield
     node.restart()
 
 
-def maintenance_killed(house: House, draw: random.Random) -> Iterator[None]:
+def maintenance_killed(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """SIGKILL to the maintenance: scavenger, retention, relay."""
-    house.maintainer.kill()
+    system.maintainer.kill()
     yield
-    house.start_maintainer()
+    system.start_maintainer()
 
 
-def maintenance_stopped(house: House, draw: random.Random) -> Iterator[None]:
+def maintenance_stopped(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """SIGSTOP to it, transactions and all."""
-    house.maintainer.signal(signal.SIGSTOP)
+    system.maintainer.signal(signal.SIGSTOP)
     yield
-    house.maintainer.signal(signal.SIGCONT)
+    system.maintainer.signal(signal.SIGCONT)
 
 
-def client_killed(house: House, draw: random.Random) -> Iterator[None]:
+def client_killed(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """SIGKILL to an agent or a producer, and another in its place."""
-    name = draw.choice(sorted(house.hands))
-    house.hands[name].kill()
+    name = draw.choice(sorted(system.hands))
+    system.hands[name].kill()
     yield
-    house.start_hand(name)
+    system.start_hand(name)
 
 
-def client_terminated(house: House, draw: random.Random) -> Iterator[None]:
+def client_terminated(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """SIGTERM to one."""
-    name = draw.choice(sorted(house.hands))
-    house.hands[name].stop()
+    name = draw.choice(sorted(system.hands))
+    system.hands[name].stop()
     yield
-    house.start_hand(name)
+    system.start_hand(name)
 
 
-def client_stopped(house: House, draw: random.Random) -> Iterator[None]:
+def client_stopped(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """SIGSTOP to one: an agent wakes up after its leases are over, and does not know."""
-    hand = house.hands[draw.choice(sorted(house.hands))]
+    hand = system.hands[draw.choice(sorted(system.hands))]
     hand.signal(signal.SIGSTOP)
     yield
     hand.signal(signal.SIGCONT)
 
 
-def _server(house: House) -> Server:
-    assert house.cellar.server is not None
-    return house.cellar.server
+def _server(system: SystemUnderTest) -> Server:
+    assert system.cellar.server is not None
+    return system.cellar.server
 
 
-def database_killed(house: House, draw: random.Random) -> Iterator[None]:
+def database_killed(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """SIGKILL to the database, and its recovery."""
-    server = _server(house)
+    server = _server(system)
     server.kill()
     yield
     server.launch()
 
 
-def database_restarted(house: House, draw: random.Random) -> Iterator[None]:
+def database_restarted(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """It is ended in order and started again."""
-    server = _server(house)
+    server = _server(system)
     server.stop()
     yield
     server.launch()
 
 
-def disk_full(house: House, draw: random.Random) -> Iterator[None]:
+def disk_full(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """Fill the database's disk. MySQL checks for free space once a minute.
 
     It may also exit (`binlog_error_action`), in which case it is restarted.
     """
-    server = _server(house)
+    server = _server(system)
     with filled(server.folder):
         yield
     try:
@@ -144,17 +144,17 @@ def disk_full(house: House, draw: random.Random) -> Iterator[None]:
         server.execute(SOMETHING_WRITTEN)
 
 
-def database_read_only(house: House, draw: random.Random) -> Iterator[None]:
+def database_read_only(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """It takes no writes, as after a failover."""
-    server = _server(house)
+    server = _server(system)
     server.execute("SET GLOBAL read_only = 1")
     yield
     server.execute("SET GLOBAL read_only = 0")
 
 
-def connections_exhausted(house: House, draw: random.Random) -> Iterator[None]:
+def connections_exhausted(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """All connections are broken, and others take what the database still accepts."""
-    server = _server(house)
+    server = _server(system)
     with ExitStack() as stack:
         cursor = stack.enter_context(server.connect()).cursor()
         cursor.execute(f"SET GLOBAL max_connections = {FEW_CONNECTIONS}")
@@ -169,10 +169,10 @@ def connections_exhausted(house: House, draw: random.Random) -> Iterator[None]:
         cursor.execute(f"SET GLOBAL max_connections = {USUAL_CONNECTIONS}")
 
 
-def locks_held(house: House, draw: random.Random) -> Iterator[None]:
+def locks_held(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """Hold locks on inbox or event rows from another connection."""
-    with _outside(house) as connection:
-        if house.backend == "sqlite":
+    with _outside(system) as connection:
+        if system.backend == "sqlite":
             connection.exec_driver_sql("PRAGMA busy_timeout = 5000")
             with suppress(OperationalError):
                 connection.exec_driver_sql("BEGIN IMMEDIATE")
@@ -187,11 +187,11 @@ def locks_held(house: House, draw: random.Random) -> Iterator[None]:
         yield
 
 
-def snapshot_held(house: House, draw: random.Random) -> Iterator[None]:
+def snapshot_held(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """A reader keeps an old snapshot: nothing can be purged under it. Held until the next one."""
-    house.snapshot.close()
-    connection = house.snapshot.enter_context(_outside(house))
-    if house.backend == "sqlite":
+    system.snapshot.close()
+    connection = system.snapshot.enter_context(_outside(system))
+    if system.backend == "sqlite":
         connection.exec_driver_sql("BEGIN")
     else:
         connection.exec_driver_sql("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
@@ -201,10 +201,10 @@ def snapshot_held(house: House, draw: random.Random) -> Iterator[None]:
 
 
 @contextmanager
-def _outside(house: House) -> Iterator[Connection]:
+def _outside(system: SystemUnderTest) -> Iterator[Connection]:
     """Open a direct database connection, and roll it back afterwards."""
-    level = "AUTOCOMMIT" if house.backend == "sqlite" else "READ COMMITTED"
-    engine = create_engine(house.cellar.url, poolclass=NullPool, isolation_level=level)
+    level = "AUTOCOMMIT" if system.backend == "sqlite" else "READ COMMITTED"
+    engine = create_engine(system.cellar.url, poolclass=NullPool, isolation_level=level)
     connection = engine.connect()
     try:
         yield connection
@@ -213,12 +213,12 @@ def _outside(house: House) -> Iterator[Connection]:
             connection.close()
 
 
-Wires = Callable[[House, random.Random], list[Proxy]]
+Wires = Callable[[SystemUnderTest, random.Random], list[Proxy]]
 
 
 def _cut(wires: Wires) -> Fault:
-    def fault(house: House, draw: random.Random) -> Iterator[None]:
-        for wire in wires(house, draw):
+    def fault(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
+        for wire in wires(system, draw):
             wire.cut()
         yield
 
@@ -226,8 +226,8 @@ def _cut(wires: Wires) -> Fault:
 
 
 def _wire(wires: Wires, trouble: NetworkFault) -> Fault:
-    def fault(house: House, draw: random.Random) -> Iterator[None]:
-        struck = wires(house, draw)
+    def fault(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
+        struck = wires(system, draw)
         for wire in struck:
             wire.trouble(trouble)
         yield
@@ -237,12 +237,12 @@ def _wire(wires: Wires, trouble: NetworkFault) -> Fault:
     return fault
 
 
-def _street(house: House, draw: random.Random) -> list[Proxy]:
-    return [draw.choice(house.streets)]
+def _street(system: SystemUnderTest, draw: random.Random) -> list[Proxy]:
+    return [draw.choice(system.streets)]
 
 
-def _below(house: House, _draw: random.Random) -> list[Proxy]:
-    return house.cellar.wires
+def _below(system: SystemUnderTest, _draw: random.Random) -> list[Proxy]:
+    return system.cellar.wires
 
 
 OF_WIRES = [trouble for trouble in NetworkFault if trouble is not NetworkFault.PARTITION]
@@ -281,19 +281,19 @@ OF_BACKENDS: dict[str, dict[str, Fault]] = {
 }
 
 
-def inflict(house: House, name: str, draw: random.Random, *, pace: float = 1.0) -> None:
+def inflict(system: SystemUnderTest, name: str, draw: random.Random, *, pace: float = 1.0) -> None:
     """Start a fault, hold it for a random time scaled by `pace`, and repair it."""
-    steps = iter((OF_BACKENDS[house.backend] | ON_SMALL_DISKS)[name](house, draw))
+    steps = iter((OF_BACKENDS[system.backend] | ON_SMALL_DISKS)[name](system, draw))
     next(steps)
     time.sleep(draw.uniform(SHORTEST_SECONDS, LONGEST_SECONDS) * pace)
     for _ in steps:
         raise AssertionError(f"{name} yields more than once")
 
 
-def repair(house: House) -> None:
+def repair(system: SystemUnderTest) -> None:
     """Heal the network and start whatever has stopped, after a fault failed halfway."""
-    cellar = house.cellar
-    for proxy in (*house.streets, *cellar.wires, *cellar.between):
+    cellar = system.cellar
+    for proxy in (*system.streets, *cellar.wires, *cellar.between):
         proxy.heal()
     if cellar.group is not None:
         for member in cellar.group.members:
@@ -302,6 +302,6 @@ def repair(house: House) -> None:
         if not cellar.server.process.is_running():
             cellar.server.launch()
         cellar.server.execute(f"SET GLOBAL read_only = 0, max_connections = {USUAL_CONNECTIONS}")
-    for node in house.nodes:
+    for node in system.nodes:
         if not node.process.is_running():
             node.restart()

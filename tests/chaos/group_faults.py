@@ -10,23 +10,23 @@ from contextlib import contextmanager
 from testkit.group import Group
 from testkit.servers import Server
 from testkit.waiting import wait_until
-from tests.chaos.house import House
 from tests.chaos.owner import opened_by
 from tests.chaos.proxy import NetworkFault
+from tests.chaos.system import SystemUnderTest
 
 CHOOSING_SECONDS = 60.0
 MEMBERS = "SELECT 1 FROM performance_schema.replication_group_members"
-Fault = Callable[[House, random.Random], Iterator[None]]
+Fault = Callable[[SystemUnderTest, random.Random], Iterator[None]]
 
 
-def _group(house: House) -> Group:
-    assert house.cellar.group is not None
-    return house.cellar.group
+def _group(system: SystemUnderTest) -> Group:
+    assert system.cellar.group is not None
+    return system.cellar.group
 
 
-def primary_killed(house: House, draw: random.Random) -> Iterator[None]:
+def primary_killed(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """Kill the primary, wait for an election, and rejoin it."""
-    group = _group(house)
+    group = _group(system)
     member = group.primary()
     member.kill()
     yield
@@ -34,9 +34,9 @@ def primary_killed(house: House, draw: random.Random) -> Iterator[None]:
     group.bring_back(member)
 
 
-def primary_terminated(house: House, draw: random.Random) -> Iterator[None]:
+def primary_terminated(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """Stop the primary gracefully, as for an upgrade."""
-    group = _group(house)
+    group = _group(system)
     member = group.primary()
     member.stop()
     yield
@@ -44,55 +44,55 @@ def primary_terminated(house: House, draw: random.Random) -> Iterator[None]:
     group.bring_back(member)
 
 
-def primary_changed(house: House, draw: random.Random) -> Iterator[None]:
+def primary_changed(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """Another is made primary by hand; the one before goes on, and takes no writes.
 
     The group waits for every open transaction, and with it for a snapshot that is held: it is let go.
     """
-    house.snapshot.close()
-    group = _group(house)
+    system.snapshot.close()
+    group = _group(system)
     ((name,),) = group.secondary().execute("SELECT @@server_uuid")
     group.primary().execute(f"SELECT group_replication_set_as_primary('{name}')")
     yield
 
 
-def primary_stopped(house: House, draw: random.Random) -> Iterator[None]:
+def primary_stopped(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """Pause the primary for less than the failure detection timeout."""
-    process = _group(house).primary().process
+    process = _group(system).primary().process
     process.signal(signal.SIGSTOP)
     yield
     process.signal(signal.SIGCONT)
 
 
-def secondary_killed(house: House, draw: random.Random) -> Iterator[None]:
+def secondary_killed(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """Kill a secondary and rejoin it."""
-    group = _group(house)
+    group = _group(system)
     member = group.secondary()
     member.kill()
     yield
     group.bring_back(member)
 
 
-def primary_cut_off(house: House, draw: random.Random) -> Iterator[None]:
+def primary_cut_off(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """Partition the primary until another is elected. Clients still reach all members."""
-    group = _group(house)
+    group = _group(system)
     member = group.primary()
-    with _apart(house, member):
+    with _apart(system, member):
         yield
         _until(lambda: group.has_primary_besides(member), "the other members to elect a primary")
 
 
-def primary_briefly_cut_off(house: House, draw: random.Random) -> Iterator[None]:
+def primary_briefly_cut_off(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """Partition the primary for less than the failure detection timeout."""
-    with _apart(house, _group(house).primary()):
+    with _apart(system, _group(system).primary()):
         yield
 
 
-def secondary_cut_off(house: House, draw: random.Random) -> Iterator[None]:
+def secondary_cut_off(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """Partition a secondary until it is expelled."""
-    group = _group(house)
+    group = _group(system)
     member = group.secondary()
-    with _apart(house, member):
+    with _apart(system, member):
         yield
         _until(
             lambda: len(group.primary().execute(MEMBERS)) < len(group.members),
@@ -101,19 +101,19 @@ def secondary_cut_off(house: House, draw: random.Random) -> Iterator[None]:
 
 
 @contextmanager
-def _apart(house: House, member: Server) -> Iterator[None]:
+def _apart(system: SystemUnderTest, member: Server) -> Iterator[None]:
     """Block all traffic between this member and the others, then heal the cluster."""
-    group = _group(house)
+    group = _group(system)
     from_it = opened_by(member.process.pid)
-    for other, wire in zip(group.members, house.cellar.between, strict=True):
+    for other, wire in zip(group.members, system.cellar.between, strict=True):
         if other is member:
             wire.trouble(NetworkFault.PARTITION)
         else:
             wire.trouble(NetworkFault.PARTITION, from_it)
     yield
-    for wire in house.cellar.between:
+    for wire in system.cellar.between:
         wire.heal()
-    group.wait_until_whole(mending=member)
+    group.wait_until_whole(rejoining=member)
 
 
 def _until(is_so: Callable[[], bool], what: str) -> None:

@@ -21,8 +21,8 @@ from restante.storage.transaction import Database
 from testkit.servers import start
 from testkit.serving import RestanteCommand, Served
 from testkit.unavailable import Unavailable
+from tests.acceptance.deployment import Deployment, call
 from tests.acceptance.seeds import say
-from tests.acceptance.stage import Stage, call
 from tests.chaos.restored_features import drill_features
 
 BEFORE, LOST, AFTER = 6, 5, 12
@@ -81,7 +81,7 @@ def place(backend: str, folder: Path) -> Iterator[Place]:
 class Reader:
     """Reads an inbox by cursor only. `gone` counts its 410 responses."""
 
-    stage: Stage
+    deployment: Deployment
     cursor: int
     gone: int = 0
 
@@ -89,13 +89,13 @@ class Reader:
         """Return the IDs of all unread events."""
         seen: list[str] = []
         while True:
-            token = self.stage.token(self.stage.agent)
+            token = self.deployment.token(self.deployment.agent)
             query = f"inbox?after_cursor={self.cursor}&limit=3"
-            status, told = call(self.stage.address(query), token)
+            status, told = call(self.deployment.address(query), token)
             if status == 410:
                 assert told["state_url"], told
                 self.gone += 1
-                self.cursor = call(self.stage.address("state"), token)[1]["cursor"]
+                self.cursor = call(self.deployment.address("state"), token)[1]["cursor"]
                 continue
             assert status == 200, told
             seen += [event["event_id"] for event in told["events"]]
@@ -109,31 +109,31 @@ def drill(backend: str, folder: Path) -> None:
     with place(backend, folder) as here:
         settings = {"RESTANTE_INSTANCE": str(folder / "instance")}
         engine = make_engine(here.url, busy_seconds=5)
-        stage = Stage(Database(engine), None)  # type: ignore[arg-type]  # nothing is served yet
+        deployment = Deployment(Database(engine), None)  # type: ignore[arg-type]  # nothing is served yet
         engine.dispose()
-        with served(here, stage, folder, settings):
+        with served(here, deployment, folder, settings):
             for number in range(BEFORE):
-                stage.publish(payload={"n": number})
-            early, held = Reader(stage, 0), stage.claim(limit=1, lease_seconds=3_000)[0]
+                deployment.publish(payload={"n": number})
+            early, held = Reader(deployment, 0), deployment.claim(limit=1, lease_seconds=3_000)[0]
             assert len(early.read()) == BEFORE
             if backend == "sqlite":  # Its backup works while the server runs.
                 here.keep()
         if backend != "sqlite":
             here.keep()
-        with served(here, stage, folder, settings):
-            lost = [stage.publish(payload={"lost": number}) for number in range(LOST)]
-            late = Reader(stage, BEFORE)
+        with served(here, deployment, folder, settings):
+            lost = [deployment.publish(payload={"lost": number}) for number in range(LOST)]
+            late = Reader(deployment, BEFORE)
             assert late.read() == [event["event_id"] for event in lost]
-            lost_claim = stage.claim(limit=1, lease_seconds=3_000)[0]
+            lost_claim = deployment.claim(limit=1, lease_seconds=3_000)[0]
         here.put_back()
-        with served(here, stage, folder, settings):
-            new = [stage.publish(payload={"new": n}) for n in range(AFTER)]
-            _go_on(stage, [early, late, Reader(stage, 0), Reader(stage, BEFORE - 1)])
-            _settle_nothing_of_then(stage, held, lost_claim)
-            after = [stage.publish()["event_id"] for _ in range(2)]
+        with served(here, deployment, folder, settings):
+            new = [deployment.publish(payload={"new": n}) for n in range(AFTER)]
+            _go_on(deployment, [early, late, Reader(deployment, 0), Reader(deployment, BEFORE - 1)])
+            _settle_nothing_of_then(deployment, held, lost_claim)
+            after = [deployment.publish()["event_id"] for _ in range(2)]
             for reader in (early, late):
                 assert reader.read() == after
-            taken = {event["event_id"] for event in stage.claim(limit=100)}
+            taken = {event["event_id"] for event in deployment.claim(limit=100)}
             assert {event["event_id"] for event in new} <= taken
             assert min(event["sequence_number"] for event in new) > BEFORE + LOST
 
@@ -150,10 +150,12 @@ def drill_full_tenant(backend: str, folder: Path) -> None:
 
 
 @contextmanager
-def served(here: Place, stage: Stage, folder: Path, settings: dict[str, str]) -> Iterator[None]:
+def served(
+    here: Place, deployment: Deployment, folder: Path, settings: dict[str, str]
+) -> Iterator[None]:
     """Run the server with fresh tokens, and stop it gracefully afterwards."""
-    one = stage.served = Served(here.url, log=folder / "serve.log", settings=settings)
-    stage.tokens.clear()
+    one = deployment.served = Served(here.url, log=folder / "serve.log", settings=settings)
+    deployment.tokens.clear()
     try:
         one.wait_until_ready()
         yield
@@ -162,7 +164,7 @@ def served(here: Place, stage: Stage, folder: Path, settings: dict[str, str]) ->
         one.kill()
 
 
-def _go_on(stage: Stage, readers: list[Reader]) -> None:
+def _go_on(deployment: Deployment, readers: list[Reader]) -> None:
     """Check that each reader gets exactly one 410. Missed events remain claimable."""
     for reader in readers:
         before = reader.cursor
@@ -172,11 +174,11 @@ def _go_on(stage: Stage, readers: list[Reader]) -> None:
         assert reader.gone == 1, before
 
 
-def _settle_nothing_of_then(stage: Stage, *claims: dict[str, Any]) -> None:
-    token = stage.token(stage.agent)
+def _settle_nothing_of_then(deployment: Deployment, *claims: dict[str, Any]) -> None:
+    token = deployment.token(deployment.agent)
     for claim in claims:
         order = {"claim_generation": claim["claim_generation"]}
-        status, told = call(stage.address(f"inbox/{claim['event_id']}/ack"), token, order)
+        status, told = call(deployment.address(f"inbox/{claim['event_id']}/ack"), token, order)
         assert (status, told["type"]) in (
             (409, "/problems/stale-claim"),
             (404, "/problems/not-found"),

@@ -17,12 +17,12 @@ from restante.storage.engine import make_engine
 from restante_server import migrate
 from testkit.unavailable import Unavailable
 from tests.acceptance.seeds import drawn_seed, say
-from tests.chaos.house import Crew, House, house
 from tests.chaos.run import Report, run_faults
+from tests.chaos.system import Crew, SystemUnderTest, system
 from tests.support.schemas import write_next_release
 
 
-def roll(deployment: House, seconds: float) -> Report:
+def roll(deployment: SystemUnderTest, seconds: float) -> Report:
     """Upgrade the schema, then restart the web nodes one by one, and maintenance last."""
 
     def run_load(stage: str) -> None:
@@ -57,7 +57,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     try:
         with (
             tempfile.TemporaryDirectory(prefix="restante-rolling-") as folder,
-            house(args.backend, Path(folder), seed=seed, crew=Crew(), web_nodes=2) as deployment,
+            system(args.backend, Path(folder), seed=seed, crew=Crew(), web_nodes=2) as deployment,
         ):
             report = roll(deployment, args.seconds)
     except Unavailable as error:

@@ -28,8 +28,8 @@ from tests.chaos.disk import begin_again_with_mounts
 from tests.chaos.failover import run_failovers
 from tests.chaos.faults import OF_BACKENDS, ON_SMALL_DISKS, inflict, repair
 from tests.chaos.history import Call
-from tests.chaos.house import Crew, House, house
 from tests.chaos.service import format_downtime, seconds_without, served_at
+from tests.chaos.system import Crew, SystemUnderTest, system
 
 QUIET_SECONDS = 40.0
 LONGEST_PAUSE_SECONDS = 1.5
@@ -96,7 +96,11 @@ def _format_counts(numbers: Counter[str]) -> str:
 
 
 def run_faults(
-    deployment: House, names: Iterable[str], *, pace: float = 1.0, keep_going: bool = False
+    deployment: SystemUnderTest,
+    names: Iterable[str],
+    *,
+    pace: float = 1.0,
+    keep_going: bool = False,
 ) -> Report:
     """Inject the faults in turn and check the run. `pace` scales durations and pauses.
 
@@ -121,7 +125,7 @@ def run_faults(
     return replace(check_run(deployment, faults=done), unfinished=unfinished)
 
 
-def check_run(deployment: House, *, faults: list[InjectedFault]) -> Report:
+def check_run(deployment: SystemUnderTest, *, faults: list[InjectedFault]) -> Report:
     """Stop the producers, let the agents finish, and compare the history with the database."""
     unsettled = _drain(deployment)
     calls, (books, *others) = deployment.calls(), deployment.books()
@@ -158,7 +162,7 @@ def _bags(names: Sequence[str], seed: int) -> Iterator[str]:
         yield from draw.sample(names, len(names))
 
 
-def _drain(deployment: House) -> list[Violation]:
+def _drain(deployment: SystemUnderTest) -> list[Violation]:
     """Let the clients finish, then stop them. Stalled progress is a violation."""
     deployment.stop_file.touch()
 
@@ -259,7 +263,7 @@ def _run_fault_phase(args: argparse.Namespace, seed: int) -> Report:
     say(f"Running the chaos test on {args.backend} for {length} (seed {seed}).")
     with (
         folder_of_run(args.keep) as folder,
-        house(
+        system(
             args.backend,
             folder,
             seed=seed,

@@ -15,8 +15,8 @@ from pathlib import Path
 
 from tests.acceptance.seeds import drawn_seed, say
 from tests.chaos.breaking_off import folder_of_run
-from tests.chaos.house import Crew, house
 from tests.chaos.run import check_run
+from tests.chaos.system import Crew, system
 
 CREW = Crew(connections=8, gap_seconds=0.05, agents=3, consumers=6, slow_share=0.005, readers=1)
 
@@ -46,7 +46,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     say(f"Running the stress test on {args.backend} for {args.seconds:.0f} s (seed {seed}).")
     with (
         folder_of_run(args.keep) as folder,
-        house(
+        system(
             args.backend,
             folder,
             seed=seed,

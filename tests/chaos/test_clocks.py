@@ -8,7 +8,7 @@ import sys
 
 from testkit.unavailable import had
 from tests.chaos.clocks import off_by
-from tests.chaos.house import BROKEN
+from tests.chaos.system import BROKEN
 
 
 def test_sleep_works_with_skewed_clock() -> None:

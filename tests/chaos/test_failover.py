@@ -16,7 +16,7 @@ from restante.storage.mysql.rewind import RewindDetector
 from restante.storage.transaction import Database
 from testkit.serving import RestanteCommand, Served
 from testkit.waiting import wait_until
-from tests.acceptance.stage import Stage, call
+from tests.acceptance.deployment import Deployment, call
 from tests.chaos.failover import Accepted, History, Replicated, replicated
 from tests.support.replication import wait_until_caught_up
 
@@ -53,10 +53,10 @@ def test_only_a_failover_that_loses_commits_needs_new_epochs(
 ) -> None:
     served = serve(servers.url, settings={"RESTANTE_INSTANCE": str(tmp_path / "instance")})
     engine = make_engine(servers.url)
-    stage = Stage(Database(engine), served)
-    token = stage.token(stage.agent)
-    stage.publish()
-    epoch = call(stage.address("state"), token)[1]["epoch"]
+    deployment = Deployment(Database(engine), served)
+    token = deployment.token(deployment.agent)
+    deployment.publish()
+    epoch = call(deployment.address("state"), token)[1]["epoch"]
     reader = Database(engine)  # Another host's process, which never writes.
     reader.detect_rewinds(RewindDetector())
     reader.run(database_now)
@@ -64,32 +64,39 @@ def test_only_a_failover_that_loses_commits_needs_new_epochs(
     # A replica that has caught up needs no action.
     servers.switch_without_loss()
     served.wait_until_ready()
-    assert stage.publish()["sequence_number"] == 2
-    assert call(stage.address("state"), token)[1]["epoch"] == epoch
+    assert deployment.publish()["sequence_number"] == 2
+    assert call(deployment.address("state"), token)[1]["epoch"] == epoch
 
     # A read-only replica that is behind is only unavailable.
     servers.stop_replication()
-    assert stage.publish()["sequence_number"] == 3
+    assert deployment.publish()["sequence_number"] == 3
     servers.switch()
-    assert call(stage.address("state"), token)[0] == 503
+    assert call(deployment.address("state"), token)[0] == 503
     servers.primary.execute("START REPLICA")
     wait_until_caught_up(servers.replica, servers.primary)
-    wait_until(lambda: call(stage.address("state"), token)[0] == 200, "reads from the replica")
+    wait_until(lambda: call(deployment.address("state"), token)[0] == 200, "reads from the replica")
     servers.switch()
     served.wait_until_ready()
 
     # Two events and a claim are lost.
     servers.stop_replication()
-    assert [stage.publish()["sequence_number"] for _ in range(2)] == [4, 5]
-    (held,) = stage.claim(limit=1)
+    assert [deployment.publish()["sequence_number"] for _ in range(2)] == [4, 5]
+    (held,) = deployment.claim(limit=1)
     reader.run(database_now)
-    ack = stage.address(f"inbox/{held['event_id']}/ack")
+    ack = deployment.address(f"inbox/{held['event_id']}/ack")
     stale = {"claim_generation": held["claim_generation"]}
-    read_on = stage.address(f"inbox?after_cursor=5&epoch={epoch}")
+    read_on = deployment.address(f"inbox?after_cursor=5&epoch={epoch}")
     servers.fail_over()
-    event = {"recipients": [stage.agent["agent_id"]], "project": "p", "type": "t", "payload": {}}
-    assert call(f"{served.url}/api/v1/events", stage.token(stage.producer), event)[0] == 503
-    assert call(stage.address("inbox/claim"), token, {})[0] == 503
+    event = {
+        "recipients": [deployment.agent["agent_id"]],
+        "project": "p",
+        "type": "t",
+        "payload": {},
+    }
+    assert (
+        call(f"{served.url}/api/v1/events", deployment.token(deployment.producer), event)[0] == 503
+    )
+    assert call(deployment.address("inbox/claim"), token, {})[0] == 503
     assert call(ack, token, stale)[0] == 503
     assert_loss_is_reported(served, read_on, token)
 
@@ -103,8 +110,8 @@ def test_only_a_failover_that_loses_commits_needs_new_epochs(
     served.command.text("db", "restored")
     status, problem = call(read_on, token)
     assert (status, problem["reason"]) == (410, "epoch")
-    assert stage.publish()["sequence_number"] > 5
-    again = wait_until(lambda: stage.claim(limit=1), "a claim")[0]
+    assert deployment.publish()["sequence_number"] > 5
+    again = wait_until(lambda: deployment.claim(limit=1), "a claim")[0]
     assert again["event_id"] == held["event_id"]
     assert call(ack, token, stale)[0] == 409
     assert served.worker_pids() == workers

@@ -16,26 +16,28 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server import migrate
 from testkit.serving import RestanteCommand, Served
-from tests.acceptance.stage import Stage, call, fetch_token
+from tests.acceptance.deployment import Deployment, call, fetch_token
 from tests.support.schemas import write_next_release
 
 ERROR = {"code": "e", "message": "m", "outcome": "failed"}
 
 
 @pytest.fixture
-def stage(empty_database_url: str, serve: Callable[..., Served], tmp_path: Path) -> Iterator[Stage]:
+def deployment(
+    empty_database_url: str, serve: Callable[..., Served], tmp_path: Path
+) -> Iterator[Deployment]:
     engine = make_engine(empty_database_url)
     migrate.upgrade(engine, write_next_release(tmp_path))
-    yield Stage(Database(engine), serve(empty_database_url))
+    yield Deployment(Database(engine), serve(empty_database_url))
     engine.dispose()
 
 
 @pytest.mark.all_databases
-def test_server_and_maintenance_work_on_the_next_schema(stage: Stage) -> None:
-    served = stage.served
+def test_server_and_maintenance_work_on_the_next_schema(deployment: Deployment) -> None:
+    served = deployment.served
     grants = [f"agent:p:{verb}" for verb in ("read", "claim", "memory")]
-    agent = stage.agent = stage.enrol("worker", grants=grants)
-    token, inbox_url = stage.token(agent), stage.address("inbox/")
+    agent = deployment.agent = deployment.enrol("worker", grants=grants)
+    token, inbox_url = deployment.token(agent), deployment.address("inbox/")
 
     def settle(event: dict[str, Any], verb: str, **members: Any) -> str:
         body = {"claim_generation": event["claim_generation"], **members}
@@ -43,11 +45,11 @@ def test_server_and_maintenance_work_on_the_next_schema(stage: Stage) -> None:
         assert status == 200, response
         return str(response.get("status", ""))
 
-    published = [stage.publish(payload={"n": n}, ordering_key=f"k{n}") for n in range(4)]
-    stage.publish(delay_seconds=3600)
-    _, page = call(stage.address("inbox?after_cursor=0"), token)
+    published = [deployment.publish(payload={"n": n}, ordering_key=f"k{n}") for n in range(4)]
+    deployment.publish(delay_seconds=3600)
+    _, page = call(deployment.address("inbox?after_cursor=0"), token)
     assert [event["payload"] for event in page["events"]] == [{"n": n} for n in range(4)]
-    first, second, third, fourth = stage.claim(limit=4, lease_seconds=60)
+    first, second, third, fourth = deployment.claim(limit=4, lease_seconds=60)
     settle(first, "renew", progress={"half": True})
     assert settle(first, "ack", result={"done": 1}) == "completed"
     assert settle(second, "release", delay_seconds=60, error=ERROR) == "pending"
@@ -56,13 +58,13 @@ def test_server_and_maintenance_work_on_the_next_schema(stage: Stage) -> None:
     _, response = call(f"{inbox_url}settle", token, {"ack": [named]})
     assert [one["status"] for one in response["results"]] == ["completed"]
     writing = fetch_token(served.url, agent, scope="agent:p:memory")
-    written = call(stage.address("memory/p/k"), writing, {"value": 1}, method="PUT")
+    written = call(deployment.address("memory/p/k"), writing, {"value": 1}, method="PUT")
     assert written[0] == 200, written
     status, one = call(f"{inbox_url}{published[2]['event_id']}", token)
     assert (status, one["status"], one["attempts"]) == (200, "quarantined", 1)
     _, stats = call(f"{inbox_url}stats", token)
     assert [stats[name] for name in ("pending", "scheduled", "quarantined")] == [1, 1, 1]
-    assert call(stage.address("state"), token)[1]["memory"][0]["value"] == 1
+    assert call(deployment.address("state"), token)[1]["memory"][0]["value"] == 1
     assert "Traceback" not in served.log.read_text()
     served.stop()
     settings = {**served.settings, "RESTANTE_RETENTION_DAYS": "0.00000001"}

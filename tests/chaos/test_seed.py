@@ -21,8 +21,8 @@ def nowhere(*args: Any, **kwargs: Any) -> NoReturn:
 @pytest.mark.parametrize(
     ("main", "holder", "name"),
     [
-        (run.main, run, "house"),
-        (rolling.main, rolling, "house"),
+        (run.main, run, "system"),
+        (rolling.main, rolling, "system"),
         (herd.main, herd, "start"),
     ],
 )

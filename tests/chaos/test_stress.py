@@ -11,9 +11,9 @@ from testkit.servers import Server
 from testkit.waiting import wait_until
 from tests.acceptance.seeds import drawn_seed, say
 from tests.chaos.history import Outcome
-from tests.chaos.house import house
 from tests.chaos.run import check_run
 from tests.chaos.stress import CREW
+from tests.chaos.system import system
 
 PUBLISHES = 400
 WRITES = {"publish", "claim", "ack", "settle", "turn", "release", "reject", "cancel", "redrive"}
@@ -27,7 +27,7 @@ def test_concurrent_mixes_of_all_writes_keep_every_invariant(
     seed, url = drawn_seed(), make_url(migrated_database_url)
     say(f"seed {seed}")
     server = Server(backend, tmp_path, url.port or 0, (), tied=True)
-    with house(
+    with system(
         backend, tmp_path, seed=seed, crew=CREW, server=server, database=url.database or ""
     ) as installation:
 

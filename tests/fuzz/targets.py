@@ -56,7 +56,10 @@ class Targets:
 
     def is_usable(self) -> bool:
         """Return whether the agent, the service and the operators still have access."""
-        responses = [self.home.agent.get("A/inbox/stats"), self.home.boss.get("admin/tenant")]
+        responses = [
+            self.home.agent.get("A/inbox/stats"),
+            self.home.admin_service.get("admin/tenant"),
+        ]
         responses += [browser.get("/account") for browser in self.browsers.values()]
         return all(response.status_code == 200 for response in responses)
 

@@ -46,7 +46,7 @@ def engine(empty_database_url: str) -> Iterator[Engine]:
 
 
 @pytest.fixture(scope="module")
-def undisturbed(backend: str, worker_folder: Path, worker_name: str) -> dict[str, Any]:
+def baseline_upgrade(backend: str, worker_folder: Path, worker_name: str) -> dict[str, Any]:
     """The result of an upgrade that nothing interrupted."""
     engine = make_engine(create_empty(backend, f"restante_{worker_name}_reference", worker_folder))
     migrate.upgrade(engine, MIGRATIONS)
@@ -119,7 +119,7 @@ def read_until(process: subprocess.Popen[str], words: str) -> None:
 
 
 def test_first_upgrade_completes_after_interruptions(
-    engine: Engine, backend: str, undisturbed: dict[str, Any]
+    engine: Engine, backend: str, baseline_upgrade: dict[str, Any]
 ) -> None:
     # SQLite starts over each time, so this stops it after every statement in turn. The servers
     # continue, and the varying distance stops them before, at and after a DDL statement.
@@ -130,8 +130,8 @@ def test_first_upgrade_completes_after_interruptions(
         if backend == "sqlite":
             assert inspect(engine).get_table_names() == []
     assert interruptions > 20
-    assert describe(engine) == undisturbed
-    assert undisturbed["restante_incarnation"][1] == 1
+    assert describe(engine) == baseline_upgrade
+    assert baseline_upgrade["restante_incarnation"][1] == 1
 
 
 def test_later_migration_applies_each_statement_once(engine: Engine, tmp_path: Path) -> None:
@@ -175,7 +175,9 @@ def test_existing_table_with_the_same_name_is_never_adopted(engine: Engine) -> N
 
 
 @pytest.mark.servers_only
-def test_upgrade_stops_when_it_loses_the_lock(engine: Engine, undisturbed: dict[str, Any]) -> None:
+def test_upgrade_stops_when_it_loses_the_lock(
+    engine: Engine, baseline_upgrade: dict[str, Any]
+) -> None:
     def kill_lock_holder() -> None:
         with pytest.raises(SchemaError, match="still running"):
             schema.check(engine, MIGRATIONS)
@@ -186,12 +188,12 @@ def test_upgrade_stops_when_it_loses_the_lock(engine: Engine, undisturbed: dict[
         migrate.upgrade(engine, MIGRATIONS)
     assert not inspect(engine).has_table("restante_inbox")
     migrate.upgrade(engine, MIGRATIONS)
-    assert describe(engine) == undisturbed
+    assert describe(engine) == baseline_upgrade
 
 
 @pytest.mark.servers_only
 def test_upgrade_completes_after_sigterm(
-    engine: Engine, start: Start, undisturbed: dict[str, Any]
+    engine: Engine, start: Start, baseline_upgrade: dict[str, Any]
 ) -> None:
     process = start("db", "upgrade")
     while len(inspect(engine).get_table_names()) < 4:
@@ -202,11 +204,11 @@ def test_upgrade_completes_after_sigterm(
         read_until(command, "only partly upgraded")
         assert command.wait() == 1
     assert start("db", "upgrade").wait() == 0
-    assert describe(engine) == undisturbed
+    assert describe(engine) == baseline_upgrade
 
 
 def test_concurrent_upgrades_wait_and_say_so(
-    engine: Engine, start: Start, undisturbed: dict[str, Any]
+    engine: Engine, start: Start, baseline_upgrade: dict[str, Any]
 ) -> None:
     with exclusive_transaction(engine) as connection:
         processes = [start("db", "upgrade") for _ in range(2)]
@@ -214,4 +216,4 @@ def test_concurrent_upgrades_wait_and_say_so(
             read_until(process, "Waiting for it to finish")
         assert inspect(connection).get_table_names() == []
     assert [process.wait() for process in processes] == [0, 0]
-    assert describe(engine) == undisturbed
+    assert describe(engine) == baseline_upgrade

@@ -31,7 +31,7 @@ pytestmark = pytest.mark.servers_only
 
 
 @pytest.fixture
-def due(inbox: AgentInbox) -> Occurrence:
+def due_occurrence(inbox: AgentInbox) -> Occurrence:
     set_clock(inbox.database, START)
     add_schedule(inbox)
     pass_time(inbox.database, 3600)
@@ -39,22 +39,24 @@ def due(inbox: AgentInbox) -> Occurrence:
     return occurrence
 
 
-def publishing(due: Occurrence) -> Callable[[Session], int]:
-    return lambda session: publish_occurrences(session, [due], wait=True).published
+def publishing(due_occurrence: Occurrence) -> Callable[[Session], int]:
+    return lambda session: publish_occurrences(session, [due_occurrence], wait=True).published
 
 
-def test_two_processes_publish_an_occurrence_once(inbox: AgentInbox, due: Occurrence) -> None:
-    first = Player(inbox.database, publishing(due), holding=True)
-    second = Player(inbox.database, publishing(due))
+def test_two_processes_publish_an_occurrence_once(
+    inbox: AgentInbox, due_occurrence: Occurrence
+) -> None:
+    first = Player(inbox.database, publishing(due_occurrence), holding=True)
+    second = Player(inbox.database, publishing(due_occurrence))
     second.wait_until_blocked()
     assert (first.commit(), second.answer(), inbox.inbox_row().head) == (1, 0, 1)
 
 
 def test_occurrence_is_published_after_another_process_rolls_back(
-    inbox: AgentInbox, due: Occurrence
+    inbox: AgentInbox, due_occurrence: Occurrence
 ) -> None:
-    first = Player(inbox.database, publishing(due), holding=True)
-    second = Player(inbox.database, publishing(due))
+    first = Player(inbox.database, publishing(due_occurrence), holding=True)
+    second = Player(inbox.database, publishing(due_occurrence))
     second.wait_until_blocked()
     first.roll_back()
     assert (second.answer(), inbox.inbox_row().head) == (1, 1)
@@ -65,39 +67,47 @@ def test_occurrence_is_published_after_another_process_rolls_back(
 )
 def test_change_that_commits_first_stops_the_occurrence(
     inbox: AgentInbox,
-    due: Occurrence,
+    due_occurrence: Occurrence,
     changes: list[Callable[..., object]],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with stop_after(monkeypatch, occurrences, "write_events") as stop:
-        publisher = Player(inbox.database, publishing(due))
+        publisher = Player(inbox.database, publishing(due_occurrence))
         stop.wait_until_reached()
         for change in changes:
-            inbox.run(lambda s, f=change: f(s, inbox.tenant.service, IN_PROCESS, due.schedule_id))
+            inbox.run(
+                lambda s, f=change: f(
+                    s, inbox.tenant.service, IN_PROCESS, due_occurrence.schedule_id
+                )
+            )
     assert (publisher.answer(), inbox.inbox_row().head) == (0, 0)
 
 
 def test_pause_waits_for_an_occurrence_that_is_committing(
-    inbox: AgentInbox, due: Occurrence
+    inbox: AgentInbox, due_occurrence: Occurrence
 ) -> None:
-    publisher = Player(inbox.database, publishing(due), holding=True)
+    publisher = Player(inbox.database, publishing(due_occurrence), holding=True)
     pauser = Player(
         inbox.database,
-        lambda s: pause_schedule(s, inbox.tenant.service, IN_PROCESS, due.schedule_id),
+        lambda s: pause_schedule(s, inbox.tenant.service, IN_PROCESS, due_occurrence.schedule_id),
     )
     pauser.wait_until_blocked()
     assert (publisher.commit(), pauser.answer().paused, inbox.inbox_row().head) == (1, True, 1)
 
 
-def test_old_refusal_does_not_pause_a_resumed_schedule(inbox: AgentInbox, due: Occurrence) -> None:
+def test_old_refusal_does_not_pause_a_resumed_schedule(
+    inbox: AgentInbox, due_occurrence: Occurrence
+) -> None:
     for change in (pause_schedule, resume_schedule):
-        inbox.run(lambda s, f=change: f(s, inbox.tenant.service, IN_PROCESS, due.schedule_id))
-    inbox.run(lambda s: occurrences.record_failure(s, due, NotFound()))
-    assert not load_schedule(inbox, due.schedule_id).paused
+        inbox.run(
+            lambda s, f=change: f(s, inbox.tenant.service, IN_PROCESS, due_occurrence.schedule_id)
+        )
+    inbox.run(lambda s: occurrences.record_failure(s, due_occurrence, NotFound()))
+    assert not load_schedule(inbox, due_occurrence.schedule_id).paused
 
 
 def test_job_publishes_to_other_inboxes_before_it_waits_for_a_locked_one(
-    tenant: Tenant, inbox: AgentInbox, due: Occurrence, monkeypatch: pytest.MonkeyPatch
+    tenant: Tenant, inbox: AgentInbox, due_occurrence: Occurrence, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     other = tenant.agent()
     add_schedule(other)
@@ -115,16 +125,16 @@ def test_job_publishes_to_other_inboxes_before_it_waits_for_a_locked_one(
 
 
 def test_retry_after_a_lock_timeout_skips_the_locked_inbox(
-    inbox: AgentInbox, due: Occurrence
+    inbox: AgentInbox, due_occurrence: Occurrence
 ) -> None:
     Player(inbox.database, lambda s: lock_inboxes(s, [inbox.id]), holding=True)
 
     def publish_on_retry(session: Session) -> BatchResult:
         if not retry_count(session):
             raise RetryTransaction
-        return publish_occurrences(session, [due], wait=True)
+        return publish_occurrences(session, [due_occurrence], wait=True)
 
-    assert inbox.run(publish_on_retry) == BatchResult(0, [due])
+    assert inbox.run(publish_on_retry) == BatchResult(0, [due_occurrence])
 
 
 def test_client_that_is_being_disabled_cannot_leave_a_running_schedule(inbox: AgentInbox) -> None:

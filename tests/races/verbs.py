@@ -60,7 +60,7 @@ def cancelling(inbox: AgentInbox, event_id: bytes) -> Work:
 
 def redriving(inbox: AgentInbox, event_id: bytes) -> Work:
     return lambda session: redrive.redrive(
-        session, inbox.tenant.id, event_id, actor="opr_x", reason="mended"
+        session, inbox.tenant.id, event_id, actor="opr_x", reason="fixed"
     )
 
 

@@ -9,6 +9,6 @@ from tests.restante.event_states import create_event_in_every_state
 
 
 @pytest.fixture
-def gallery(inbox: AgentInbox) -> dict[str, bytes]:
+def events_by_state(inbox: AgentInbox) -> dict[str, bytes]:
     """The same agent's inbox with an event in every state, all in project `q`."""
     return create_event_in_every_state(inbox)

@@ -35,11 +35,11 @@ def create_event_in_every_state(inbox: AgentInbox, slug: str = "q") -> dict[str,
     inbox.fail(inbox.take_one(slug))
     delayed = inbox.publish(project=slug).event_id
     inbox.release(inbox.take_one(slug), delay=LONG_SECONDS)
-    claimed = inbox.publish(project=slug, ordering_key="gallery").event_id
-    inbox.take_one(slug, lease_seconds=LONG_SECONDS, consumer="gallery")
-    waiting = inbox.publish(project=slug, ordering_key="gallery").event_id
+    claimed = inbox.publish(project=slug, ordering_key="states").event_id
+    inbox.take_one(slug, lease_seconds=LONG_SECONDS, consumer="states")
+    waiting = inbox.publish(project=slug, ordering_key="states").event_id
     cancel_requested = inbox.publish(project=slug).event_id
-    inbox.take_one(slug, lease_seconds=LONG_SECONDS, consumer="gallery")
+    inbox.take_one(slug, lease_seconds=LONG_SECONDS, consumer="states")
     assert inbox.cancel(cancel_requested) == "cancel_requested"
     cancelled = inbox.publish(project=slug).event_id
     inbox.cancel(cancelled)

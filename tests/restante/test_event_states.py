@@ -39,18 +39,18 @@ def is_rejected(inbox: AgentInbox, statement: Update) -> bool:
 
 
 def test_schema_rejects_inconsistent_inbox_rows(
-    inbox: AgentInbox, gallery: dict[str, bytes]
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
 ) -> None:
     for name, values in FORBIDDEN:
-        condition = agent_inbox.c.event_id == gallery[name]
+        condition = agent_inbox.c.event_id == events_by_state[name]
         statement = update(agent_inbox).where(condition).values(values)
         assert is_rejected(inbox, statement), (name, values)
 
 
 def test_schema_rejects_inconsistent_scheduled_rows(
-    inbox: AgentInbox, gallery: dict[str, bytes]
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
 ) -> None:
-    condition = scheduled_event.c.event_id == gallery["scheduled"]
+    condition = scheduled_event.c.event_id == events_by_state["scheduled"]
     for values in ({"state": State.CANCELLED}, {"due_at": None}, {"state": State.CLAIMABLE}):
         statement = update(scheduled_event).where(condition).values(values)
         assert is_rejected(inbox, statement), values

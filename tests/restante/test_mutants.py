@@ -51,13 +51,13 @@ Scenario = Callable[..., Any]
 
 
 def scenarios_of(*modules: Any) -> list[Scenario]:
-    """Return each test case in the modules, with those that need `gallery` last."""
+    """Return each test case in the modules, with those that need `events_by_state` last."""
     found: list[Scenario] = []
     for module in modules:
         for name, test in vars(module).items():
             if name.startswith("test_") and callable(test):
                 found += expand_parameters(test)
-    return sorted(found, key=lambda test: "gallery" in inspect.signature(test).parameters)
+    return sorted(found, key=lambda test: "events_by_state" in inspect.signature(test).parameters)
 
 
 def expand_parameters(test: Scenario) -> list[Scenario]:
@@ -194,7 +194,7 @@ def fixtures(
     for name in inspect.signature(scenario).parameters:
         if name in bound:
             continue
-        if name == "gallery":
+        if name == "events_by_state":
             yield name, create_event_in_every_state(inbox)
         elif name == "producer":
             yield name, tenant.agent()

@@ -116,7 +116,7 @@ def _deleting_quarantined(real: Callable[..., Any]) -> Callable[..., Any]:
             {"quarantine_is_kept", "no_quarantined_row_deleted"},
         ),
     ],
-    ids=["without the fence", "without a threshold", "redrive starts anew", "greedy retention"],
+    ids=["without the fence", "without a threshold", "redrive starts again", "greedy retention"],
 )
 def test_a_broken_build_is_caught(
     embedded: Engine, function: Any, broken: Any, caught: set[str]

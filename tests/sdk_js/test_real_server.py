@@ -31,7 +31,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 
 @pytest.fixture(scope="module")
-def strict(server: Server) -> Server:
+def signed_server(server: Server) -> Server:
     """Return the same server with a tenant that requires signatures."""
     copy = object.__new__(Server)
     copy.__dict__.update(server.__dict__)
@@ -53,7 +53,7 @@ def credentials(account: Account) -> dict[str, str]:
 
 
 def test_node_tests_pass_against_a_real_server(
-    server: Server, strict: Server, tmp_path: Path
+    server: Server, signed_server: Server, tmp_path: Path
 ) -> None:
     accounts = {
         "url": server.served.url,
@@ -66,8 +66,8 @@ def test_node_tests_pass_against_a_real_server(
             name: credentials(server.named_agent(name, capabilities=["sum"]))
             for name in ("left", "right")
         },
-        "strict": credentials(strict.agent(*ACTIONS)),
-        "p256": credentials(strict.agent(*ACTIONS)),
+        "strict": credentials(signed_server.agent(*ACTIONS)),
+        "p256": credentials(signed_server.agent(*ACTIONS)),
     }
     run_cases(
         with_package(tmp_path / "node"), "real_server.mjs", env={"ACCOUNTS": json.dumps(accounts)}
@@ -91,9 +91,9 @@ async ({url, agentId}) => {
 """
 
 
-def allow_origin(strict: Server, origin: str) -> None:
+def allow_origin(signed_server: Server, origin: str) -> None:
     """Allow cross-origin requests from `origin` to the tenant."""
-    admin = strict.service("tenant:agents:write")
+    admin = signed_server.service("tenant:agents:write")
     token = json.loads(request_token(admin, None))["access_token"]
     request = urllib.request.Request(
         f"{admin.url}/api/v1/admin/tenant",
@@ -138,11 +138,11 @@ INSPECT_STATE = """async (eventId) => {
 
 
 def test_cross_origin_tabs_share_a_stream_a_key_and_finished_events(
-    strict: Server, browser: Browser
+    signed_server: Server, browser: Browser
 ) -> None:
-    account = strict.agent(*ACTIONS)
+    account = signed_server.agent(*ACTIONS)
     site = PageServer(PACKAGE, account)
-    allow_origin(strict, site.origin)
+    allow_origin(signed_server, site.origin)
     context = browser.new_context()
     first, second = (open_tab(context, site.origin, account) for _ in range(2))
     wait_until(lambda: count_streams(second) == 1, "one tab has a stream")

@@ -15,8 +15,8 @@ from typing import Any
 import trustme
 
 from testkit.waiting import wait_until
+from tests.acceptance.inward.deployment import OUR_ADDRESS, OURS, Deployment
 from tests.acceptance.inward.everywhere import Everywhere, bomb, huge, redirecting, slow
-from tests.acceptance.inward.house import OUR_ADDRESS, OURS, House
 from tests.acceptance.inward.names import Names
 from tests.acceptance.inward.network import NAMESERVER, settle_in
 from tests.restante.egress.canned import PUBLIC
@@ -54,7 +54,9 @@ class Network:
 
     def __init__(self, folder: Path) -> None:
         authority = trustme.CA()
-        self.house = House(folder, authority)  # first: no thread is there yet when it forks
+        self.deployment = Deployment(
+            folder, authority
+        )  # first: no thread is there yet when it forks
         self.names = Names(NAMESERVER, default=[PUBLIC])
         self.everywhere = Everywhere(authority)
 
@@ -72,43 +74,50 @@ class Network:
             self.names.fail(host, case["dns_error"])
         elif host and "hooks.example.com" not in host:
             self.names.say(host, answers)
-        status, told = self.house.register(url)
+        status, told = self.deployment.register(url)
         made = told
         rounds = len(answers) - 1 if case.get("op", "").endswith("deliver") else 0
         while status in (200, 201) and rounds:
             rounds -= 1
-            status, told = self.house.agent(f"/{made['callback_id']}/challenge", {})
+            status, told = self.deployment.agent(f"/{made['callback_id']}/challenge", {})
         self._remove(made)
         return "allow" if status in (200, 201) else refusal(told)
 
     def refused(self, url: str) -> str:
         """Register a callback and return the problem slug, or "allowed"."""
-        told = self.house.register(url)[1]
+        told = self.deployment.register(url)[1]
         self._remove(told)
         return refusal(told)
 
     def _remove(self, told: dict[str, Any]) -> None:
         if "callback_id" in told:
-            self.house.agent(f"/{told['callback_id']}", method="DELETE")
+            self.deployment.agent(f"/{told['callback_id']}", method="DELETE")
 
     def rebound(self) -> dict[str, Any]:
         """Approve callbacks with public addresses, then rebind them to internal ones."""
         ids = {}
         for kind in REBOUND:
-            status, told = self.house.register(f"https://{kind}.example.net/hook")
+            status, told = self.deployment.register(f"https://{kind}.example.net/hook")
             assert status == 201, told
             ids[kind] = told["callback_id"]
-            approved = self.house.admin(f"admin/callbacks/{ids[kind]}/approve", {"reason": "ours"})
+            approved = self.deployment.admin(
+                f"admin/callbacks/{ids[kind]}/approve", {"reason": "ours"}
+            )
             assert approved[0] == 200, approved
         before = len(self.everywhere.dialled)
         for kind, answers in REBOUND.items():
             self.names.say(f"{kind}.example.net", [answers])
-        event = {"recipients": [self.house.agent_id], "project": "p", "type": "t", "payload": {}}
-        status, told = self.house.admin("events", event)
+        event = {
+            "recipients": [self.deployment.agent_id],
+            "project": "p",
+            "type": "t",
+            "payload": {},
+        }
+        status, told = self.deployment.admin("events", event)
         assert status == 201, told
 
         def tried(callback_id: str) -> bool:
-            one = self.house.agent(f"/{callback_id}")[1]
+            one = self.deployment.agent(f"/{callback_id}")[1]
             return bool(one["failures"] or one["delivered_at"])
 
         wait_until(
@@ -155,7 +164,7 @@ def main(folder: Path) -> dict[str, Any]:
         rebound = network.rebound()
         return {**said, "once": once, "rebound": rebound, "dialled": network.everywhere.told()}
     finally:
-        network.house.close()
+        network.deployment.close()
 
 
 if __name__ == "__main__":

@@ -337,7 +337,7 @@ def _audit_rows(
             "entry_id": entry_id,
             "at": now,
             "actor_kind": "service",
-            "actor_id": home.boss.id,
+            "actor_id": home.admin_service.id,
             "action": ACTIONS[number % len(ACTIONS)],
             "target": home.agent.id if number % 7 == 0 else encode_id(Prefix.EVENT, entry_id),
             "outcome": "done",

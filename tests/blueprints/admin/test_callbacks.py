@@ -6,7 +6,14 @@ import pytest
 
 from restante.egress.errors import FailureCause
 from tests.blueprints.support.administration import administrator, audited, faults
-from tests.blueprints.support.callbacks import Outside, decided, http, problem, register, registered
+from tests.blueprints.support.callbacks import (
+    FakeReceiver,
+    decided,
+    http,
+    problem,
+    register,
+    registered,
+)
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
 SCOPES = ("tenant:callbacks:read", "tenant:callbacks:write", "tenant:audit:read")
@@ -18,7 +25,7 @@ def admin(world: World) -> Caller:
 
 
 def test_callback_shows_challenge_details_without_the_address(
-    outside: Outside, webhook_agent: Caller, admin: Caller
+    fake_receiver: FakeReceiver, webhook_agent: Caller, admin: Caller
 ) -> None:
     callback_id = registered(webhook_agent)
     (reported,) = admin.get("admin/callbacks?status=pending_approval").json["callbacks"]
@@ -36,7 +43,7 @@ def test_callback_shows_challenge_details_without_the_address(
 
 
 def test_approve_suspend_resume_and_reject_change_the_status(
-    world: World, outside: Outside, webhook_agent: Caller, admin: Caller
+    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller, admin: Caller
 ) -> None:
     callback_id = registered(webhook_agent)
     seen = []
@@ -60,7 +67,7 @@ def test_approve_suspend_resume_and_reject_change_the_status(
 
 
 def test_reason_allows_newlines_but_no_control_characters(
-    outside: Outside, webhook_agent: Caller, admin: Caller
+    fake_receiver: FakeReceiver, webhook_agent: Caller, admin: Caller
 ) -> None:
     path = f"admin/callbacks/{registered(webhook_agent)}"
     for reason in ("a\0b", "a\x1bb", "a\x80b", " "):
@@ -70,9 +77,9 @@ def test_reason_allows_newlines_but_no_control_characters(
 
 
 def test_approval_requires_a_passed_challenge(
-    outside: Outside, webhook_agent: Caller, admin: Caller
+    fake_receiver: FakeReceiver, webhook_agent: Caller, admin: Caller
 ) -> None:
-    outside.receiver.answering = lambda _: http(b"no")
+    fake_receiver.receiver.answering = lambda _: http(b"no")
     callback_id = register(webhook_agent).json["callback_id"]
     assert problem(decided(admin, callback_id, "approve")) == (409, "callback-conflict")
     without = admin.post(f"admin/callbacks/{callback_id}/reject", {})
@@ -84,20 +91,20 @@ def test_approval_requires_a_passed_challenge(
 
 
 def test_approval_checks_the_url_again(
-    world: World, outside: Outside, webhook_agent: Caller, admin: Caller
+    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller, admin: Caller
 ) -> None:
     callback_id = registered(webhook_agent)
-    outside.names._answers = [["10.0.0.1"]]
+    fake_receiver.names._answers = [["10.0.0.1"]]
     refused = decided(admin, callback_id, "approve")
     assert problem(refused) == (422, "challenge-failed")
-    assert (refused.json["reason"], outside.waited) == ("unreachable", [5.5])
-    outside.names._answers = [["93.184.215.14"]]
+    assert (refused.json["reason"], fake_receiver.waited) == ("unreachable", [5.5])
+    fake_receiver.names._answers = [["93.184.215.14"]]
     assert decided(admin, callback_id, "approve").status_code == 200
-    assert len(outside.receiver.requests) == 1
+    assert len(fake_receiver.receiver.requests) == 1
 
 
 def test_one_delivering_callback_is_active_per_agent_and_project(
-    world: World, outside: Outside, admin: Caller
+    world: World, fake_receiver: FakeReceiver, admin: Caller
 ) -> None:
     agent = world.agent(
         "acme", "two", [*verbs("main", "claim", "callback"), *verbs("other", "claim", "callback")]
@@ -123,7 +130,7 @@ def test_one_delivering_callback_is_active_per_agent_and_project(
 
 
 def test_changing_the_mode_requires_a_new_approval(
-    outside: Outside, webhook_agent: Caller, admin: Caller
+    fake_receiver: FakeReceiver, webhook_agent: Caller, admin: Caller
 ) -> None:
     callback_id = registered(webhook_agent)
     decided(admin, callback_id, "approve")
@@ -135,11 +142,11 @@ def test_changing_the_mode_requires_a_new_approval(
 
 
 def test_three_failed_challenges_in_an_hour_suspend_the_callback(
-    world: World, outside: Outside, webhook_agent: Caller, admin: Caller
+    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller, admin: Caller
 ) -> None:
     callback_id = registered(webhook_agent)
     decided(admin, callback_id, "approve")
-    outside.receiver.failing = FailureCause.CONNECT
+    fake_receiver.receiver.failing = FailureCause.CONNECT
     path = f"A/callbacks/{callback_id}"
     seen = []
     for _ in range(3):
@@ -147,13 +154,13 @@ def test_three_failed_challenges_in_an_hour_suspend_the_callback(
         seen.append(webhook_agent.get(path).json["status"])
     assert seen == ["active", "active", "suspended"]
     assert "3 challenges" in webhook_agent.get(path).json["status_reason"]
-    outside.receiver.failing = None
+    fake_receiver.receiver.failing = None
     assert webhook_agent.post(f"{path}/challenge").json["status"] == "suspended"
     assert decided(admin, callback_id, "resume").json["status"] == "active"
 
 
 def test_decisions_require_the_write_scope_and_the_same_tenant(
-    world: World, outside: Outside, webhook_agent: Caller, admin: Caller
+    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller, admin: Caller
 ) -> None:
     callback_id = registered(webhook_agent)
     reader = administrator(world, "acme", "reader", "tenant:callbacks:read")

@@ -127,13 +127,13 @@ def test_on_quarantine_hold_applies_to_later_events(world: World, admin: Caller)
 
 
 def test_unread_escalation_can_be_set_and_cleared(world: World, admin: Caller) -> None:
-    boss = world.agent("acme", "boss", verbs("main"))
-    to_boss = {"unread_after_seconds": 900, "unread_escalate_to": boss.id}
-    changed = admin.call("PATCH", "admin/projects/main", json=to_boss)
+    supervisor = world.agent("acme", "boss", verbs("main"))
+    escalation = {"unread_after_seconds": 900, "unread_escalate_to": supervisor.id}
+    changed = admin.call("PATCH", "admin/projects/main", json=escalation)
     assert changed.status_code == 200, changed.text
-    assert {name: changed.json[name] for name in to_boss} == to_boss
+    assert {name: changed.json[name] for name in escalation} == escalation
     assert changed.json["on_quarantine"] == "skip"
-    assert admin.call("PATCH", "admin/projects/main", json=to_boss).json == changed.json
+    assert admin.call("PATCH", "admin/projects/main", json=escalation).json == changed.json
     back = admin.call("PATCH", "admin/projects/main", json={"unread_escalate_to": "operators"})
     assert (back.json["unread_after_seconds"], back.json["unread_escalate_to"]) == (
         900,
@@ -142,7 +142,7 @@ def test_unread_escalation_can_be_set_and_cleared(world: World, admin: Caller) -
     off = admin.call("PATCH", "admin/projects/main", json={"unread_after_seconds": None})
     assert off.json["unread_after_seconds"] is None
     assert [reason for _, _, reason in audited(world, by=admin)] == [
-        f"main: unread_after_seconds 900, unread_escalate_to {boss.id}",
+        f"main: unread_after_seconds 900, unread_escalate_to {supervisor.id}",
         "main: unread_escalate_to operators",
         "main: unread_after_seconds null",
     ]

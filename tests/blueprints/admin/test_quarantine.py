@@ -60,7 +60,7 @@ def test_failures_are_grouped_counted_and_redriven(
     ).json
     assert (len(rest["events"]), rest["groups"], rest["next_page_token"]) == (1, [], None)
 
-    wanted = {"filter": {"failure_signature": signature}, "reason": "mended"}
+    wanted = {"filter": {"failure_signature": signature}, "reason": "fixed"}
     counted = triager.post(f"{ADMIN}/quarantine/redrive", {**wanted, "dry_run": True})
     assert (counted.status_code, counted.json["state"], counted.json["total"]) == (
         200,
@@ -207,14 +207,14 @@ def test_invalid_redrive_request_returns_422(
 @pytest.mark.parametrize("reason", [" ", "a\x1bb", "a\x80b"])
 def test_blank_or_control_character_reason_returns_422(world: World, reason: str) -> None:
     may = ["events:publish", "events:cancel", "quarantine:write"]
-    boss = world.service("acme", "boss", [f"tenant:{one}" for one in may])
+    admin_service = world.service("acme", "boss", [f"tenant:{one}" for one in may])
     for path, body in (
         (f"{ADMIN}/quarantine/discard", {"event_ids": ["evt_x"]}),
         (f"{ADMIN}/assignments/asg_x/reassign", {}),
         ("assignments/asg_x/cancel", {}),
         ("events/evt_x/cancel", {}),
     ):
-        response = boss.post(path, {**body, "reason": reason})
+        response = admin_service.post(path, {**body, "reason": reason})
         assert response.status_code == 422, response.text
         (error,) = response.json["errors"]
         assert (error["pointer"], error["detail"][:17]) == ("/reason", "must not be blank")

@@ -12,8 +12,8 @@ def test_removed_agents_events_can_be_discarded_but_not_redriven(
     world: World, alice: Caller, bob: Caller, triager: Caller
 ) -> None:
     ids = quarantine_events(alice, bob, "x")
-    boss = world.service("acme", "boss", ["tenant:agents:write"])
-    assert boss.post(f"{ADMIN}/agents/{alice.id}/remove", {}).status_code == 200
+    admin_service = world.service("acme", "boss", ["tenant:agents:write"])
+    assert admin_service.post(f"{ADMIN}/agents/{alice.id}/remove", {}).status_code == 200
     for more in ({}, {"force": True}, {"merge_patch": {"n": 2}}):
         body = {"filter": {}, "dry_run": True, **more}
         counted = triager.post(f"{ADMIN}/quarantine/redrive", body).json

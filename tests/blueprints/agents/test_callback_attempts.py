@@ -10,25 +10,27 @@ from restante.webhooks.scheduler import Capacity
 from restante.webhooks.secrets import CallbackSecrets
 from testkit.serving import SECRET_KEY
 from tests.blueprints.support.administration import administrator
-from tests.blueprints.support.callbacks import Outside, decided, http, problem, registered
+from tests.blueprints.support.callbacks import FakeReceiver, decided, http, problem, registered
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.support.jobs import make_job
 
 
-def make_relay(outside: Outside) -> Relay:
-    state = outside.world.state
+def make_relay(fake_receiver: FakeReceiver) -> Relay:
+    state = fake_receiver.world.state
     keys = ServerKeys([SECRET_KEY], KeyPurpose.WEBHOOK)
     egress = state.challenger.egress
-    return Relay(state.database, egress, CallbackSecrets([SECRET_KEY]), keys, clock=outside.clock)
+    return Relay(
+        state.database, egress, CallbackSecrets([SECRET_KEY]), keys, clock=fake_receiver.clock
+    )
 
 
-def run_relay_once(outside: Outside) -> int:
-    relay = make_relay(outside)
+def run_relay_once(fake_receiver: FakeReceiver) -> int:
+    relay = make_relay(fake_receiver)
     return sum(relay.run_lease(turn) for turn in relay.acquire_leases(Capacity()).leases)
 
 
 def test_attempts_are_listed_newest_first_until_pruned(
-    world: World, outside: Outside, webhook_agent: Caller
+    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller
 ) -> None:
     scopes = ("tenant:callbacks:read", "tenant:callbacks:write", "tenant:events:publish")
     admin = administrator(world, "acme", "admin", *scopes)
@@ -37,15 +39,15 @@ def test_attempts_are_listed_newest_first_until_pruned(
     paths = (f"A/callbacks/{callback_id}/attempts", f"admin/callbacks/{callback_id}/attempts")
     assert webhook_agent.get(paths[0]).json == {"attempts": [], "next_page_token": None}
     (event,) = admin.publish(webhook_agent)
-    outside.receiver.answering = lambda _: http(b"secret text", status=503)
-    assert run_relay_once(outside) == 1
-    outside.names._answers = [["10.0.0.1"]]
+    fake_receiver.receiver.answering = lambda _: http(b"secret text", status=503)
+    assert run_relay_once(fake_receiver) == 1
+    fake_receiver.names._answers = [["10.0.0.1"]]
     world.pass_time(5)
-    assert run_relay_once(outside) == 1
-    outside.names._answers = [["93.184.215.14"]]
-    outside.receiver.answering = lambda _: http(b"")
+    assert run_relay_once(fake_receiver) == 1
+    fake_receiver.names._answers = [["93.184.215.14"]]
+    fake_receiver.receiver.answering = lambda _: http(b"")
     world.pass_time(9)
-    assert run_relay_once(outside) == 1
+    assert run_relay_once(fake_receiver) == 1
     first = webhook_agent.get(f"{paths[0]}?limit=2").json
     rest = webhook_agent.get(f"{paths[0]}?limit=2&page_token={first['next_page_token']}").json
     reported: list[dict[str, Any]] = first["attempts"] + rest["attempts"]
@@ -66,7 +68,7 @@ def test_attempts_are_listed_newest_first_until_pruned(
 
 
 def test_attempts_of_another_agents_callback_return_404(
-    world: World, outside: Outside, webhook_agent: Caller
+    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller
 ) -> None:
     callback_id = registered(webhook_agent)
     other = world.agent("acme", "neighbour", verbs("main", "callback"))
@@ -77,7 +79,7 @@ def test_attempts_of_another_agents_callback_return_404(
 
 
 def test_callback_reports_circuit_state_and_suspension(
-    world: World, outside: Outside, webhook_agent: Caller
+    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller
 ) -> None:
     scopes = ("tenant:callbacks:read", "tenant:callbacks:write", "tenant:events:publish")
     admin = administrator(world, "acme", "admin", *scopes)
@@ -87,8 +89,8 @@ def test_callback_reports_circuit_state_and_suspension(
     assert webhook_agent.get(path).json["circuit"] == "closed"
     assert webhook_agent.get(path).json["next_try_at"] is None
     admin.publish(webhook_agent)
-    outside.receiver.answering = lambda _: http(b"", status=500)
-    run_relay_once(outside)
+    fake_receiver.receiver.answering = lambda _: http(b"", status=500)
+    run_relay_once(fake_receiver)
     reported = webhook_agent.get(path).json
     assert (reported["circuit"], reported["failures"]) == ("open", 1)
     assert reported["failing_since"] < reported["next_try_at"]

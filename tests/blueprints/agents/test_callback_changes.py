@@ -7,7 +7,7 @@ from typing import Any
 from tests.blueprints.support.administration import audited, faults
 from tests.blueprints.support.callbacks import (
     SECRET,
-    Outside,
+    FakeReceiver,
     http,
     problem,
     register,
@@ -20,19 +20,19 @@ NEW_SECRET = "another secret, also of thirty-two bytes"
 
 
 def test_changing_url_needs_a_new_challenge_but_max_in_flight_does_not(
-    outside: Outside, webhook_agent: Caller
+    fake_receiver: FakeReceiver, webhook_agent: Caller
 ) -> None:
     path = f"A/callbacks/{registered(webhook_agent)}"
     same = webhook_agent.call("PATCH", path, json={"max_in_flight": 2, "mode": "deliver"})
     assert (same.json["status"], same.json["max_in_flight"]) == ("pending_approval", 2)
-    assert len(outside.receiver.requests) == 1
-    outside.receiver.answering = lambda _: http(b"no")
+    assert len(fake_receiver.receiver.requests) == 1
+    fake_receiver.receiver.answering = lambda _: http(b"no")
     changed = webhook_agent.call("PATCH", path, json={"url": "https://new.example.com"})
     assert (problem(changed)[1], changed.json["reason"]) == ("challenge-failed", "body")
     current = webhook_agent.get(path).json
     assert (current["status"], current["url"]) == ("challenge_failed", "https://new.example.com/")
     assert current["challenged_at"] is None
-    outside.receiver.answering = right()
+    fake_receiver.receiver.answering = right()
     assert webhook_agent.call("PATCH", path, json={"projects": ["main"]}).json["projects"] == [
         "main"
     ]
@@ -40,13 +40,15 @@ def test_changing_url_needs_a_new_challenge_but_max_in_flight_does_not(
     assert (every["projects"], every["status"]) == (None, "pending_approval")
 
 
-def test_challenge_uses_the_newest_secret(outside: Outside, webhook_agent: Caller) -> None:
+def test_challenge_uses_the_newest_secret(
+    fake_receiver: FakeReceiver, webhook_agent: Caller
+) -> None:
     path = f"A/callbacks/{registered(webhook_agent)}"
     changed = webhook_agent.post(f"{path}/secret", {"secret": NEW_SECRET})
     assert changed.status_code == 200
     assert NEW_SECRET not in changed.text
     assert webhook_agent.post(f"{path}/challenge").json["reason"] == "signature"
-    outside.receiver.answering = right(NEW_SECRET)
+    fake_receiver.receiver.answering = right(NEW_SECRET)
     assert webhook_agent.post(f"{path}/challenge").json["status"] == "pending_approval"
     keyed = webhook_agent.post(
         f"{path}/secret", {"secret": SECRET}, headers={"Idempotency-Key": "k"}
@@ -54,7 +56,7 @@ def test_challenge_uses_the_newest_secret(outside: Outside, webhook_agent: Calle
     assert faults(keyed) == ["Idempotency-Key"]
 
 
-def test_deleted_callback_returns_404(outside: Outside, webhook_agent: Caller) -> None:
+def test_deleted_callback_returns_404(fake_receiver: FakeReceiver, webhook_agent: Caller) -> None:
     path = f"A/callbacks/{registered(webhook_agent)}"
     removed = webhook_agent.call("DELETE", path)
     assert (removed.status_code, removed.json["status"]) == (200, "removed")
@@ -64,15 +66,15 @@ def test_deleted_callback_returns_404(outside: Outside, webhook_agent: Caller) -
 
 
 def test_change_or_delete_during_a_challenge_fails_the_registration(
-    outside: Outside, webhook_agent: Caller
+    fake_receiver: FakeReceiver, webhook_agent: Caller
 ) -> None:
     def meanwhile(sent: dict[str, Any]) -> bytes:
-        outside.receiver.answering = right()
+        fake_receiver.receiver.answering = right()
         path = f"A/callbacks/{sent['callback_id']}"
         webhook_agent.call("PATCH", path, json={"mode": "notify"})
         return right()(sent)
 
-    outside.receiver.answering = meanwhile
+    fake_receiver.receiver.answering = meanwhile
     assert problem(register(webhook_agent)) == (409, "callback-conflict")
     (current,) = webhook_agent.get("A/callbacks").json["callbacks"]
     assert (current["mode"], current["status"]) == ("notify", "pending_approval")
@@ -81,12 +83,12 @@ def test_change_or_delete_during_a_challenge_fails_the_registration(
         assert webhook_agent.call("DELETE", f"A/callbacks/{sent['callback_id']}").status_code == 200
         return right()(sent)
 
-    outside.receiver.answering = gone
+    fake_receiver.receiver.answering = gone
     assert register(webhook_agent).status_code == 404
 
 
 def test_other_agents_cannot_access_a_callback(
-    world: World, outside: Outside, webhook_agent: Caller
+    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller
 ) -> None:
     other = world.agent("acme", "neighbour", verbs("main", "callback"))
     mine = registered(webhook_agent)
@@ -107,7 +109,7 @@ def test_other_agents_cannot_access_a_callback(
 
 
 def test_callback_changes_are_audited_without_secrets(
-    world: World, outside: Outside, webhook_agent: Caller
+    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller
 ) -> None:
     callback_id = registered(webhook_agent, url="https://hooks.example.com/t0ps3cret")
     webhook_agent.post(f"A/callbacks/{callback_id}/secret", {"secret": NEW_SECRET})

@@ -15,7 +15,7 @@ from tests.blueprints.support.administration import audited, faults
 from tests.blueprints.support.callbacks import (
     SECRET,
     URL,
-    Outside,
+    FakeReceiver,
     Receiver,
     call_out_to,
     http,
@@ -28,16 +28,16 @@ from tests.blueprints.support.world import Caller, World, verbs
 
 
 def test_registration_succeeds_when_receiver_knows_the_secret(
-    outside: Outside, webhook_agent: Caller
+    fake_receiver: FakeReceiver, webhook_agent: Caller
 ) -> None:
     response = register(webhook_agent, projects=["main"], max_in_flight=3)
     assert response.status_code == 201
     data = response.json
-    (posted,) = outside.receiver.bodies
+    (posted,) = fake_receiver.receiver.bodies
     assert posted.pop("challenge")
     assert posted.pop("expires_at")
     assert posted == {"type": "callback_challenge", "callback_id": data["callback_id"]}
-    head = outside.receiver.requests[0].partition(b"\r\n\r\n")[0]
+    head = fake_receiver.receiver.requests[0].partition(b"\r\n\r\n")[0]
     assert head.startswith(b"POST /restante HTTP/1.1\r\nHost: hooks.example.com\r\n")
     assert b"Content-Type: application/json" in head
     expected = {"url": URL, "mode": "deliver", "projects": ["main"], "max_in_flight": 3}
@@ -46,7 +46,7 @@ def test_registration_succeeds_when_receiver_knows_the_secret(
     assert webhook_agent.get("A/callbacks").json["callbacks"] == [data]
     assert webhook_agent.get(f"A/callbacks/{data['callback_id']}").json == data
     assert SECRET not in response.text
-    assert outside.waited == []
+    assert fake_receiver.waited == []
 
 
 @pytest.mark.parametrize(
@@ -60,16 +60,16 @@ def test_registration_succeeds_when_receiver_knows_the_secret(
     ids=["signature", "body", "status", "unreachable"],
 )
 def test_failed_challenge_returns_422_and_keeps_the_callback(
-    outside: Outside, webhook_agent: Caller, answering: Any, reason: str
+    fake_receiver: FakeReceiver, webhook_agent: Caller, answering: Any, reason: str
 ) -> None:
-    outside.receiver.answering = answering
+    fake_receiver.receiver.answering = answering
     response = register(webhook_agent)
     assert problem(response) == (422, "challenge-failed")
     assert response.json["reason"] == reason
     path = f"A/callbacks/{response.json['callback_id']}"
     current = webhook_agent.get(path).json
     assert (current["status"], current["challenge_reason"]) == ("challenge_failed", reason)
-    outside.receiver.answering = right()
+    fake_receiver.receiver.answering = right()
     again = webhook_agent.post(f"{path}/challenge")
     assert (again.status_code, again.json["status"]) == (200, "pending_approval")
     assert again.json["challenge_reason"] is None
@@ -112,7 +112,7 @@ def test_network_failures_have_identical_response_and_timing(
 
 
 def test_forbidden_url_is_rejected_without_a_request(
-    world: World, outside: Outside, webhook_agent: Caller
+    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller
 ) -> None:
     for path, body in (
         ("A/callbacks/check", {"url": "https://127.0.0.1/"}),
@@ -124,7 +124,7 @@ def test_forbidden_url_is_rejected_without_a_request(
     assert problem(changed) == (422, "callback-refused")
     assert webhook_agent.get(f"A/callbacks/{callback_id}").json["status"] == "pending_approval"
     assert webhook_agent.post("A/callbacks/check", {"url": URL}).json == {"allowed": True}
-    assert len(outside.names.asked) == len(outside.receiver.requests) == 1
+    assert len(fake_receiver.names.asked) == len(fake_receiver.receiver.requests) == 1
     refused = [
         reason
         for action, _, reason in audited(world, by=webhook_agent)
@@ -141,7 +141,9 @@ def test_forbidden_url_is_rejected_without_a_request(
     )  # its registration and challenge
 
 
-def test_invalid_callback_fields_are_reported(outside: Outside, webhook_agent: Caller) -> None:
+def test_invalid_callback_fields_are_reported(
+    fake_receiver: FakeReceiver, webhook_agent: Caller
+) -> None:
     assert faults(register(webhook_agent, secret="short")) == ["/secret"]
     assert faults(register(webhook_agent, secret="whsec_" + "!" * 40)) == ["/secret"]
     assert faults(register(webhook_agent, secret="whsec_" + b64encode(bytes(23)).decode())) == [
@@ -159,15 +161,15 @@ def test_invalid_callback_fields_are_reported(outside: Outside, webhook_agent: C
         assert faults(nothing) == [f"/{name}"]
     (current,) = webhook_agent.get("A/callbacks").json["callbacks"]
     assert (current["callback_id"], current["status"]) == (callback_id, "pending_approval")
-    assert len(outside.receiver.requests) == 1
+    assert len(fake_receiver.receiver.requests) == 1
 
 
 def test_host_gets_ten_challenges_per_hour_across_tenants(
-    world: World, outside: Outside, webhook_agent: Caller
+    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller
 ) -> None:
     world.tenant("rival", "main")
     rival = world.agent("rival", "hooked", verbs("main", "callback"))
-    outside.receiver.answering = lambda _: http(b"no")
+    fake_receiver.receiver.answering = lambda _: http(b"no")
     for number in range(10):
         who = rival if number % 2 else webhook_agent
         assert problem(register(who))[1] == "challenge-failed"
@@ -177,7 +179,7 @@ def test_host_gets_ten_challenges_per_hour_across_tenants(
     assert len(rival.get("A/callbacks").json["callbacks"]) == 5
     callback_id = webhook_agent.get("A/callbacks").json["callbacks"][0]["callback_id"]
     assert problem(webhook_agent.post(f"A/callbacks/{callback_id}/challenge"))[0] == 429
-    assert len(outside.receiver.requests) == 10
+    assert len(fake_receiver.receiver.requests) == 10
     assert problem(register(rival, url="https://elsewhere.example.com/"))[1] == "challenge-failed"
     world.pass_time(3601)
     webhook_agent = world.narrowed(webhook_agent, verbs("main", "callback"))
@@ -187,7 +189,7 @@ def test_host_gets_ten_challenges_per_hour_across_tenants(
 
 
 def test_idempotent_registration_sends_one_challenge(
-    outside: Outside, webhook_agent: Caller
+    fake_receiver: FakeReceiver, webhook_agent: Caller
 ) -> None:
     key = {"Idempotency-Key": "register-1"}
     first = register(webhook_agent, headers=key)
@@ -197,8 +199,8 @@ def test_idempotent_registration_sends_one_challenge(
     assert (
         problem(register(webhook_agent, headers=key, mode="notify"))[1] == "idempotency-key-reused"
     )
-    assert len(outside.receiver.requests) == 1
-    outside.receiver.answering = lambda _: http(b"no")
+    assert len(fake_receiver.receiver.requests) == 1
+    fake_receiver.receiver.answering = lambda _: http(b"no")
     key = {"Idempotency-Key": "register-2"}
     failed = [register(webhook_agent, headers=key) for _ in range(2)]
     assert [problem(response)[1] for response in failed] == ["challenge-failed"] * 2
@@ -209,12 +211,14 @@ def test_idempotent_registration_sends_one_challenge(
         return right()(data)
 
     seen: list[tuple[int, str]] = []
-    outside.receiver.answering = meanwhile
+    fake_receiver.receiver.answering = meanwhile
     assert register(webhook_agent, headers={"Idempotency-Key": "register-3"}).status_code == 201
     assert seen == [(409, "idempotency-in-flight")]
 
 
-def test_agent_is_limited_to_twenty_callbacks(outside: Outside, webhook_agent: Caller) -> None:
+def test_agent_is_limited_to_twenty_callbacks(
+    fake_receiver: FakeReceiver, webhook_agent: Caller
+) -> None:
     for number in range(20):
         registered(webhook_agent, url=f"https://h{number}.example.com/")
     refused = register(webhook_agent, url="https://h20.example.com/")
@@ -226,12 +230,12 @@ def test_agent_is_limited_to_twenty_callbacks(outside: Outside, webhook_agent: C
 
 
 def test_response_to_an_earlier_challenge_is_rejected(
-    outside: Outside, webhook_agent: Caller
+    fake_receiver: FakeReceiver, webhook_agent: Caller
 ) -> None:
-    outside.receiver.answering = lambda _: http(b"no")
+    fake_receiver.receiver.answering = lambda _: http(b"no")
     callback_id = register(webhook_agent).json["callback_id"]
-    earlier = outside.receiver.bodies[0]["challenge"]
-    outside.receiver.answering = lambda _: http(
+    earlier = fake_receiver.receiver.bodies[0]["challenge"]
+    fake_receiver.receiver.answering = lambda _: http(
         json.dumps({"challenge_response": compute_challenge_response(SECRET, earlier)}).encode()
     )
     assert webhook_agent.post(f"A/callbacks/{callback_id}/challenge").json["reason"] == "signature"

@@ -196,7 +196,9 @@ def test_list_returns_changes_after_a_revision(world: World, alice: Caller) -> N
         assert alice.get(f"A/memory?after_revision={wrong}").status_code == 422
 
 
-def test_write_runs_the_expected_sql_statements(world: World, alice: Caller, counted: Any) -> None:
+def test_write_runs_the_expected_sql_statements(
+    world: World, alice: Caller, record_statements: Any
+) -> None:
     """A write by another agent also inserts an event into the owner's inbox."""
     put(alice, "k", 1)
     bob = world.agent("acme", "bob", ["agent:main:peer_memory"])
@@ -205,7 +207,7 @@ def test_write_runs_the_expected_sql_statements(world: World, alice: Caller, cou
     def tables(seen: list[str]) -> list[str]:
         return [f"{s.split()[0]} {t}" for s in seen for t in _first_table(s)]
 
-    with counted() as own:
+    with record_statements() as own:
         put(alice, "k", 2)
     assert tables(own) == [
         "SELECT restante_agent_memory",
@@ -213,7 +215,7 @@ def test_write_runs_the_expected_sql_statements(world: World, alice: Caller, cou
         "UPDATE restante_memory_entry",
         "UPDATE restante_agent_memory",
     ]
-    with counted() as reported:
+    with record_statements() as reported:
         bob.call("PUT", f"agents/{alice.id}/memory/main/k", json={"value": 3})
     assert tables(reported) == [
         "SELECT restante_inbox",

@@ -86,15 +86,15 @@ class MemorySyncMachine(RuleBasedStateMachine):
     @rule(
         key=KEYS,
         value=VALUES,
-        who=PROCESS_INDEX,
+        process_index=PROCESS_INDEX,
         keeps=st.booleans(),
         project=st.sampled_from(["main", "other"]),
     )
-    def put(self, *, key: str, value: Any, who: int, keeps: bool, project: str) -> None:
+    def put(self, *, key: str, value: Any, process_index: int, keeps: bool, project: str) -> None:
         entry = self.ask(self.calls.memory_put(project, key, value))
         self.written(entry)
         if keeps:
-            self.processes[who].view.take([entry])
+            self.processes[process_index].view.take([entry])
 
     @rule(key=KEYS, value=VALUES, delete=st.booleans())
     def another_writes(self, *, key: str, value: Any, delete: bool) -> None:
@@ -106,15 +106,15 @@ class MemorySyncMachine(RuleBasedStateMachine):
         )
         self.maybe(lambda: self.written(self.ask(call, self.scribe)))
 
-    @rule(key=KEYS, who=PROCESS_INDEX)
-    def delete(self, key: str, who: int) -> None:
+    @rule(key=KEYS, process_index=PROCESS_INDEX)
+    def delete(self, key: str, process_index: int) -> None:
         call = self.calls.memory_delete("main", key)
-        self.maybe(lambda: self.processes[who].view.take([self.ask(call)]))
+        self.maybe(lambda: self.processes[process_index].view.take([self.ask(call)]))
 
-    @rule(key=KEYS, value=VALUES, who=PROCESS_INDEX)
-    def put_as_it_is_known(self, key: str, value: Any, who: int) -> None:
+    @rule(key=KEYS, value=VALUES, process_index=PROCESS_INDEX)
+    def put_as_it_is_known(self, key: str, value: Any, process_index: int) -> None:
         """Write at the version that the process last saw, which may be stale."""
-        known = self.processes[who].view.get("main", key)
+        known = self.processes[process_index].view.get("main", key)
         version = 0 if known is None else known.version
         call = self.calls.memory_put("main", key, value, if_version=version)
         self.maybe(lambda: self.written(self.ask(call)))
@@ -135,10 +135,10 @@ class MemorySyncMachine(RuleBasedStateMachine):
             path = f"A/inbox/{event['event_id']}/ack"
             self.agent.post(path, {"claim_generation": event["claim_generation"]})
 
-    @rule(who=PROCESS_INDEX)
-    def read_on(self, who: int) -> None:
+    @rule(process_index=PROCESS_INDEX)
+    def read_on(self, process_index: int) -> None:
         """Read after the cursor; where that is gone, fetch the state and go on from there."""
-        process = self.processes[who]
+        process = self.processes[process_index]
         at = process.position
         try:
             page = self.ask(
@@ -152,10 +152,10 @@ class MemorySyncMachine(RuleBasedStateMachine):
             # The new cursor must be valid.
             self.ask(self.calls.read(state.cursor, epoch=state.epoch))
 
-    @rule(who=PROCESS_INDEX)
-    def sync_a_step(self, who: int) -> None:
+    @rule(process_index=PROCESS_INDEX)
+    def sync_a_step(self, process_index: int) -> None:
         """Run one step of a sync, so that other rules can run between its pages."""
-        process = self.processes[who]
+        process = self.processes[process_index]
         try:
             if process.syncing is None or process.asks is None:
                 process.syncing = sync_view(self.client, process.view)
@@ -169,9 +169,9 @@ class MemorySyncMachine(RuleBasedStateMachine):
         except (StopIteration, ApiError):
             process.syncing = process.asks = None
 
-    @rule(who=PROCESS_INDEX)
-    def restart(self, who: int) -> None:
-        self.processes[who] = Process()
+    @rule(process_index=PROCESS_INDEX)
+    def restart(self, process_index: int) -> None:
+        self.processes[process_index] = Process()
 
     # Server events
 
@@ -203,16 +203,16 @@ class MemorySyncMachine(RuleBasedStateMachine):
                 last = run(lambda s, v=verb, a=last: v(s, a))
         self.sign_in(1.0)
 
-    @rule(who=PROCESS_INDEX)
-    def converge(self, who: int) -> None:
-        process = self.processes[who]
+    @rule(process_index=PROCESS_INDEX)
+    def converge(self, process_index: int) -> None:
+        process = self.processes[process_index]
         self.play(sync_view(self.client, process.view))
         assert process.view.values("main") == self.server("main")
         assert process.view.values("other") == self.server("other")
 
     def teardown(self) -> None:
-        for who in range(len(self.processes)):
-            self.converge(who)
+        for process_index in range(len(self.processes)):
+            self.converge(process_index)
 
     def server(self, project: str) -> dict[str, Any]:
         """Return the server's values for a project, read key by key."""

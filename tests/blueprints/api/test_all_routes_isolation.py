@@ -167,8 +167,8 @@ def test_service_gets_404_on_agent_only_routes(world: World, home: Resources) ->
         if not route.access.own_agent_only:
             continue
         with watch.nothing_changes(str(route)), watch.audits(1, str(route)):
-            response = comparable_problem(route.call(home.boss, home.ids))
-        assert response == comparable_problem(route.call(home.boss, Ids())), str(route)
+            response = comparable_problem(route.call(home.admin_service, home.ids))
+        assert response == comparable_problem(route.call(home.admin_service, Ids())), str(route)
         assert response["status"] == 404, (str(route), response)
         tried += 1
     assert tried > 20
@@ -179,7 +179,9 @@ def test_unsigned_agent_writes_fail_when_signatures_are_required(
 ) -> None:
     """Services and signing key creation are exempt."""
     assert (
-        home.boss.call("PATCH", "admin/tenant", json={"require_signatures": True}).status_code
+        home.admin_service.call(
+            "PATCH", "admin/tenant", json={"require_signatures": True}
+        ).status_code
         == 200
     )
     watch = ChangeWatcher(world)

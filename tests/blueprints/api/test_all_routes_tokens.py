@@ -34,13 +34,13 @@ def assert_problem(response: Any, status: int, slug: str, what: object) -> None:
 
 @pytest.mark.slow
 def test_every_route_rejects_invalid_tokens(world: World, home: Resources) -> None:
-    old = (home.agent.token, home.boss.token)
+    old = (home.agent.token, home.admin_service.token)
     remove_key(world, home.agent.token)
     agent = world.narrowed(home.agent, verbs("main", *ALL_VERBS))
-    boss = world.narrowed(home.boss, ALL_TENANT)
+    admin_service = world.narrowed(home.admin_service, ALL_TENANT)
     bad = {
         caller.id: list(bad_credentials(world, caller, removed=token))
-        for caller, token in zip((agent, boss), old, strict=True)
+        for caller, token in zip((agent, admin_service), old, strict=True)
     }
     watch = ChangeWatcher(world)
     for route in routes(world.app):
@@ -69,7 +69,7 @@ def test_every_route_rejects_invalid_tokens(world: World, home: Resources) -> No
 @pytest.mark.slow
 def test_every_route_rejects_disabled_principals(world: World, home: Resources) -> None:
     admin = world.service("acme", "admin", ["tenant:agents:write"])
-    for kind, caller in (("agents", home.agent), ("services", home.boss)):
+    for kind, caller in (("agents", home.agent), ("services", home.admin_service)):
         assert admin.post(f"admin/{kind}/{caller.id}/disable").status_code == 200
     watch = ChangeWatcher(world)
     for route in routes(world.app):
@@ -106,7 +106,7 @@ def caller_without_scope(world: World, home: Resources, route: Route) -> Caller 
         return None
     if route.administers:
         enough = {str(s) for s in route.access.scopes if isinstance(s, TenantScope)}
-        return world.narrowed(home.boss, [s for s in ALL_TENANT if s not in enough])
+        return world.narrowed(home.admin_service, [s for s in ALL_TENANT if s not in enough])
     left = [v for v in ALL_VERBS if ScopeAction(v) not in route.access.scopes]
     return world.narrowed(home.agent, verbs("main", *left)) if left else None
 
@@ -126,7 +126,7 @@ def test_turn_requires_the_scopes_of_all_its_parts(world: World, home: Resources
 def test_every_route_rejects_tokens_whose_grants_were_removed(
     world: World, home: Resources
 ) -> None:
-    for caller, prefix in ((home.agent, Prefix.AGENT), (home.boss, Prefix.SERVICE)):
+    for caller, prefix in ((home.agent, Prefix.AGENT), (home.admin_service, Prefix.SERVICE)):
         gone = delete(granted_scope).where(
             granted_scope.c.principal_id == decode_id(prefix, caller.id)
         )

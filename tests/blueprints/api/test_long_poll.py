@@ -49,11 +49,13 @@ def waits(monkeypatch: pytest.MonkeyPatch) -> list[float | None]:
     return requested
 
 
-Held = Callable[..., "Future[TestResponse]"]
+StartLongPoll = Callable[..., "Future[TestResponse]"]
 
 
 @pytest.fixture
-def held(world: World, threads: ThreadPoolExecutor, frozen_clock: None) -> Iterator[Held]:
+def start_long_poll(
+    world: World, threads: ThreadPoolExecutor, frozen_clock: None
+) -> Iterator[StartLongPoll]:
     """Return a function that starts a request in a thread and waits until it subscribes."""
 
     def start(caller: Caller, method: str, path: str, **given: object) -> Future[TestResponse]:
@@ -71,8 +73,10 @@ def held(world: World, threads: ThreadPoolExecutor, frozen_clock: None) -> Itera
     world.state.hub.drain()
 
 
-def test_claim_waits_for_a_publish(world: World, alice: Caller, bob: Caller, held: Held) -> None:
-    call = held(alice, "POST", "A/inbox/claim", json={"wait_seconds": 20})
+def test_claim_waits_for_a_publish(
+    world: World, alice: Caller, bob: Caller, start_long_poll: StartLongPoll
+) -> None:
+    call = start_long_poll(alice, "POST", "A/inbox/claim", json={"wait_seconds": 20})
     bob.publish(alice, project="main")
     response = call.result(timeout=PATIENCE_SECONDS)
     assert [e["sequence_number"] for e in response.json["events"]] == [1]
@@ -80,8 +84,10 @@ def test_claim_waits_for_a_publish(world: World, alice: Caller, bob: Caller, hel
     assert world.state.hub.get_subscriptions(raw or b"") == ()
 
 
-def test_read_waits_for_a_publish(alice: Caller, bob: Caller, held: Held) -> None:
-    call = held(alice, "GET", "A/inbox?wait_seconds=20")
+def test_read_waits_for_a_publish(
+    alice: Caller, bob: Caller, start_long_poll: StartLongPoll
+) -> None:
+    call = start_long_poll(alice, "GET", "A/inbox?wait_seconds=20")
     bob.publish(alice)
     assert [e["sequence_number"] for e in call.result(timeout=PATIENCE_SECONDS).json["events"]] == [
         1
@@ -177,8 +183,12 @@ def test_long_poll_soon_retries_an_event_that_another_claim_had_locked(
     assert (len(alice.claim(wait_seconds=30)), waits) == (1, [1])
 
 
-def test_long_poll_holds_no_database_connection(world: World, alice: Caller, held: Held) -> None:
-    calls = [held(alice, "POST", "A/inbox/claim", json={"wait_seconds": 20}) for _ in range(3)]
+def test_long_poll_holds_no_database_connection(
+    world: World, alice: Caller, start_long_poll: StartLongPoll
+) -> None:
+    calls = [
+        start_long_poll(alice, "POST", "A/inbox/claim", json={"wait_seconds": 20}) for _ in range(3)
+    ]
     pool = world.state.database.engine.pool
     assert isinstance(pool, QueuePool)
     wait_until(lambda: pool.checkedout() == 0, "no connection is in use")
@@ -188,10 +198,10 @@ def test_long_poll_holds_no_database_connection(world: World, alice: Caller, hel
 
 
 def test_drain_ends_long_polls_with_empty_responses(
-    world: World, alice: Caller, held: Held
+    world: World, alice: Caller, start_long_poll: StartLongPoll
 ) -> None:
-    claiming = held(alice, "POST", "A/inbox/claim", json={"wait_seconds": 30})
-    reading = held(alice, "GET", "A/inbox?wait_seconds=30")
+    claiming = start_long_poll(alice, "POST", "A/inbox/claim", json={"wait_seconds": 30})
+    reading = start_long_poll(alice, "GET", "A/inbox?wait_seconds=30")
     world.state.hub.drain()
     for call in (claiming, reading):
         response = call.result(timeout=PATIENCE_SECONDS)
@@ -202,9 +212,9 @@ def test_drain_ends_long_polls_with_empty_responses(
 
 
 def test_revoked_credential_ends_long_poll_with_401(
-    world: World, alice: Caller, held: Held
+    world: World, alice: Caller, start_long_poll: StartLongPoll
 ) -> None:
-    call = held(alice, "POST", "A/inbox/claim", json={"wait_seconds": 30})
+    call = start_long_poll(alice, "POST", "A/inbox/claim", json={"wait_seconds": 30})
     raw = decode_id(Prefix.AGENT, alice.id)
     world.state.database.run(
         lambda s: s.execute(
@@ -217,8 +227,10 @@ def test_revoked_credential_ends_long_poll_with_401(
     assert (response.status_code, response.json["type"]) == (401, "/problems/unauthenticated")
 
 
-def test_removed_grant_ends_long_poll_with_401(world: World, alice: Caller, held: Held) -> None:
-    call = held(alice, "POST", "A/inbox/claim", json={"wait_seconds": 30})
+def test_removed_grant_ends_long_poll_with_401(
+    world: World, alice: Caller, start_long_poll: StartLongPoll
+) -> None:
+    call = start_long_poll(alice, "POST", "A/inbox/claim", json={"wait_seconds": 30})
     raw = decode_id(Prefix.AGENT, alice.id)
     world.state.database.run(
         lambda s: s.execute(granted_scope.delete().where(granted_scope.c.principal_id == raw))
@@ -228,9 +240,11 @@ def test_removed_grant_ends_long_poll_with_401(world: World, alice: Caller, held
     assert alice.get("A/inbox").status_code == 403
 
 
-def test_two_waiting_claims_each_get_one_event(alice: Caller, bob: Caller, held: Held) -> None:
+def test_two_waiting_claims_each_get_one_event(
+    alice: Caller, bob: Caller, start_long_poll: StartLongPoll
+) -> None:
     calls = [
-        held(alice, "POST", "A/inbox/claim", json={"wait_seconds": 20, "limit": 1})
+        start_long_poll(alice, "POST", "A/inbox/claim", json={"wait_seconds": 20, "limit": 1})
         for _ in range(2)
     ]
     for _ in range(2):

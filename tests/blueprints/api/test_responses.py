@@ -259,10 +259,10 @@ def test_requests_are_counted_by_route(world: World, alice: Caller) -> None:
 
 
 def test_metrics_scrape_runs_no_queries(
-    world: World, alice: Caller, counted: Callable[[], Any]
+    world: World, alice: Caller, record_statements: Callable[[], Any]
 ) -> None:
     alice.publish(alice)
-    with counted() as statements:
+    with record_statements() as statements:
         assert world.client.get("/metrics").status_code == 200
     assert statements == []
 

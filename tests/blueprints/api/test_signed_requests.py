@@ -234,14 +234,14 @@ def test_rejected_signature_is_audited_once(world: World, alice: Caller, signer:
 
 
 def test_signed_request_adds_one_statement_once_the_key_is_cached(
-    alice: Caller, signer: Signer, counted: Callable[[], Any]
+    alice: Caller, signer: Signer, record_statements: Callable[[], Any]
 ) -> None:
-    with counted() as first:
+    with record_statements() as first:
         assert signed(alice, signer, "GET", "A/inbox/stats").status_code == 200
     assert sum("secret_encrypted" in statement for statement in first) == 1
-    with counted() as plain:
+    with record_statements() as plain:
         assert alice.get("A/inbox/stats").status_code == 200
-    with counted() as own:
+    with record_statements() as own:
         assert signed(alice, signer, "GET", "A/inbox/stats").status_code == 200
     assert plain
     assert len(own) == len(plain) + 1

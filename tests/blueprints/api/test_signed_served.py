@@ -15,7 +15,7 @@ import pytest
 from testkit.serving import RestanteCommand, Served
 from testkit.signer import Signer
 from testkit.waiting import wait_until
-from tests.acceptance.stage import fetch_token
+from tests.acceptance.deployment import fetch_token
 
 pytestmark = pytest.mark.slow
 

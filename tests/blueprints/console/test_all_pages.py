@@ -35,7 +35,7 @@ def seed_url_values(world: World) -> dict[str, str]:
     home = create_resources(world, "acme", "anna")
     for _ in range(EVENTS_PER_PAGE):
         home.agent.publish(home.agent)
-    group = home.boss.get("admin/quarantine").json["groups"][0]
+    group = home.admin_service.get("admin/quarantine").json["groups"][0]
     found = {"slug": "main", "signature": group["failure_signature"]}
     return {**asdict(home.ids), **found, "template_id": make_template(world, "acme")}
 

@@ -10,7 +10,7 @@ from tests.blueprints.support.world import Caller, World
 
 
 @pytest.fixture
-def old(world: World) -> Browser:
+def first_tab(world: World) -> Browser:
     """The tab that was opened first."""
     return signed_in(world, role=Role.TENANT_ADMIN, email="a@example.com")
 
@@ -25,104 +25,108 @@ def read_saved_values(browser: Browser, path: str) -> dict[str, str]:
     return {k: v for k, v in browser.page.form(path).items() if not k.startswith("was-")}
 
 
-def test_stale_form_keeps_fields_it_did_not_change(old: Browser, other: Browser) -> None:
-    for browser in (old, other):
+def test_stale_form_keeps_fields_it_did_not_change(first_tab: Browser, other: Browser) -> None:
+    for browser in (first_tab, other):
         browser.get("/settings")
     other.send("/settings", redacted_paths="/iban", require_signatures="yes")
-    assert old.send("/settings", max_pending="500").status_code == 303
+    assert first_tab.send("/settings", max_pending="500").status_code == 303
     now = read_saved_values(other, "/settings")
     assert (now["max_pending"], now["redacted_paths"]) == ("500", "/iban")
     assert "checked" in other.page.one("input", name="require_signatures").attributes
 
 
 def test_conflicting_edit_returns_409_and_saves_nothing(
-    world: World, old: Browser, other: Browser
+    world: World, first_tab: Browser, other: Browser
 ) -> None:
-    for browser in (old, other):
+    for browser in (first_tab, other):
         browser.get("/settings")
     other.send("/settings", redacted_paths="/iban\r\n/name", require_signatures="yes")
     before, kept = len(audit_entries(world)), read_saved_values(other, "/settings")
-    response = old.send("/settings", redacted_paths="/card", max_pending="500")
+    response = first_tab.send("/settings", redacted_paths="/card", max_pending="500")
     assert response.status_code == 409
-    message = old.page.one("p", id="error-redacted_paths").text
+    message = first_tab.page.one("p", id="error-redacted_paths").text
     assert "while you were editing. It is now: /iban, /name. Nothing was changed." in message
-    assert "checked" in old.page.one("input", name="require_signatures").attributes
-    typed = old.page.form("/settings")
+    assert "checked" in first_tab.page.one("input", name="require_signatures").attributes
+    typed = first_tab.page.form("/settings")
     assert (typed["redacted_paths"], typed["max_pending"]) == ("/card", "500")
     assert (len(audit_entries(world)), read_saved_values(other, "/settings")) == (before, kept)
     # After the conflict was shown, a second submit succeeds.
-    assert old.send("/settings", require_signatures="yes").status_code == 303
+    assert first_tab.send("/settings", require_signatures="yes").status_code == 303
     assert read_saved_values(other, "/settings")["redacted_paths"] == "/card"
     assert "checked" in other.page.one("input", name="require_signatures").attributes
 
 
-def test_identical_edits_do_not_conflict(old: Browser, other: Browser) -> None:
-    for browser in (old, other):
+def test_identical_edits_do_not_conflict(first_tab: Browser, other: Browser) -> None:
+    for browser in (first_tab, other):
         browser.get("/settings")
     other.send("/settings", require_signatures="yes")
-    assert old.send("/settings", require_signatures="yes").status_code == 303
+    assert first_tab.send("/settings", require_signatures="yes").status_code == 303
     other.get("/settings")
     assert "checked" in other.page.one("input", name="require_signatures").attributes
 
 
-def test_rejected_form_keeps_its_original_baseline(old: Browser, other: Browser) -> None:
-    old.get("/settings")
+def test_rejected_form_keeps_its_original_baseline(first_tab: Browser, other: Browser) -> None:
+    first_tab.get("/settings")
     other.get("/settings")
     other.send("/settings", redacted_paths="/iban")
-    assert old.send("/settings", max_pending="x").status_code == 422
-    assert old.send("/settings", max_pending="500").status_code == 303
+    assert first_tab.send("/settings", max_pending="x").status_code == 422
+    assert first_tab.send("/settings", max_pending="500").status_code == 303
     assert read_saved_values(other, "/settings")["redacted_paths"] == "/iban"
 
 
 @pytest.mark.parametrize("path", ["/settings", "/projects/main"])
-def test_form_without_baseline_values_returns_409(world: World, old: Browser, path: str) -> None:
+def test_form_without_baseline_values_returns_409(
+    world: World, first_tab: Browser, path: str
+) -> None:
     before = len(audit_entries(world))
-    typed = {"csrf": old.token(), "on_quarantine": "hold", "max_pending": "500"}
+    typed = {"csrf": first_tab.token(), "on_quarantine": "hold", "max_pending": "500"}
     for more in ({}, {"was-max_pending": "x" * 2_000, "was-on_quarantine": "\x00"}):
-        assert old.post(path, typed | more).status_code == 409
+        assert first_tab.post(path, typed | more).status_code == 409
     assert len(audit_entries(world)) == before
 
 
 def test_concurrent_project_edits_merge_or_conflict(
-    world: World, alice: Caller, old: Browser, other: Browser
+    world: World, alice: Caller, first_tab: Browser, other: Browser
 ) -> None:
     path = "/projects/main"
-    for browser in (old, other):
+    for browser in (first_tab, other):
         browser.get(path)
     other.send(path, unread_after_seconds="90", unit="min", unread_escalate_to="alice")
-    assert old.send(path, on_quarantine="hold", unit="h").status_code == 303
+    assert first_tab.send(path, on_quarantine="hold", unit="h").status_code == 303
     now = read_saved_values(other, path)
     assert (now["unread_after_seconds"], now["unread_escalate_to"]) == ("90", "alice")
     assert now["on_quarantine"] == "hold"
     before = len(audit_entries(world))
-    old.get(path)
+    first_tab.get(path)
     other.get(path)
     other.send(path, unread_after_seconds="2", unit="h", on_quarantine="skip")
     changed = {"unread_after_seconds": "3", "unit": "d", "on_quarantine": "hold"}
-    response = old.send(path, unread_escalate_to="", **changed)
+    response = first_tab.send(path, unread_escalate_to="", **changed)
     assert response.status_code == 409
-    assert "It is now: 2 h" in old.page.one("p", id="error-unread_after_seconds").text
-    assert not old.page.all("p", id="error-on_quarantine")
-    typed = old.page.form(path)
+    assert "It is now: 2 h" in first_tab.page.one("p", id="error-unread_after_seconds").text
+    assert not first_tab.page.all("p", id="error-on_quarantine")
+    typed = first_tab.page.form(path)
     assert (typed["unread_after_seconds"], typed["unread_escalate_to"]) == ("3", "")
     assert typed["on_quarantine"] == "skip"  # This tab did not change the field.
     assert len(audit_entries(world)) == before + 1
 
 
-def test_stale_scope_form_keeps_newer_grants(alice: Caller, old: Browser, other: Browser) -> None:
+def test_stale_scope_form_keeps_newer_grants(
+    alice: Caller, first_tab: Browser, other: Browser
+) -> None:
     path = f"/scopes/{alice.id}"
-    old.get(path)
-    shown = [e.attributes["value"] for e in old.page.all("input", name="had")]
+    first_tab.get(path)
+    shown = [e.attributes["value"] for e in first_tab.page.all("input", name="had")]
     assert "agent:main:claim" in shown
     form = {
-        "csrf": old.token(),
+        "csrf": first_tab.token(),
         "agent": alice.id,
         "shown": ["main", "other"],
         "had": [item for item in shown if item != "agent:main:claim"],
         "grant": [item for item in shown if item != "agent:main:claim"] + ["agent:other:read"],
     }
     # Another admin granted claim after the form loaded. The form must not withdraw it.
-    old.ask("POST", "/scopes/preview", data=form)
-    changes = [e.attributes["value"] for e in old.page.all("input", name="change")]
+    first_tab.ask("POST", "/scopes/preview", data=form)
+    changes = [e.attributes["value"] for e in first_tab.page.all("input", name="change")]
     assert len(changes) == 1
     assert "other" in changes[0]

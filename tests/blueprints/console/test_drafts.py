@@ -45,11 +45,11 @@ def test_switching_action_keeps_patch_and_reason(world: World, alice: Caller, bo
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?event={event}")
     check_markup(browser.page)
-    switch_action(browser, REDRIVE, "amend", why="mended", way="now")
+    switch_action(browser, REDRIVE, "amend", why="fixed", way="now")
     assert browser.heading == "Amend 1 event"
     preview_patch(browser, patch=PATCH)
     assert (browser.page.form(AMEND)["why"], changes(browser)[-1]) == (
-        "mended",
+        "fixed",
         '+ "currency": "EUR"',
     )
     switch_action(browser, AMEND, "discard", why="hopeless")

@@ -107,7 +107,7 @@ def test_wu_045_debug_stays_off(
 
 
 def test_wu_046_invalid_device_codes_run_the_same_queries(
-    world: World, counted: Callable[[], Any]
+    world: World, record_statements: Callable[[], Any]
 ) -> None:
     """Neither the page nor its timing may reveal why a code is invalid."""
     world.tenant("rival", "main")
@@ -119,7 +119,7 @@ def test_wu_046_invalid_device_codes_run_the_same_queries(
     actual = []
     for code in ("BCDFG-HJKLM", foreign.user_code, decided.user_code, over.user_code, ""):
         browser.get("/device")
-        with counted() as statements:
+        with record_statements() as statements:
             browser.send("/device", user_code=code)
         actual.append((browser.answer.status_code, browser.heading, list(statements)))
     # the first failure of a minute is counted by other statements than later ones

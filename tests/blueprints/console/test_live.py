@@ -50,7 +50,7 @@ def count_notifications(world: World) -> int:
 
 
 @pytest.fixture
-def watching(world: World) -> ConsoleFeedJob:
+def feed_job(world: World) -> ConsoleFeedJob:
     here = world.state
     return ConsoleFeedJob(here.database, here.console_changes, here.console_streams)
 
@@ -61,41 +61,41 @@ def heartbeat_job(world: World) -> ConsoleHeartbeatJob:
 
 
 def test_change_notifies_only_streams_of_its_tenant(
-    world: World, alice: Caller, bob: Caller, watching: ConsoleFeedJob
+    world: World, alice: Caller, bob: Caller, feed_job: ConsoleFeedJob
 ) -> None:
     world.tenant("rival", "main")
     ours, frames = open_live_stream(world, signed_in(world, role=Role.TENANT_ADMIN))
     theirs, _ = open_live_stream(world, signed_in(world, tenant="rival", email="r@example.com"))
     assert parse_frame(next(frames))[0] == "ready"
-    watching.run_once()  # Flush the changes from the setup.
+    feed_job.run_once()  # Flush the changes from the setup.
     ours.take_topics()
     ours.consume()
     alice.publish(bob)
-    assert watching.run_once()["notified"] == 1
+    assert feed_job.run_once()["notified"] == 1
     assert not theirs.notified
     assert parse_frame(next(frames)) == ("changed", {"topics": ["events"]})
     browser = signed_in(world, role=Role.TENANT_ADMIN, email="b@example.com")
     browser.get(f"/inboxes/{bob.id}")
     assert browser.send(f"/inboxes/{bob.id}/pause").status_code == 303
-    assert watching.run_once()["notified"] == 1
+    assert feed_job.run_once()["notified"] == 1
     assert parse_frame(next(frames)) == ("changed", {"topics": ["agents"]})
 
 
-def test_figures_topic_is_sent_periodically(world: World, watching: ConsoleFeedJob) -> None:
+def test_figures_topic_is_sent_periodically(world: World, feed_job: ConsoleFeedJob) -> None:
     _, frames = open_live_stream(world, signed_in(world))
     next(frames)
-    assert sum(watching.run_once()["by_time"] for _ in range(15)) == 1
+    assert sum(feed_job.run_once()["by_time"] for _ in range(15)) == 1
     assert Topic.FIGURES in parse_frame(next(frames))[1]["topics"]
 
 
 def test_no_notification_is_written_without_active_sessions(
-    world: World, alice: Caller, bob: Caller, watching: ConsoleFeedJob
+    world: World, alice: Caller, bob: Caller, feed_job: ConsoleFeedJob
 ) -> None:
     signed_in(world)
     alice.publish(bob)
     before = count_notifications(world)
     world.pass_time(SessionTimeouts().idle.total_seconds() + 1)
-    assert watching.run_once()["notified"] == 0
+    assert feed_job.run_once()["notified"] == 0
     assert count_notifications(world) == before
 
 

@@ -284,11 +284,11 @@ def test_truncated_alert_list_links_to_all_alerts(
 
 
 def test_overview_runs_no_duplicate_count_queries(
-    world: World, alice: Caller, bob: Caller, counted: Callable[[], Any]
+    world: World, alice: Caller, bob: Caller, record_statements: Callable[[], Any]
 ) -> None:
     quarantine_events(alice, bob, "x")
     browser = signed_in(world, role=Role.TENANT_ADMIN)
-    with counted() as statements:
+    with record_statements() as statements:
         browser.get("/overview")
     counts = [item for item in statements if "count(" in item and "oldest_cursor" not in item]
     actual = {

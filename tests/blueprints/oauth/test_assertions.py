@@ -45,18 +45,20 @@ def authenticated(login: Login, sent: str) -> bool:
 
 
 @pytest.fixture
-def keyed(login: Login) -> Login:
+def login_with_key(login: Login) -> Login:
     public = OKPKey.import_key(KEY.public_key()).as_dict(private=False)
     login.run(lambda s: add_client_key(s, login.bob.id, public))
     return login
 
 
-def test_assertion_is_single_use(keyed: Login) -> None:
+def test_assertion_is_single_use(login_with_key: Login) -> None:
     """JO-085."""
-    sent = assertion(keyed)
-    assert authenticated(keyed, sent)
-    assert not authenticated(keyed, sent)
-    assert authenticated(keyed, assertion(keyed, aud=[ISSUER], header={"jku": "https://x.example"}))
+    sent = assertion(login_with_key)
+    assert authenticated(login_with_key, sent)
+    assert not authenticated(login_with_key, sent)
+    assert authenticated(
+        login_with_key, assertion(login_with_key, aud=[ISSUER], header={"jku": "https://x.example"})
+    )
 
 
 @pytest.mark.parametrize(
@@ -82,9 +84,11 @@ def test_assertion_is_single_use(keyed: Login) -> None:
         {"jti": 7},
     ],
 )
-def test_assertion_with_invalid_claims_is_rejected(keyed: Login, claims: dict[str, Any]) -> None:
+def test_assertion_with_invalid_claims_is_rejected(
+    login_with_key: Login, claims: dict[str, Any]
+) -> None:
     """JO-084, JO-086, JO-087, JO-088."""
-    assert not authenticated(keyed, assertion(keyed, **claims))
+    assert not authenticated(login_with_key, assertion(login_with_key, **claims))
 
 
 @pytest.mark.parametrize(
@@ -101,15 +105,17 @@ def test_assertion_with_invalid_claims_is_rejected(keyed: Login, claims: dict[st
         {"crit": ["x"], "x": 1},
     ],
 )
-def test_assertion_with_invalid_header_is_rejected(keyed: Login, header: dict[str, Any]) -> None:
+def test_assertion_with_invalid_header_is_rejected(
+    login_with_key: Login, header: dict[str, Any]
+) -> None:
     """JO-032, JO-089."""
-    assert not authenticated(keyed, assertion(keyed, header=header))
+    assert not authenticated(login_with_key, assertion(login_with_key, header=header))
 
 
-def test_malformed_or_deeply_nested_assertion_is_rejected(keyed: Login) -> None:
+def test_malformed_or_deeply_nested_assertion_is_rejected(login_with_key: Login) -> None:
     """JO-090."""
     deep = b'{"x":' + b"[" * 2000 + b"]" * 2000 + b"}"
-    good = assertion(keyed)
+    good = assertion(login_with_key)
     head, body, _ = good.split(".")
     for bad in (
         "",
@@ -122,4 +128,4 @@ def test_malformed_or_deeply_nested_assertion_is_rejected(keyed: Login) -> None:
         good + "=",
         "A" * 10_000,
     ):
-        assert not authenticated(keyed, bad)
+        assert not authenticated(login_with_key, bad)

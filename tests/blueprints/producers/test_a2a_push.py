@@ -41,7 +41,7 @@ STATUS = {"statusUpdate": {"taskId": TASK, "contextId": "trip", "status": {"stat
 
 
 @pytest.fixture
-def travel(world: World, alice: Caller) -> Caller:
+def push_service(world: World, alice: Caller) -> Caller:
     """A service for the notifications of one A2A server."""
     return world.service("acme", "a2a-travel", ["tenant:events:publish"])
 
@@ -82,8 +82,10 @@ def forward_to_app(world: World, asked: httpx.Request) -> httpx.Response:
     return httpx.Response(response.status_code)
 
 
-def test_task_updates_become_ordered_events(world: World, alice: Caller, travel: Caller) -> None:
-    created = receiver(travel, alice)
+def test_task_updates_become_ordered_events(
+    world: World, alice: Caller, push_service: Caller
+) -> None:
+    created = receiver(push_service, alice)
     assert created["url"].endswith(PATH)
     working = TaskStatus(state=TaskState.TASK_STATE_WORKING)
     done = TaskStatus(state=TaskState.TASK_STATE_COMPLETED)
@@ -102,16 +104,16 @@ def test_task_updates_become_ordered_events(world: World, alice: Caller, travel:
         (event,) = alice.claim(limit=10)  # they share the task's ordering key
         kinds.append(event["type"])
         assert (event["correlation_id"], event["ordering_key"]) == (TASK, TASK)
-        assert (event["producer"]["id"], event["producer"]["signed"]) == (travel.id, False)
+        assert (event["producer"]["id"], event["producer"]["signed"]) == (push_service.id, False)
         alice.post(f"A/inbox/{event['event_id']}/ack", {"claim_generation": 1})
     assert kinds == ["a2a.task", "a2a.artifact-update", "a2a.status-update"]
     assert event["payload"]["statusUpdate"]["status"]["state"] == "TASK_STATE_COMPLETED"
 
 
 def test_messages_and_version_0_3_tasks_are_accepted(
-    world: World, alice: Caller, travel: Caller
+    world: World, alice: Caller, push_service: Caller
 ) -> None:
-    created = receiver(travel, alice)
+    created = receiver(push_service, alice)
     data = Message(message_id="m", context_id="trip", role=Role.ROLE_AGENT, parts=[Part(text="x")])
     send_with_a2a_library(world, created, [data])
     old = {"kind": "task", "id": TASK, "contextId": "trip", "status": {"state": "completed"}}
@@ -122,14 +124,14 @@ def test_messages_and_version_0_3_tasks_are_accepted(
 
 
 def test_invalid_tokens_get_identical_401_responses(
-    world: World, alice: Caller, travel: Caller
+    world: World, alice: Caller, push_service: Caller
 ) -> None:
-    created = receiver(travel, alice)
+    created = receiver(push_service, alice)
     token = created["token"]
-    short = receiver(travel, alice, expires_in_seconds=60)["token"]
+    short = receiver(push_service, alice, expires_in_seconds=60)["token"]
     spoilt = token[:-6] + ("A" if token[-6] != "A" else "B") + token[-5:]
     reported = []
-    for wrong in ("x", token + "=", token[5:], spoilt, "rsta_", travel.token, "rsta_é"):
+    for wrong in ("x", token + "=", token[5:], spoilt, "rsta_", push_service.token, "rsta_é"):
         response = notify(alice, wrong)
         assert response.status_code == 401, wrong
         reported.append({k: v for k, v in response.json.items() if k != "request_id"})
@@ -168,28 +170,30 @@ def revoke_token(caller: Caller, token: str) -> int:
 
 
 def test_revoking_a_token_leaves_others_valid(
-    world: World, alice: Caller, travel: Caller, ci: Caller
+    world: World, alice: Caller, push_service: Caller, ci: Caller
 ) -> None:
-    created = receiver(travel, alice)
-    leaked, other = created["token"], receiver(travel, alice)["token"]
+    created = receiver(push_service, alice)
+    leaked, other = created["token"], receiver(push_service, alice)["token"]
     assert revoke_token(ci, leaked) == 200, "it is not its own, and it is not told so"
     assert notify(alice, leaked).status_code == 204
     for _ in range(2):  # the repeat changes nothing
-        assert revoke_token(travel, leaked) == 200
+        assert revoke_token(push_service, leaked) == 200
     gone, nonsense = notify(alice, leaked), notify(alice, "x")
     assert gone.status_code == 401
     assert gone.json["type"] == nonsense.json["type"]
     assert notify(alice, other).status_code == 204
-    assert notify(alice, receiver(travel, alice)["token"]).status_code == 204
+    assert notify(alice, receiver(push_service, alice)["token"]).status_code == 204
     audit = world.service("acme", "auditor", ["tenant:audit:read"])
     entries = audit.get("admin/audit?limit=100").json["entries"]
     reported = [(e["target"], e["reason"]) for e in entries if e["action"] == "token.revoke"]
-    assert reported == [(travel.id, f"A2A push token {created['credential_id']}")]
+    assert reported == [(push_service.id, f"A2A push token {created['credential_id']}")]
 
 
-def test_introspection_reports_a_push_token_as_inactive(alice: Caller, travel: Caller) -> None:
-    token = receiver(travel, alice)["token"]
-    asked = {"data": {"token": token}, "auth": (travel.id, travel.secret)}
+def test_introspection_reports_a_push_token_as_inactive(
+    alice: Caller, push_service: Caller
+) -> None:
+    token = receiver(push_service, alice)["token"]
+    asked = {"data": {"token": token}, "auth": (push_service.id, push_service.secret)}
     assert alice.client.post("/oauth/introspect", **asked).json == {"active": False}
 
 

@@ -153,11 +153,11 @@ def test_throttled_reads_are_written_later_and_at_shutdown(
 
 @pytest.mark.usefixtures("events")
 def test_empty_poll_writes_nothing(
-    reader: Caller, receipts: Receipts, counted: Callable[[], Any]
+    reader: Caller, receipts: Receipts, record_statements: Callable[[], Any]
 ) -> None:
     reader.get("A/inbox")
     receipts.read([])
-    with counted() as statements:
+    with record_statements() as statements:
         reader.get("A/inbox?after_cursor=4")
         receipts.read([])
     assert [s for s in statements if not s.startswith("SELECT")] == []

@@ -176,15 +176,15 @@ def test_assignment_wait_continues_while_the_work_is_rerouted(
 
 
 def test_waiting_costs_few_statements(
-    alice: Caller, bob: Caller, waits: Waits, counted: Callable[[], Any]
+    alice: Caller, bob: Caller, waits: Waits, record_statements: Callable[[], Any]
 ) -> None:
     path, by_ack = publish(bob, alice), []
 
     def ack() -> None:
-        with counted() as statements:
+        with record_statements() as statements:
             settle(alice, "ack")
         by_ack.extend(statements)
 
-    with counted() as total:
+    with record_statements() as total:
         assert waits.get(bob, path, ack).json["status"] == "completed"
     assert len(total) - len(by_ack) <= 8, total

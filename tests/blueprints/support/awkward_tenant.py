@@ -110,7 +110,7 @@ class AwkwardTenant:
         return Fragment(next(self._payloads))
 
     def _store(self, path: str, body: Any, method: str = "POST") -> Any:
-        caller = self._home.boss if path.startswith("admin/") else self._home.agent
+        caller = self._home.admin_service if path.startswith("admin/") else self._home.agent
         response = _build_request(caller, method, path, body)()
         assert response.status_code < 300, (path, response.text[:500])
         return response.json

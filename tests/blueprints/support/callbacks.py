@@ -86,7 +86,7 @@ class _FakeConnection:
 
 
 @dataclass
-class Outside:
+class FakeReceiver:
     """The fake network: DNS, a receiver, a frozen clock and the recorded sleeps."""
 
     world: World
@@ -103,9 +103,9 @@ def call_out_to(
     answers: Sequence[Sequence[str]] = ((PUBLIC,),),
     error: str | None = None,
     policy: Policy | None = None,
-) -> Outside:
+) -> FakeReceiver:
     """Route the application's outgoing requests to a fake receiver."""
-    outside = Outside(world, receiver or Receiver(), Names(answers, error=error), Clock(), [])
+    outside = FakeReceiver(world, receiver or Receiver(), Names(answers, error=error), Clock(), [])
     state = world.state
     egress = Egress(
         policy or state.settings.egress_policy,

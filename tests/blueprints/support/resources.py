@@ -29,12 +29,12 @@ class Resources:
     """An agent, an admin service, and the ids of one resource of every kind."""
 
     agent: Caller
-    boss: Caller
+    admin_service: Caller
     ids: Ids
 
     def caller(self, route: Route) -> Caller:
         """Return the principal that is allowed to call the route."""
-        return self.boss if route.administers else self.agent
+        return self.admin_service if route.administers else self.agent
 
 
 def expire_by_retention(world: World, agent: Caller) -> None:
@@ -55,7 +55,7 @@ def create_resources(world: World, tenant: str, name: str) -> Resources:
     """Create the resources in a tenant that does not require signatures."""
     one = world.agent(tenant, name, verbs("main", *ALL_VERBS))
     other = world.agent(tenant, f"{name}-other", verbs("main", *ALL_VERBS))
-    boss = world.service(tenant, f"{name}-boss", ALL_TENANT)
+    admin_service = world.service(tenant, f"{name}-boss", ALL_TENANT)
     worker = world.service(tenant, f"{name}-worker", ["tenant:agents:read"])
     turn_on_a2a(world, one)
     expired = one.publish(other)[0]["event_id"]
@@ -77,17 +77,19 @@ def create_resources(world: World, tenant: str, name: str) -> Resources:
         for number in range(3)
     )
     for which, step in ((active, "approve"), (suspended, "approve"), (suspended, "suspend")):
-        assert decided(boss, which, step).status_code == 200
+        assert decided(admin_service, which, step).status_code == 200
     wanted = {"event_ids": [rejected], "reason": "later", "stagger_seconds": 600}
-    job = boss.post("admin/quarantine/redrive", wanted)
+    job = admin_service.post("admin/quarantine/redrive", wanted)
     assert job.status_code in (200, 201, 202), job.text
     credentials = [
-        boss.get(f"admin/{kind}/{whose.id}/credentials").json["credentials"][0]["credential_id"]
+        admin_service.get(f"admin/{kind}/{whose.id}/credentials").json["credentials"][0][
+            "credential_id"
+        ]
         for kind, whose in (("agents", one), ("services", worker))
     ]
-    source = boss.post("admin/sources", {**SOURCE, "name": name, "recipients": [one.id]})
-    removed = boss.post("admin/agents", {"name": f"{name}-removed"}).json["agent_id"]
-    assert boss.post(f"admin/agents/{removed}/remove").status_code == 200
+    source = admin_service.post("admin/sources", {**SOURCE, "name": name, "recipients": [one.id]})
+    removed = admin_service.post("admin/agents", {"name": f"{name}-removed"}).json["agent_id"]
+    assert admin_service.post(f"admin/agents/{removed}/remove").status_code == 200
     ids = Ids(
         removed=removed,
         agent_id=one.id,
@@ -109,4 +111,4 @@ def create_resources(world: World, tenant: str, name: str) -> Resources:
         agent_credential=credentials[0],
         service_credential=credentials[1],
     )
-    return Resources(one, boss, ids)
+    return Resources(one, admin_service, ids)

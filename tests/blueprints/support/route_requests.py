@@ -247,7 +247,7 @@ CALLS: dict[tuple[str, str], ValidRequest] = {
     ("PATCH", f"{ADMIN}/projects/<slug>"): with_body(on_quarantine="hold"),
     ("GET", f"{ADMIN}/quarantine"): NO_BODY,
     ("POST", f"{ADMIN}/quarantine/discard"): job_of("no"),
-    ("POST", f"{ADMIN}/quarantine/redrive"): job_of("mended"),
+    ("POST", f"{ADMIN}/quarantine/redrive"): job_of("fixed"),
     ("GET", f"{ADMIN}/services"): NO_BODY,
     ("POST", f"{ADMIN}/services"): with_body(name="new", scopes=["tenant:agents:read"]),
     ("GET", SERVICE): NO_BODY,

@@ -37,8 +37,8 @@ def tenant_id(database: TestDatabase) -> bytes:
     return database.run(lambda s: create_tenant(s, "acme", require_signatures=True)).id
 
 
-def operator(tenant_id: bytes, role: Role, *, anew: bool = True) -> Administrator:
-    return Administrator(tenant_id, BY, role=role, sudo=anew)
+def operator(tenant_id: bytes, role: Role, *, sudo: bool = True) -> Administrator:
+    return Administrator(tenant_id, BY, role=role, sudo=sudo)
 
 
 def changes(tenant_id: bytes, database: TestDatabase) -> dict[str, Verb]:
@@ -84,7 +84,7 @@ def test_operator_role_is_read_only(database: TestDatabase, tenant_id: bytes) ->
     assert entries(database, tenant_id) == before
     assert database.run(lambda s: load_projects(s, tenant_id)).keys() == {"mail"}
     page = database.run(
-        lambda s: list_projects(s, operator(tenant_id, Role.OPERATOR, anew=False), limit=10)
+        lambda s: list_projects(s, operator(tenant_id, Role.OPERATOR, sudo=False), limit=10)
     )
     assert [project.slug for project in page.items] == ["mail"]
 
@@ -108,7 +108,7 @@ def test_granting_scopes_requires_reauthentication(
     database: TestDatabase, tenant_id: bytes
 ) -> None:
     verbs = changes(tenant_id, database)
-    who = operator(tenant_id, Role.TENANT_ADMIN, anew=False)
+    who = operator(tenant_id, Role.TENANT_ADMIN, sudo=False)
     assert refusal(database, verbs.pop("service"), who) is SudoRequired
     for verb in verbs.values():
         database.run(lambda s, v=verb: v(s, who))

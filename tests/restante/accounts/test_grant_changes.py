@@ -28,8 +28,8 @@ from testkit.factories import AgentInbox, Tenant, make_tenant
 BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"), request_id="r1")
 
 
-def admin(tenant: Tenant, *, anew: bool = True) -> Administrator:
-    return Administrator(tenant.id, BY, role=Role.TENANT_ADMIN, sudo=anew)
+def admin(tenant: Tenant, *, sudo: bool = True) -> Administrator:
+    return Administrator(tenant.id, BY, role=Role.TENANT_ADMIN, sudo=sudo)
 
 
 def name_of(inbox: AgentInbox) -> str:
@@ -43,9 +43,9 @@ def change(inbox: AgentInbox, sign: str, scope: str) -> ScopeChange:
 
 
 def changed(
-    inbox: AgentInbox, *changes: ScopeChange, who: Administrator | None = None
+    inbox: AgentInbox, *changes: ScopeChange, actor: Administrator | None = None
 ) -> list[ScopeChange]:
-    by = who or admin(inbox.tenant)
+    by = actor or admin(inbox.tenant)
     return inbox.run(lambda s: change_grants(s, by, changes, reason="moved"))
 
 
@@ -99,9 +99,9 @@ def test_unauthorized_or_unknown_target_changes_nothing(tenant: Tenant) -> None:
     take = change(inbox, "-", "agent:p:read")
     operator = Administrator(tenant.id, BY, role=Role.OPERATOR, sudo=True)
     with pytest.raises(PermissionDenied):
-        changed(inbox, take, who=operator)
+        changed(inbox, take, actor=operator)
     with pytest.raises(SudoRequired):  # Removing a scope alone needs no re-authentication.
-        changed(inbox, take, change(inbox, "+", "agent:*:read"), who=admin(tenant, anew=False))
+        changed(inbox, take, change(inbox, "+", "agent:*:read"), actor=admin(tenant, sudo=False))
     with pytest.raises(NotFound):
         changed(inbox, take, change(foreign, "-", "agent:p:read"))
     with pytest.raises(NotFound):

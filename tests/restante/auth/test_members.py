@@ -74,9 +74,9 @@ def active(
     return database.run(make)
 
 
-def administrator(who: Operator, *, role: Role = Role.TENANT_ADMIN, anew: bool = True) -> Any:
+def administrator(who: Operator, *, role: Role = Role.TENANT_ADMIN, sudo: bool = True) -> Any:
     by = AuditContext(Actor(ActorKind.OPERATOR, who.public_id))
-    return Administrator(who.tenant_id or b"", by, role=role, sudo=anew)
+    return Administrator(who.tenant_id or b"", by, role=role, sudo=sudo)
 
 
 def audit_outcomes(database: Database, tenant_id: bytes) -> list[tuple[str, str]]:
@@ -87,8 +87,8 @@ def audit_outcomes(database: Database, tenant_id: bytes) -> list[tuple[str, str]
 def test_new_invitation_revokes_the_previous_one(
     database: Database, tenants: tuple[bytes, bytes]
 ) -> None:
-    boss = active(database, tenants[0], "boss@example.com")
-    admin = administrator(boss)
+    tenant_admin = active(database, tenants[0], "boss@example.com")
+    admin = administrator(tenant_admin)
     created, first = database.run(
         lambda s: invite_member(s, admin, email=" New@example.com ", role="operator")
     )
@@ -113,20 +113,20 @@ def test_new_invitation_revokes_the_previous_one(
 def test_last_administrator_cannot_be_demoted_or_disabled(
     database: Database, tenants: tuple[bytes, bytes]
 ) -> None:
-    boss = active(database, tenants[0], "boss@example.com")
+    tenant_admin = active(database, tenants[0], "boss@example.com")
     database.run(
         lambda s: invite_operator(s, tenants[0], email="late@example.com", role=Role.TENANT_ADMIN)
     )
     active(database, tenants[1], "other@example.com")
-    admin = administrator(boss)
+    admin = administrator(tenant_admin)
 
     def refused(session: Any, verb: Any, *more: Any) -> None:
         with pytest.raises(LastAdministrator):
-            verb(session, admin, boss.public_id, *more)
+            verb(session, admin, tenant_admin.public_id, *more)
 
     database.run(lambda s: refused(s, disable_member))
     database.run(lambda s: refused(s, set_member_role, "operator"))
-    now = database.run(lambda s: get_operator(s, boss.id))
+    now = database.run(lambda s: get_operator(s, tenant_admin.id))
     assert (now.role, now.status) == (Role.TENANT_ADMIN, OperatorStatus.ACTIVE)
     assert audit_outcomes(database, tenants[0])[-2:] == [
         ("operator.disable", "refused"),
@@ -134,7 +134,7 @@ def test_last_administrator_cannot_be_demoted_or_disabled(
     ]
     active(database, tenants[0], "second@example.com")
     assert (
-        database.run(lambda s: set_member_role(s, admin, boss.public_id, "operator")).role
+        database.run(lambda s: set_member_role(s, admin, tenant_admin.public_id, "operator")).role
         == "operator"
     )
 
@@ -142,9 +142,9 @@ def test_last_administrator_cannot_be_demoted_or_disabled(
 def test_disabling_ends_sessions_and_is_reversible(
     database: Database, tenants: tuple[bytes, bytes]
 ) -> None:
-    boss = active(database, tenants[0], "boss@example.com")
+    tenant_admin = active(database, tenants[0], "boss@example.com")
     staff = active(database, tenants[0], "staff@example.com", Role.OPERATOR)
-    admin = administrator(boss)
+    admin = administrator(tenant_admin)
     token = database.run(lambda s: begin_session(s, staff, method=LoginMethod.LINK))
     for verb, status in (
         (disable_member, OperatorStatus.DISABLED),
@@ -172,16 +172,16 @@ def test_disabling_ends_sessions_and_is_reversible(
 def test_admin_can_end_one_or_all_sessions_of_a_member(
     database: Database, tenants: tuple[bytes, bytes]
 ) -> None:
-    boss = active(database, tenants[0], "boss@example.com")
+    tenant_admin = active(database, tenants[0], "boss@example.com")
     staff = active(database, tenants[0], "staff@example.com", Role.OPERATOR)
-    admin = administrator(boss)
+    admin = administrator(tenant_admin)
 
     def begin(who: Operator) -> str:
         return database.run(
             lambda s: begin_session(s, who, method=LoginMethod.LINK, user_agent="x")
         )
 
-    tokens, own = [begin(staff) for _ in range(3)], begin(boss)
+    tokens, own = [begin(staff) for _ in range(3)], begin(tenant_admin)
     member = database.run(lambda s: read_member(s, admin, staff.public_id))
     assert member.sessions == 3
     listed = database.run(lambda s: list_member_sessions(s, admin, member))
@@ -190,7 +190,9 @@ def test_admin_can_end_one_or_all_sessions_of_a_member(
     alive = [database.run(lambda s, t=t: resume_session(s, t)) is not None for t in (*tokens, own)]
     assert alive == [True, True, False, True]
     with pytest.raises(NotFound):  # the session belongs to another member
-        database.run(lambda s: end_member_session(s, admin, boss.public_id, listed[1].public_id))
+        database.run(
+            lambda s: end_member_session(s, admin, tenant_admin.public_id, listed[1].public_id)
+        )
     database.run(lambda s: end_member_sessions(s, admin, staff.public_id))
     alive = [database.run(lambda s, t=t: resume_session(s, t)) is not None for t in (*tokens, own)]
     assert alive == [False, False, False, True]
@@ -202,14 +204,14 @@ def test_admin_can_end_one_or_all_sessions_of_a_member(
 def test_members_are_paged_by_email_within_the_tenant(
     database: Database, tenants: tuple[bytes, bytes]
 ) -> None:
-    boss = active(database, tenants[0], "boss@example.com")
+    tenant_admin = active(database, tenants[0], "boss@example.com")
     foreign = active(database, tenants[1], "zed@example.com")
     platform = database.run(
         lambda s: invite_operator(s, None, email="p@example.com", role=Role.PLATFORM_ADMIN)
     )
     for name in "cab":
         active(database, tenants[0], f"{name}@example.com", Role.OPERATOR)
-    admin = administrator(boss, anew=False)
+    admin = administrator(tenant_admin, sudo=False)
     first = database.run(lambda s: list_members(s, admin, limit=3))
     rest = database.run(lambda s: list_members(s, admin, limit=3, token=first.next_token))
     emails = [item.operator.email for item in (*first.items, *rest.items)]
@@ -217,7 +219,7 @@ def test_members_are_paged_by_email_within_the_tenant(
     rival = administrator(foreign)
     with pytest.raises(PageTokenInvalid):
         database.run(lambda s: list_members(s, rival, limit=3, token=first.next_token))
-    sure = administrator(boss)
+    sure = administrator(tenant_admin)
     before = audit_outcomes(database, tenants[1])
     for who in (foreign.public_id, platform.public_id, "opr_" + "0" * 32, "x"):
         for verb in (read_member, *CHANGES):
@@ -229,14 +231,17 @@ def test_members_are_paged_by_email_within_the_tenant(
 def test_changes_require_role_and_recent_authentication(
     database: Database, tenants: tuple[bytes, bytes]
 ) -> None:
-    boss = active(database, tenants[0], "boss@example.com")
-    stale, operator = administrator(boss, anew=False), administrator(boss, role=Role.OPERATOR)
+    tenant_admin = active(database, tenants[0], "boss@example.com")
+    stale, operator = (
+        administrator(tenant_admin, sudo=False),
+        administrator(tenant_admin, role=Role.OPERATOR),
+    )
     for verb in CHANGES:
         with pytest.raises(PermissionDenied):
-            database.run(lambda s, v=verb: v(s, operator, boss.public_id))
+            database.run(lambda s, v=verb: v(s, operator, tenant_admin.public_id))
     for verb in (enable_member, reinvite_member, partial(set_member_role, role="operator")):
         with pytest.raises(SudoRequired):
-            database.run(lambda s, v=verb: v(s, stale, boss.public_id))
+            database.run(lambda s, v=verb: v(s, stale, tenant_admin.public_id))
     with pytest.raises(PermissionDenied):
         database.run(lambda s: list_members(s, operator, limit=1))
     assert Action.OPERATOR_DISABLE not in dict(audit_outcomes(database, tenants[0]))

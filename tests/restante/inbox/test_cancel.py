@@ -18,9 +18,9 @@ from tests.restante.snapshot import only_changing, unchanged
 
 @pytest.mark.parametrize("state", ["pending", "delayed", "waiting", "quarantined", "scheduled"])
 def test_unclaimed_event_is_cancelled(
-    inbox: AgentInbox, gallery: dict[str, bytes], state: str
+    inbox: AgentInbox, events_by_state: dict[str, bytes], state: str
 ) -> None:
-    event = gallery[state]
+    event = events_by_state[state]
     payload = None if state == "quarantined" else inbox.read(event)["payload"]
     with only_changing(inbox.database, event):
         assert inbox.cancel(event, "wrong address") == "cancelled"
@@ -37,9 +37,9 @@ def test_unclaimed_event_is_cancelled(
 
 
 def test_cancel_of_a_claimed_event_is_only_requested(
-    inbox: AgentInbox, gallery: dict[str, bytes]
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
 ) -> None:
-    event = gallery["claimed"]
+    event = events_by_state["claimed"]
     before = inbox.row(event)
     with only_changing(inbox.database, event):
         assert inbox.cancel(event) == "cancel_requested"
@@ -61,24 +61,24 @@ def test_event_with_expired_lease_is_cancelled_immediately(inbox: AgentInbox) ->
 
 @pytest.mark.parametrize("state", ["completed", "cancelled", "expired", "archived", "unscheduled"])
 def test_cancel_of_a_final_event_raises_event_final(
-    inbox: AgentInbox, gallery: dict[str, bytes], state: str
+    inbox: AgentInbox, events_by_state: dict[str, bytes], state: str
 ) -> None:
     with unchanged(inbox.database), pytest.raises(EventFinal) as final:
-        inbox.cancel(gallery[state])
+        inbox.cancel(events_by_state[state])
     status = {"archived": "completed", "unscheduled": "cancelled"}.get(state, state)
     assert final.value.members == {"event_status": status}
 
 
 def test_cancel_removes_the_event_from_quarantine(
-    inbox: AgentInbox, gallery: dict[str, bytes]
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
 ) -> None:
-    inbox.cancel(gallery["quarantined"])
-    error = inbox.read(gallery["quarantined"])["last_error"]
+    inbox.cancel(events_by_state["quarantined"])
+    error = inbox.read(events_by_state["quarantined"])["last_error"]
     assert error["code"] == "boom"
     lies_there = select(event_failure.c.event_id).where(event_failure.c.quarantined_at.is_not(None))
     assert inbox.run(lambda s: s.execute(lies_there).all()) == []
     with pytest.raises(Exception, match="not in quarantine"):
-        inbox.redrive(gallery["quarantined"])
+        inbox.redrive(events_by_state["quarantined"])
 
 
 def test_cancel_requires_the_producer_or_cancel_scope(

@@ -29,7 +29,7 @@ def manager(tenant: Tenant) -> AgentInbox:
 def set_policy(
     tenant: Tenant, manager: AgentInbox | None, seconds: int | None = 60, slug: str = "p"
 ) -> None:
-    """Configure a project to escalate unread events to `boss`, or to operators if None."""
+    """Configure a project to escalate unread events to `manager`, or to operators if None."""
     statement = update(project).where(project.c.project_id == tenant.projects[slug].id)
     escalated = None if manager is None else manager.id
     values = {"unread_after_seconds": seconds, "unread_escalate_to": escalated}

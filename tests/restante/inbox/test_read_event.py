@@ -9,9 +9,11 @@ from testkit.factories import AgentInbox, Tenant
 from tests.restante.snapshot import unchanged
 
 
-def test_every_state_can_be_read_by_its_id(inbox: AgentInbox, gallery: dict[str, bytes]) -> None:
+def test_every_state_can_be_read_by_its_id(
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
+) -> None:
     with unchanged(inbox.database):
-        bodies = {name: inbox.read(event) for name, event in gallery.items()}
+        bodies = {name: inbox.read(event) for name, event in events_by_state.items()}
     assert {name: t["status"] for name, t in bodies.items()} == {
         "archived": "completed",
         "expired": "expired",

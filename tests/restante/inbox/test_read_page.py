@@ -22,12 +22,12 @@ def numbers(inbox: AgentInbox, *slugs: str, **members: object) -> list[int]:
 
 
 def test_page_shows_every_state_and_changes_nothing(
-    inbox: AgentInbox, gallery: dict[str, bytes]
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
 ) -> None:
     with unchanged(inbox.database):
         page = inbox.page(limit=50, after_cursor=1)
     actual = {bytes.fromhex(e["event_id"][4:]): e for e in map(orjson.loads, page.events)}
-    here = {name: actual[event] for name, event in gallery.items() if event in actual}
+    here = {name: actual[event] for name, event in events_by_state.items() if event in actual}
     assert {name: e["status"] for name, e in here.items()} == {
         "expired": "expired",
         "completed": "completed",
@@ -48,7 +48,9 @@ def test_page_shows_every_state_and_changes_nothing(
     assert page.epoch == inbox.inbox_row().epoch.hex()
 
 
-def test_open_only_excludes_final_events(inbox: AgentInbox, gallery: dict[str, bytes]) -> None:
+def test_open_only_excludes_final_events(
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
+) -> None:
     page = inbox.page(limit=50, open_only=True)
     statuses = [orjson.loads(e)["status"] for e in page.events]
     assert statuses == ["quarantined", "pending", "claimed", "pending", "claimed", "pending"]

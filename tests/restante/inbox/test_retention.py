@@ -31,7 +31,9 @@ def oldest_cursor(inbox: AgentInbox) -> int:
     return inbox.inbox_row().oldest_cursor
 
 
-def test_recent_events_are_not_archived(inbox: AgentInbox, gallery: dict[str, bytes]) -> None:
+def test_recent_events_are_not_archived(
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
+) -> None:
     with unchanged(inbox.database):
         assert inbox.retain() == 0
 

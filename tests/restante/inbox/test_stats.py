@@ -30,7 +30,7 @@ def test_empty_inbox_has_zero_counts(inbox: AgentInbox) -> None:
 
 
 def test_stats_count_every_state_in_the_token_projects(
-    inbox: AgentInbox, gallery: dict[str, bytes]
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
 ) -> None:
     stats = get_stats(inbox)
     assert {name: stats[name] for name in list(stats)[:5]} == {

@@ -18,7 +18,7 @@ from tests.restante.snapshot import only_changing, unchanged
 
 
 def test_timers_that_are_not_due_change_nothing(
-    inbox: AgentInbox, gallery: dict[str, bytes]
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
 ) -> None:
     with unchanged(inbox.database):
         assert inbox.run_due() == 0
@@ -26,19 +26,19 @@ def test_timers_that_are_not_due_change_nothing(
         assert inbox.run(oldest_due) is None
 
 
-def test_all_due_timers_fire(inbox: AgentInbox, gallery: dict[str, bytes]) -> None:
+def test_all_due_timers_fire(inbox: AgentInbox, events_by_state: dict[str, bytes]) -> None:
     due = ("delayed", "claimed", "asked", "scheduled")
     pass_time(inbox.database, LONG_SECONDS + 2000)
     assert inbox.run(lambda s: due_inboxes(s, limit=9)) == [inbox.id]
-    with only_changing(inbox.database, *(gallery[name] for name in due)):
+    with only_changing(inbox.database, *(events_by_state[name] for name in due)):
         inbox.run_due()
-    assert {name: inbox.state(gallery[name]) for name in due} == {
+    assert {name: inbox.state(events_by_state[name]) for name in due} == {
         "delayed": State.CLAIMABLE,
         "claimed": State.CLAIMABLE,
         "asked": State.CANCELLED,
         "scheduled": State.CLAIMABLE,
     }
-    assert inbox.state(gallery["waiting"]) is State.WAITING
+    assert inbox.state(events_by_state["waiting"]) is State.WAITING
 
 
 def test_lease_expiry_counts_as_a_failed_attempt(inbox: AgentInbox) -> None:

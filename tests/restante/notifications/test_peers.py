@@ -30,7 +30,7 @@ def folder() -> Path:
 
 
 @pytest.fixture
-def join(folder: Path) -> Iterator[Callable[[], tuple[LocalPeers, Heard]]]:
+def start_peer(folder: Path) -> Iterator[Callable[[], tuple[LocalPeers, Heard]]]:
     """Return a function that starts a peer and returns it with the list of what it receives."""
     started: list[LocalPeers] = []
 
@@ -47,9 +47,9 @@ def join(folder: Path) -> Iterator[Callable[[], tuple[LocalPeers, Heard]]]:
 
 
 def test_all_peers_except_sender_receive_notification(
-    join: Callable[[], tuple[LocalPeers, Heard]],
+    start_peer: Callable[[], tuple[LocalPeers, Heard]],
 ) -> None:
-    (first, own), (_, second), (_, third) = join(), join(), join()
+    (first, own), (_, second), (_, third) = start_peer(), start_peer(), start_peer()
     first.broadcast([Notification(b"m" * 16, P, 5), Notification(b"m" * 16, P)])
     for heard in (second, third):
         wait_until(lambda heard=heard: len(heard) == 2, "the rings")
@@ -58,9 +58,9 @@ def test_all_peers_except_sender_receive_notification(
 
 
 def test_large_batch_is_split_across_datagrams(
-    join: Callable[[], tuple[LocalPeers, Heard]],
+    start_peer: Callable[[], tuple[LocalPeers, Heard]],
 ) -> None:
-    (first, _), (_, heard) = join(), join()
+    (first, _), (_, heard) = start_peer(), start_peer()
     many = make_notifications(MAX_PER_DATAGRAM * 3 + 7)
     first.broadcast(many)
     wait_until(lambda: len(heard) == len(many), "all rings")
@@ -72,9 +72,9 @@ def test_largest_datagram_fits_the_limit_of_macos() -> None:
 
 
 def test_dead_peers_socket_is_removed(
-    join: Callable[[], tuple[LocalPeers, Heard]], folder: Path
+    start_peer: Callable[[], tuple[LocalPeers, Heard]], folder: Path
 ) -> None:
-    (first, _), (dead, _) = join(), join()
+    (first, _), (dead, _) = start_peer(), start_peer()
     socket_file = Path(str(dead._path))
     dead._socket.close()  # a killed process unlinks nothing
 
@@ -86,10 +86,10 @@ def test_dead_peers_socket_is_removed(
     wait_until(gone, "the stale socket to go")
 
 
-def test_new_peer_is_discovered(join: Callable[[], tuple[LocalPeers, Heard]]) -> None:
-    first, _ = join()
+def test_new_peer_is_discovered(start_peer: Callable[[], tuple[LocalPeers, Heard]]) -> None:
+    first, _ = start_peer()
     assert first.peers() == []
-    _, heard = join()
+    _, heard = start_peer()
 
     def rung() -> bool:
         first.broadcast(make_notifications(1))
@@ -99,9 +99,9 @@ def test_new_peer_is_discovered(join: Callable[[], tuple[LocalPeers, Heard]]) ->
 
 
 def test_sockets_are_private_to_the_user(
-    join: Callable[[], tuple[LocalPeers, Heard]], folder: Path
+    start_peer: Callable[[], tuple[LocalPeers, Heard]], folder: Path
 ) -> None:
-    join()
+    start_peer()
     (file,) = folder.glob("*.ring")
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     assert file.name.startswith(f"{os.getpid()}-")

@@ -30,7 +30,7 @@ MIGRATIONS = Path(__file__).resolve().parents[3] / "migrations"
 
 
 @pytest.fixture
-def old(tmp_path: Path) -> Iterator[TestDatabase]:
+def source_database(tmp_path: Path) -> Iterator[TestDatabase]:
     """Return the embedded SQLite database to copy from."""
     url, engine = create_with_tables("sqlite", "old", tmp_path)
     database = TestDatabase("sqlite", url, engine)
@@ -39,32 +39,32 @@ def old(tmp_path: Path) -> Iterator[TestDatabase]:
     engine.dispose()
 
 
-def move(old: TestDatabase, new: TestDatabase) -> dict[str, Any]:
+def move(source_database: TestDatabase, new: TestDatabase) -> dict[str, Any]:
     def work(session: Session) -> dict[str, Any]:
         history = copying.load_incarnation_row(session)
         found = copy(session, new, lambda _: None)
         new.run(lambda s: copying.finish(s, history))
         return {name: content.rows for name, content in found.items()}
 
-    return old.run(work)
+    return source_database.run(work)
 
 
 @pytest.mark.slow
 def test_events_in_every_state_are_copied_and_usable(
-    old: TestDatabase, database: TestDatabase
+    source_database: TestDatabase, database: TestDatabase
 ) -> None:
-    inbox = make_tenant(old).agent()
+    inbox = make_tenant(source_database).agent()
     hung = create_event_in_every_state(inbox)
     held = inbox.take_one("q", lease_seconds=40_000)
     inbox.redrive(hung["quarantined"])
     key = inbox.publish(idempotency_key="once", ordering_key="k").event_id
-    before = snapshot(old)
-    counts = move(old, database)
+    before = snapshot(source_database)
+    counts = move(source_database, database)
     assert snapshot(database) == before
     assert counts["restante_agent_inbox"] == len(
         [key for table, key in before if table == "restante_agent_inbox"]
     )
-    database.clock_offset = old.clock_offset
+    database.clock_offset = source_database.clock_offset
     there = inbox.on(database)
     seen = inbox.page(limit=3)
     assert there.page(after_cursor=seen.next_cursor).events
@@ -77,12 +77,14 @@ def test_events_in_every_state_are_copied_and_usable(
     assert there.publish().sequence_number == head + 1
 
 
-def test_every_table_is_copied_unchanged(old: TestDatabase, database: TestDatabase) -> None:
+def test_every_table_is_copied_unchanged(
+    source_database: TestDatabase, database: TestDatabase
+) -> None:
     """Only the tables in SKIPPED_TABLES are left out."""
-    create_event_in_every_state(make_tenant(old).agent())
-    fill(old)
-    before = snapshot(old)
-    counts = move(old, database)
+    create_event_in_every_state(make_tenant(source_database).agent())
+    fill(source_database)
+    before = snapshot(source_database)
+    counts = move(source_database, database)
     # the incarnation and tables outside the snapshot are checked separately
     assert {*counts, "restante_incarnation", *(table.name for table in SKIPPED_TABLES)} == set(
         metadata.tables
@@ -114,25 +116,25 @@ def test_every_migrated_table_is_copied_or_explicitly_skipped(tmp_path: Path) ->
 
 @pytest.mark.slow
 def test_snapshot_comparison_detects_an_omitted_table(
-    old: TestDatabase, database: TestDatabase, monkeypatch: pytest.MonkeyPatch
+    source_database: TestDatabase, database: TestDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    fill(old)
+    fill(source_database)
     kept = [table for table in copied_tables() if table is not event_content]
     monkeypatch.setattr(copying, "copied_tables", lambda: kept)
-    before = snapshot(old)
-    move(old, database)
+    before = snapshot(source_database)
+    move(source_database, database)
     assert {table for table, _ in before.keys() - snapshot(database).keys()} == {
         "restante_event_content"
     }
 
 
 def test_interrupted_copy_blocks_serving_and_resumes(
-    old: TestDatabase, database: TestDatabase, monkeypatch: pytest.MonkeyPatch
+    source_database: TestDatabase, database: TestDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    fill(old)
+    fill(source_database)
     monkeypatch.setattr(copying, "BATCH_SIZE", 2)
     monkeypatch.setattr(copying, "BLOB_BATCH_SIZE", 2)
-    inbox = make_tenant(old).agent()
+    inbox = make_tenant(source_database).agent()
     for _ in range(5):
         inbox.publish()
     real, rows_there = copying._insert, []
@@ -145,64 +147,66 @@ def test_interrupted_copy_blocks_serving_and_resumes(
 
     monkeypatch.setattr(copying, "_insert", broken)
     with pytest.raises(ConnectionResetError):
-        move(old, database)
+        move(source_database, database)
     with pytest.raises(HalfCopied, match="again"):
         database.run(incarnation.current)
     monkeypatch.setattr(copying, "_insert", real)
-    move(old, database)
-    assert snapshot(database) == snapshot(old)
-    assert database.run(incarnation.current) == old.run(incarnation.current)
+    move(source_database, database)
+    assert snapshot(database) == snapshot(source_database)
+    assert database.run(incarnation.current) == source_database.run(incarnation.current)
 
 
 def test_non_empty_target_is_rejected_and_unchanged(
-    old: TestDatabase, database: TestDatabase
+    source_database: TestDatabase, database: TestDatabase
 ) -> None:
     inbox = make_tenant(database).agent()
     inbox.publish()
     before = snapshot(database)
     with pytest.raises(CopyError, match="restante_agent_inbox"):
-        move(old, database)
+        move(source_database, database)
     assert snapshot(database) == before
 
 
 def test_partial_copy_of_another_source_is_rejected(
-    old: TestDatabase, database: TestDatabase
+    source_database: TestDatabase, database: TestDatabase
 ) -> None:
-    old.run(lambda session: copy(session, database, lambda _: None))
-    old.run(incarnation.advance)  # the source was used again
+    source_database.run(lambda session: copy(session, database, lambda _: None))
+    source_database.run(incarnation.advance)  # the source was used again
     with pytest.raises(CopyError, match="made before the source changed"):
-        move(old, database)
+        move(source_database, database)
 
 
-def test_row_added_during_copy_is_detected(old: TestDatabase, database: TestDatabase) -> None:
-    inbox = make_tenant(old).agent()
+def test_row_added_during_copy_is_detected(
+    source_database: TestDatabase, database: TestDatabase
+) -> None:
+    inbox = make_tenant(source_database).agent()
     inbox.publish()
-    old.run(lambda session: copy(session, database, lambda _: None))
+    source_database.run(lambda session: copy(session, database, lambda _: None))
     gone = delete(event_content)
     database.run(lambda session: session.execute(gone))
     changed = update(agent_inbox).values(attempts=3)
-    old.run(lambda session: session.execute(changed))
+    source_database.run(lambda session: session.execute(changed))
     with pytest.raises(CopyError, match="restante_agent_inbox has different contents"):
-        move(old, database)
+        move(source_database, database)
 
 
-def test_activity_checksum_detects_writes(old: TestDatabase) -> None:
-    inbox = make_tenant(old).agent()
-    before = old.run(copying.checksum_activity)
-    assert old.run(copying.checksum_activity) == before
+def test_activity_checksum_detects_writes(source_database: TestDatabase) -> None:
+    inbox = make_tenant(source_database).agent()
+    before = source_database.run(copying.checksum_activity)
+    assert source_database.run(copying.checksum_activity) == before
     inbox.publish()
-    assert old.run(copying.checksum_activity) != before
+    assert source_database.run(copying.checksum_activity) != before
 
 
 @pytest.mark.slow
 def test_copy_back_from_server_to_sqlite(
-    old: TestDatabase, database: TestDatabase, tmp_path: Path
+    source_database: TestDatabase, database: TestDatabase, tmp_path: Path
 ) -> None:
     inbox = make_tenant(database).agent()
     create_event_in_every_state(inbox)
     fill(database)
     database.run(incarnation.current)
     before = snapshot(database)
-    empty_tables(old.engine)
-    move(database, old)
-    assert snapshot(old) == before
+    empty_tables(source_database.engine)
+    move(database, source_database)
+    assert snapshot(source_database) == before

@@ -28,9 +28,9 @@ def service(*scopes: Scope) -> Administrator:
     return Administrator.from_service(caller, IN_PROCESS)
 
 
-def operator(role: Role, *, anew: bool = True, tenant: bytes | None = TENANT) -> Administrator:
+def operator(role: Role, *, sudo: bool = True, tenant: bytes | None = TENANT) -> Administrator:
     caller = Operator(bytes(16), tenant, None, "o@example.com", role, OperatorStatus.ACTIVE)
-    return Administrator.from_operator(caller, IN_PROCESS, sudo=anew)
+    return Administrator.from_operator(caller, IN_PROCESS, sudo=sudo)
 
 
 @pytest.mark.parametrize("right", list(Permission))
@@ -60,9 +60,9 @@ def test_an_operator_needs_a_role_of_the_rule(right: Permission, role: Role) -> 
     operator(role).require(right)
     if RULES[right].requires_sudo:
         with pytest.raises(SudoRequired):
-            operator(role, anew=False).require(right)
+            operator(role, sudo=False).require(right)
     else:
-        operator(role, anew=False).require(right)
+        operator(role, sudo=False).require(right)
 
 
 def test_write_scope_implies_read() -> None:
@@ -79,7 +79,7 @@ def test_any_of_several_permissions_is_enough() -> None:
     service(TenantScope.GRANTS_READ).require(Permission.GRANTS_READ, Permission.AGENTS_READ)
     service(TenantScope.AGENTS_READ).require(Permission.GRANTS_READ, Permission.AGENTS_READ)
     # a permission that needs no reauthentication is also enough
-    operator(Role.TENANT_ADMIN, anew=False).require(Permission.GRANTS_WRITE, Permission.AGENTS_READ)
+    operator(Role.TENANT_ADMIN, sudo=False).require(Permission.GRANTS_WRITE, Permission.AGENTS_READ)
 
 
 def missing_scopes(who: Administrator, *scopes: Scope) -> tuple[str | None, str | None]:
@@ -110,4 +110,4 @@ def test_cannot_grant_tenant_scope_without_holding_it() -> None:
     with pytest.raises(PermissionDenied):
         operator(Role.OPERATOR).require_can_act_as([READ])
     with pytest.raises(SudoRequired):
-        operator(Role.TENANT_ADMIN, anew=False).require_can_grant([redrive])
+        operator(Role.TENANT_ADMIN, sudo=False).require_can_grant([redrive])

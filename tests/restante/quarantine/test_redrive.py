@@ -25,9 +25,9 @@ from tests.restante.snapshot import only_changing, unchanged
 
 
 def test_redrive_keeps_identity_and_resets_attempts(
-    inbox: AgentInbox, gallery: dict[str, bytes]
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
 ) -> None:
-    event = gallery["quarantined"]
+    event = events_by_state["quarantined"]
     before = inbox.row(event)
     with only_changing(inbox.database, event):
         inbox.redrive(event, actor="opr_1", reason="the disk is larger now")
@@ -51,9 +51,9 @@ def test_redrive_keeps_identity_and_resets_attempts(
 
 
 def test_a_discard_is_final_and_keeps_the_payload(
-    inbox: AgentInbox, gallery: dict[str, bytes]
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
 ) -> None:
-    event = gallery["quarantined"]
+    event = events_by_state["quarantined"]
     with only_changing(inbox.database, event):
         inbox.discard(event, "a test of ours")
     read = inbox.read(event)
@@ -61,8 +61,8 @@ def test_a_discard_is_final_and_keeps_the_payload(
     assert [e["kind"] for e in read["timeline"]][-1] == "discarded"
 
 
-def test_event_must_be_in_quarantine(inbox: AgentInbox, gallery: dict[str, bytes]) -> None:
-    for name, event in gallery.items():
+def test_event_must_be_in_quarantine(inbox: AgentInbox, events_by_state: dict[str, bytes]) -> None:
+    for name, event in events_by_state.items():
         if name == "quarantined":
             continue
         for verb in (inbox.redrive, inbox.discard):
@@ -70,10 +70,12 @@ def test_event_must_be_in_quarantine(inbox: AgentInbox, gallery: dict[str, bytes
                 verb(event)
 
 
-def test_other_tenants_event_is_not_found(inbox: AgentInbox, gallery: dict[str, bytes]) -> None:
+def test_other_tenants_event_is_not_found(
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
+) -> None:
     foreign = make_tenant(inbox.database)
     for verb in (redrive, discard):
-        for event in (gallery["quarantined"], new_id()):
+        for event in (events_by_state["quarantined"], new_id()):
             with unchanged(inbox.database), pytest.raises(NotFound):
                 inbox.run(
                     lambda s, v=verb, e=event: v(s, foreign.id, e, actor="opr_x", reason="mine")

@@ -91,7 +91,7 @@ def test_test_databases_have_no_fatal_findings(database: TestDatabase) -> None:
 
 
 @pytest.fixture
-def examined(
+def run_doctor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, migrated_on: Callable[[str], str]
 ) -> Callable[..., Doctor]:
     """Return a function that runs the doctor, on a migrated database by default."""
@@ -117,25 +117,25 @@ def fatal_subjects(examination: Doctor) -> list[str]:
     return [f.subject for f in examination.findings if f.level == "refused"]
 
 
-def test_migrated_database_passes(examined: Callable[..., Doctor]) -> None:
-    assert fatal_subjects(examined()) == []
+def test_migrated_database_passes(run_doctor: Callable[..., Doctor]) -> None:
+    assert fatal_subjects(run_doctor()) == []
 
 
 def test_invalid_settings_and_unusable_database_are_fatal(
-    examined: Callable[..., Doctor], tmp_path: Path
+    run_doctor: Callable[..., Doctor], tmp_path: Path
 ) -> None:
-    assert fatal_subjects(examined(RESTANTE_LEASE_SECONDS="0")) == ["settings"]
+    assert fatal_subjects(run_doctor(RESTANTE_LEASE_SECONDS="0")) == ["settings"]
     nowhere = {"url": "mysql://nobody@127.0.0.1:1/x", "RESTANTE_LEASE_SECONDS": "60"}
-    assert fatal_subjects(examined(**nowhere)) == ["database"]
-    assert fatal_subjects(examined(f"sqlite:///{tmp_path}/none.db")) == ["database"]
+    assert fatal_subjects(run_doctor(**nowhere)) == ["database"]
+    assert fatal_subjects(run_doctor(f"sqlite:///{tmp_path}/none.db")) == ["database"]
 
 
-def test_outdated_schema_is_fatal(examined: Callable[..., Doctor], tmp_path: Path) -> None:
+def test_outdated_schema_is_fatal(run_doctor: Callable[..., Doctor], tmp_path: Path) -> None:
     file = tmp_path / "old.db"
     engine = make_engine(f"sqlite:///{file}")
     engine.connect().close()
     engine.dispose()
-    assert fatal_subjects(examined(f"sqlite:///{file}")) == ["schema"]
+    assert fatal_subjects(run_doctor(f"sqlite:///{file}")) == ["schema"]
 
 
 def test_sqlite_without_wal_is_fatal(tmp_path: Path) -> None:
@@ -146,7 +146,7 @@ def test_sqlite_without_wal_is_fatal(tmp_path: Path) -> None:
 
 
 def test_restored_database_is_fatal(
-    examined: Callable[..., Doctor], migrated_on: Callable[[str], str], tmp_path: Path
+    run_doctor: Callable[..., Doctor], migrated_on: Callable[[str], str], tmp_path: Path
 ) -> None:
     url = migrated_on("sqlite")
     present = TestDatabase("sqlite", url, make_engine(url)).run(incarnation.current)
@@ -154,17 +154,17 @@ def test_restored_database_is_fatal(
     incarnation.save_seen(
         tmp_path / "instance", url, replace(present, checkpoint=present.checkpoint + 5)
     )
-    assert fatal_subjects(examined(url)) == ["incarnation"]
+    assert fatal_subjects(run_doctor(url)) == ["incarnation"]
 
 
 def test_lost_commits_are_fatal(
-    examined: Callable[..., Doctor], migrated_on: Callable[[str], str]
+    run_doctor: Callable[..., Doctor], migrated_on: Callable[[str], str]
 ) -> None:
     url = migrated_on("sqlite")
     database = TestDatabase("sqlite", url, make_engine(url))
     database.run(incarnation.current)
     database.run(incarnation.mark_rewound)
-    assert fatal_subjects(examined(url)) == ["lost_commits"]
+    assert fatal_subjects(run_doctor(url)) == ["lost_commits"]
     database.run(incarnation.begin)
     database.engine.dispose()
 

@@ -61,7 +61,7 @@ def _never_wait(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def paced() -> Process:
+def paced_process() -> Process:
     process = Process()
     process.set_load(NOISY, 1_000)
     process.set_load(QUIET, 0.2)
@@ -124,23 +124,23 @@ def test_requests_that_never_wait_make_a_tenant_heavy() -> None:
     assert process.refused == ["normal"]
 
 
-def test_fan_out_is_charged_for_what_it_stores(paced: Process) -> None:
-    ticket = paced.start()
+def test_fan_out_is_charged_for_what_it_stores(paced_process: Process) -> None:
+    ticket = paced_process.start()
     ticket.record_write(8 * MIB)
     ticket.close()
-    assert paced.start() is not None  # The same route is now bulk work, in another lane.
-    assert ticket.lane.rests_until > paced.now
-    assert paced.ticket().kind is LaneKind.BULK
+    assert paced_process.start() is not None  # The same route is now bulk work, in another lane.
+    assert ticket.lane.rests_until > paced_process.now
+    assert paced_process.ticket().kind is LaneKind.BULK
 
 
-def test_paced_lane_rests_three_times_as_long_as_it_ran(paced: Process) -> None:
-    ticket = paced.start()
-    paced.now += 0.1
+def test_paced_lane_rests_three_times_as_long_as_it_ran(paced_process: Process) -> None:
+    ticket = paced_process.start()
+    paced_process.now += 0.1
     ticket.close()
-    paced.now += 0.29
-    assert paced.start() is None
-    paced.now += 0.02
-    assert paced.start()
+    paced_process.now += 0.29
+    assert paced_process.start() is None
+    paced_process.now += 0.02
+    assert paced_process.start()
 
 
 def close_with_queue(ticket: Ticket, queued: int) -> None:
@@ -149,43 +149,45 @@ def close_with_queue(ticket: Ticket, queued: int) -> None:
     ticket.lane.queued = 0
 
 
-def test_lane_with_a_short_queue_rests_for_at_most_a_second(paced: Process) -> None:
-    ticket = paced.start(LaneKind.BULK)
-    paced.usage = CpuUsage(0.5, 0.5)
+def test_lane_with_a_short_queue_rests_for_at_most_a_second(paced_process: Process) -> None:
+    ticket = paced_process.start(LaneKind.BULK)
+    paced_process.usage = CpuUsage(0.5, 0.5)
     close_with_queue(ticket, SHORT_QUEUE)
-    assert ticket.lane.rests_until == paced.now + 1
+    assert ticket.lane.rests_until == paced_process.now + 1
 
 
 @pytest.mark.parametrize(("kind", "starts"), [(LaneKind.SOURCE, True), (LaneKind.BULK, False)])
-def test_only_a_delivery_ends_a_long_rest(paced: Process, kind: LaneKind, *, starts: bool) -> None:
+def test_only_a_delivery_ends_a_long_rest(
+    paced_process: Process, kind: LaneKind, *, starts: bool
+) -> None:
     def pass_a_second(_: float) -> None:
-        paced.now += 1
+        paced_process.now += 1
 
-    lane = paced.scheduler.get_lane(NOISY, kind)
-    lane.rests_until, lane.is_paced = paced.now + 30, lambda: True
+    lane = paced_process.scheduler.get_lane(NOISY, kind)
+    lane.rests_until, lane.is_paced = paced_process.now + 30, lambda: True
     lane._finished.wait = pass_a_second
     assert lane.wait_to_start(Owner(NOISY, "source"), timeout=10) is starts
 
 
-def test_stall_costs_more_and_delays_only_its_own_lane(paced: Process) -> None:
-    ticket = paced.start(LaneKind.BULK)
-    paced.usage = CpuUsage(0.05, 0.05)
+def test_stall_costs_more_and_delays_only_its_own_lane(paced_process: Process) -> None:
+    ticket = paced_process.start(LaneKind.BULK)
+    paced_process.usage = CpuUsage(0.05, 0.05)
     close_with_queue(ticket, SHORT_QUEUE + 1)
-    assert ticket.lane.rests_until == pytest.approx(paced.now + 10.15, abs=0.01)
-    assert paced.start(LaneKind.BULK) is None
-    assert paced.start(LaneKind.SETTLE)
-    paced.ticket(principal="another").take_turn()
+    assert ticket.lane.rests_until == pytest.approx(paced_process.now + 10.15, abs=0.01)
+    assert paced_process.start(LaneKind.BULK) is None
+    assert paced_process.start(LaneKind.SETTLE)
+    paced_process.ticket(principal="another").take_turn()
 
 
-def test_rest_ends_when_the_light_tenant_is_idle(paced: Process) -> None:
-    ticket = paced.ticket()
+def test_rest_ends_when_the_light_tenant_is_idle(paced_process: Process) -> None:
+    ticket = paced_process.ticket()
     ticket.read_body(lambda: bytes(8 * MIB), 8 * MIB)
     close_with_queue(ticket, SHORT_QUEUE + 1)
-    assert paced.start(LaneKind.BULK) is None
-    paced.now += ACTIVE_SECONDS + 0.1
-    paced.set_load(NOISY, 1_000)
-    assert paced.now < ticket.lane.rests_until
-    assert paced.count_starts(LaneKind.BULK) == 4
+    assert paced_process.start(LaneKind.BULK) is None
+    paced_process.now += ACTIVE_SECONDS + 0.1
+    paced_process.set_load(NOISY, 1_000)
+    assert paced_process.now < ticket.lane.rests_until
+    assert paced_process.count_starts(LaneKind.BULK) == 4
 
 
 def test_route_is_bulk_work_while_its_responses_are_large() -> None:

@@ -40,7 +40,7 @@ def touched(database: TestDatabase, work: Callable[[Session], Any]) -> int:
 
 
 @pytest.fixture
-def full(database: TestDatabase, tenant: Tenant) -> list[AgentInbox]:
+def large_inboxes(database: TestDatabase, tenant: Tenant) -> list[AgentInbox]:
     """Four inboxes with thousands of completed events and a few that wait."""
     agents = [tenant.agent() for _ in range(4)]
     now = database.run(database_now) - timedelta(hours=1)
@@ -68,9 +68,9 @@ def full(database: TestDatabase, tenant: Tenant) -> list[AgentInbox]:
 
 @pytest.mark.servers_only
 def test_job_queries_do_not_scan_completed_events(
-    database: TestDatabase, tenant: Tenant, full: list[AgentInbox]
+    database: TestDatabase, tenant: Tenant, large_inboxes: list[AgentInbox]
 ) -> None:
-    pairs = {(agent.id, p.id) for agent in full for p in tenant.projects.values()}
+    pairs = {(agent.id, p.id) for agent in large_inboxes for p in tenant.projects.values()}
     assert touched(database, lambda s: measure_depths(s, b"")) < 150
     assert touched(database, lambda s: sweep_inboxes(s, pairs)) < 150
     assert touched(database, lambda s: due_inboxes(s, limit=100)) < 20

@@ -18,7 +18,7 @@ from tests.sdk.real_server import Server
 
 
 @pytest.fixture
-def small(real_server: Server) -> Inbox:
+def small_inbox(real_server: Server) -> Inbox:
     """Return an inbox that holds one pending event."""
     return Inbox(real_server, max_pending=1)
 
@@ -180,15 +180,15 @@ def test_until_empty_waits_for_the_rows_of_another_relay(
 def test_full_inbox_holds_up_only_its_own_rows_and_their_ordering_keys(
     outbox: Outbox,
     recipient: Inbox,
-    small: Inbox,
+    small_inbox: Inbox,
     network: Network,
     make_relay: RelayFactory,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     outbox.add(
-        fits=small.message("fits"),
+        fits=small_inbox.message("fits"),
         before=recipient.message("before", ordering_key="k"),
-        full=small.message("full", ordering_key="k"),
+        full=small_inbox.message("full", ordering_key="k"),
         follows=recipient.message("follows", ordering_key="k"),
         free=recipient.message("free", ordering_key="other"),
     )
@@ -198,7 +198,7 @@ def test_full_inbox_holds_up_only_its_own_rows_and_their_ordering_keys(
     # Another relay knows from the table alone which rows must wait.
     network.bodies.clear()
     outbox.add(
-        full2=small.message("full2"),
+        full2=small_inbox.message("full2"),
         follows2=recipient.message("follows2", ordering_key="k"),
         free2=recipient.message("free2"),
     )
@@ -213,7 +213,7 @@ def test_full_inbox_holds_up_only_its_own_rows_and_their_ordering_keys(
     assert len(network.bodies) == 2  # One row has tested the inbox, which is still full.
 
     for label, unsent in (("fits", ["full2"]), ("full", [])):
-        assert acknowledge_all(small) == [label]
+        assert acknowledge_all(small_inbox) == [label]
         outbox.expire_leases()
         drain(worker)
         assert outbox.list_unsent() == unsent
@@ -221,19 +221,23 @@ def test_full_inbox_holds_up_only_its_own_rows_and_their_ordering_keys(
 
 
 def test_ordering_key_spans_two_full_inboxes(
-    outbox: Outbox, real_server: Server, recipient: Inbox, small: Inbox, make_relay: RelayFactory
+    outbox: Outbox,
+    real_server: Server,
+    recipient: Inbox,
+    small_inbox: Inbox,
+    make_relay: RelayFactory,
 ) -> None:
     second = Inbox(real_server, max_pending=1)
     outbox.add(
-        fill=small.message("fill", recipients=[small.name, second.name]),
-        a=small.message("a", ordering_key="k"),
+        fill=small_inbox.message("fill", recipients=[small_inbox.name, second.name]),
+        a=small_inbox.message("a", ordering_key="k"),
         b=second.message("b", ordering_key="k"),
         c=recipient.message("c", ordering_key="k"),
     )
     worker = make_relay(outbox)
     drain(worker)
 
-    for inbox, unsent in ((recipient, ["a", "b", "c"]), (small, ["b", "c"]), (second, [])):
+    for inbox, unsent in ((recipient, ["a", "b", "c"]), (small_inbox, ["b", "c"]), (second, [])):
         acknowledge_all(inbox)
         outbox.expire_leases()
         drain(worker)
@@ -242,19 +246,19 @@ def test_ordering_key_spans_two_full_inboxes(
 
 
 def test_slow_relay_cannot_move_a_sent_row_to_a_side_queue(
-    outbox: Outbox, small: Inbox, network: Network, make_relay: RelayFactory
+    outbox: Outbox, small_inbox: Inbox, network: Network, make_relay: RelayFactory
 ) -> None:
     def overtake(request: httpx2.Request) -> httpx2.Response:
         refusal = network.direct.handle_request(request)
         refusal.read()
-        acknowledge_all(small)
+        acknowledge_all(small_inbox)
         outbox.expire_leases()
         drain(make_relay(outbox))
         return refusal
 
-    outbox.add(fill=small.message("fill"))
+    outbox.add(fill=small_inbox.message("fill"))
     drain(make_relay(outbox))
-    outbox.add(a=small.message("a"))
+    outbox.add(a=small_inbox.message("a"))
     network.on_next_publish(overtake)
 
     drain(make_relay(outbox))
@@ -264,7 +268,7 @@ def test_slow_relay_cannot_move_a_sent_row_to_a_side_queue(
 
 @pytest.mark.slow
 def test_relay_does_not_read_sent_rows(
-    outbox: Outbox, recipient: Inbox, small: Inbox, make_relay: RelayFactory
+    outbox: Outbox, recipient: Inbox, small_inbox: Inbox, make_relay: RelayFactory
 ) -> None:
     digits = " UNION ALL ".join(f"SELECT {n} AS n" for n in range(10))
     tables = ", ".join(f"({digits}) AS {name}" for name in "abcd")
@@ -275,7 +279,9 @@ def test_relay_does_not_read_sent_rows(
     if outbox.engine.name == "postgresql":
         outbox.execute("ANALYZE restante_outbox")  # The statistics now say that no row is sent.
     outbox.execute("UPDATE restante_outbox SET queue = NULL, sent_at = created_at")
-    outbox.add(a=small.message("a"), b=small.message("b", ordering_key="k"), bad="not json")
+    outbox.add(
+        a=small_inbox.message("a"), b=small_inbox.message("b", ordering_key="k"), bad="not json"
+    )
     worker, statements = make_relay(outbox), []
 
     @event.listens_for(worker._database._engine, "before_cursor_execute")

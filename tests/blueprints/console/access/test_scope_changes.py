@@ -54,7 +54,7 @@ def test_applied_changes_take_effect_and_are_audited(setup: ScopeSetup, bob: Cal
     ]
     assert "Added in main: read, claim, publish" in actual  # The initial grants.
     assert "Added: tenant:agents:read" in actual  # A service's grant.
-    assert setup.admin.page.all("a", href=f"/services/{setup.boss.id}")
+    assert setup.admin.page.all("a", href=f"/services/{setup.admin_service.id}")
 
 
 def test_stale_changes_return_409_and_apply_nothing(setup: ScopeSetup) -> None:

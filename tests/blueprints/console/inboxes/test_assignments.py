@@ -56,8 +56,8 @@ def test_pagination_continues_across_states(world: World, alice: Caller, bob: Ca
 def test_detail_shows_candidates_and_why_they_were_skipped(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    boss = world.service("acme", "boss", ["tenant:agents:write"])
-    assert boss.post(f"admin/agents/{bob.id}/pause").status_code == 200
+    admin_service = world.service("acme", "boss", ["tenant:agents:write"])
+    assert admin_service.post(f"admin/agents/{bob.id}/pause").status_code == 200
     assignment = assign(bob, bob, alice, max_candidates=1)
     browser = signed_in(world)
     browser.get(f"/assignments/{assignment['assignment_id']}")

@@ -12,8 +12,8 @@ IBAN = "DE02120300000000202051"
 
 
 def set_redacted_paths(world: World, *paths: str) -> None:
-    boss = world.service("acme", "boss", ["tenant:agents:write"])
-    response = boss.call("PATCH", "admin/tenant", json={"redacted_paths": list(paths)})
+    admin_service = world.service("acme", "boss", ["tenant:agents:write"])
+    response = admin_service.call("PATCH", "admin/tenant", json={"redacted_paths": list(paths)})
     assert (response.status_code, response.json["redacted_paths"]) == (200, sorted(paths))
 
 

@@ -82,8 +82,8 @@ def test_only_a_schedule_that_paused_itself_is_an_alert(
 ) -> None:
     broken, by_hand = (make_schedule(bob, alice, name=name, cron="* * * * *") for name in "ab")
     bob.call("PATCH", f"schedules/{by_hand}", json={"paused": True})
-    boss = world.service("acme", "boss", ["tenant:grants:write"])
-    boss.call("PUT", f"admin/agents/{alice.id}/grants", json={"grants": []})
+    admin_service = world.service("acme", "boss", ["tenant:grants:write"])
+    admin_service.call("PUT", f"admin/agents/{alice.id}/grants", json={"grants": []})
     world.pass_time(61)
     publish_due_occurrences(world)
     reason = bob.get(f"schedules/{broken}").json["paused_reason"]

@@ -150,8 +150,11 @@ def test_recipient_without_access_is_marked(
     world: World, alice: Caller, bob: Caller, admin: Browser
 ) -> None:
     source_id = make_source(world, alice, recipients=[alice.id, bob.id])
-    boss = world.service("acme", "boss", ["tenant:grants:write"])
-    assert boss.call("PUT", f"admin/agents/{bob.id}/grants", json={"grants": []}).status_code == 200
+    admin_service = world.service("acme", "boss", ["tenant:grants:write"])
+    assert (
+        admin_service.call("PUT", f"admin/agents/{bob.id}/grants", json={"grants": []}).status_code
+        == 200
+    )
     admin.get(f"/sources/{source_id}")
     rows = admin.page.one("ul", **{"class": "recipients"}).all("li")
     assert [row.text for row in rows] == ["alice", "bob gets no events: no access to the project"]

@@ -104,8 +104,8 @@ def test_noop_patch_invalid_patch_or_stale_count_amends_nothing(
 
 
 def test_operator_cannot_patch_redacted_paths(world: World, alice: Caller, bob: Caller) -> None:
-    boss = world.service("acme", "boss", ["tenant:agents:write"])
-    changed = boss.call("PATCH", "admin/tenant", json={"redacted_paths": ["/n"]})
+    admin_service = world.service("acme", "boss", ["tenant:agents:write"])
+    changed = admin_service.call("PATCH", "admin/tenant", json={"redacted_paths": ["/n"]})
     assert changed.status_code == 200, changed.text
     quarantine_events(alice, bob, "x")
     browser = signed_in(world)
@@ -119,7 +119,7 @@ def test_operator_cannot_patch_redacted_paths(world: World, alice: Caller, bob: 
     assert actions(world)[-1] == ("request.refuse", "refused")
     preview_patch(browser, patch='{"m": 2}')
     assert changes(browser) == ['+ "m": 2']
-    boss.call("PATCH", "admin/tenant", json={"redacted_paths": ["/m"]})
+    admin_service.call("PATCH", "admin/tenant", json={"redacted_paths": ["/m"]})
     browser.send(AMEND, step="go", why="a rule came meanwhile")
     browser.follow()
     assert (

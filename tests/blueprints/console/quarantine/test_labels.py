@@ -75,7 +75,7 @@ def test_pages_warn_about_an_overlapping_running_job(
     cause = links(browser, "/quarantine/causes/")[0]
     browser.get(orders[0])
     assert "already includes" not in browser.page.text
-    browser.send(REDRIVE, why="mended", way="slow")
+    browser.send(REDRIVE, why="fixed", way="slow")
     job = browser.answer.headers["Location"]
     run_triage_jobs(world)
     for address in (*orders, cause):

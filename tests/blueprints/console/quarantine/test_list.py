@@ -162,7 +162,7 @@ def test_unknown_pace_is_rejected(world: World, alice: Caller, bob: Caller) -> N
     quarantine_events(alice, bob, "x", "x")
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
-    browser.send(REDRIVE, why="mended", way="nonsense")
+    browser.send(REDRIVE, why="fixed", way="nonsense")
     browser.follow()
     assert "Select a rate" in browser.page.text
     assert browser.page.form(REDRIVE)["way"] == "first"

@@ -45,8 +45,8 @@ def test_events_of_removed_agents_are_skipped_and_reported(
 ) -> None:
     quarantine_events(alice, bob, "x")
     quarantine_events(bob, alice, "x")
-    boss = world.service("acme", "boss", ["tenant:agents:write"])
-    assert boss.post(f"{ADMIN}/agents/{alice.id}/remove", {}).status_code == 200
+    admin_service = world.service("acme", "boss", ["tenant:agents:write"])
+    assert admin_service.post(f"{ADMIN}/agents/{alice.id}/remove", {}).status_code == 200
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     open_dry_run(browser)
     label = "Skipped: the agent was removed (discard instead)"

@@ -19,7 +19,7 @@ from restante.webhooks.delivery import DeliveryResult, classify_status
 from restante.webhooks.excerpts import store_excerpt
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
-from tests.blueprints.support.callbacks import Outside, call_out_to, http, registered
+from tests.blueprints.support.callbacks import FakeReceiver, call_out_to, http, registered
 from tests.blueprints.support.world import Caller, World, verbs
 
 
@@ -30,7 +30,7 @@ class CallbackSetup:
     world: World
     agent: Caller
     admin: Browser
-    outside: Outside
+    outside: FakeReceiver
 
     @cached_property
     def producer(self) -> Caller:

@@ -33,13 +33,13 @@ class ScopeSetup:
 
     def held(self) -> list[str]:
         """Return the agent's grants from the admin API."""
-        return list(self.boss.get(f"admin/agents/{self.agent.id}").json["grants"])
+        return list(self.admin_service.get(f"admin/agents/{self.agent.id}").json["grants"])
 
     @property
-    def boss(self) -> Caller:
+    def admin_service(self) -> Caller:
         if not hasattr(self, "_boss"):
-            self._boss = self.world.service("acme", "boss", ["tenant:agents:read"])
-        return self._boss
+            self._admin_service = self.world.service("acme", "boss", ["tenant:agents:read"])
+        return self._admin_service
 
 
 def make_template(world: World, tenant: str, project: str = "main") -> str:

@@ -30,10 +30,12 @@ def render_tenant_pages(world: World, tenant: str, texts: list[str]) -> dict[str
         return encode_id(Prefix.SERVICE, created[0].id)
 
     service_id = world.state.database.run(fill)
-    boss = make_operator(world, tenant, Role.TENANT_ADMIN, f"<svg/onload=x>@{tenant}.example")
+    tenant_admin = make_operator(
+        world, tenant, Role.TENANT_ADMIN, f"<svg/onload=x>@{tenant}.example"
+    )
     browser = Browser(world)
     browser.client.environ_base["HTTP_USER_AGENT"] = texts[0]
-    browser.signs_in(boss)
+    browser.signs_in(tenant_admin)
     seen = {}
 
     def see(page: str, path: str, /, **form: str) -> None:
@@ -53,7 +55,7 @@ def render_tenant_pages(world: World, tenant: str, texts: list[str]) -> dict[str
     entry = browser.page.one("tbody").all("a")[0].attributes["href"]
     see("entry", entry)
     see("members", "/members")
-    see("member", f"/members/{boss.public_id}")
+    see("member", f"/members/{tenant_admin.public_id}")
     for number, text in enumerate(texts[:4]):
         see(f"project {number}", "/projects", slug=text)
         see(f"invite {number}", "/members/invite", email=text, role=text)

@@ -11,7 +11,7 @@ import pytest
 from restante.inbox.provenance import SERVER_TYPES
 from tests.blueprints.agents.test_callback_attempts import run_relay_once
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.support.callbacks import Outside, decided, http, problem, registered
+from tests.blueprints.support.callbacks import FakeReceiver, decided, http, problem, registered
 from tests.blueprints.support.mcp import call_tool
 from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.blueprints.support.sources import SCHEMES, SECRET, build_body, create_sender
@@ -96,35 +96,37 @@ def test_payload_is_the_body_byte_for_byte(world: World, alice: Caller) -> None:
 
 
 def test_events_keep_their_producer_after_the_source_is_gone(world: World, alice: Caller) -> None:
-    sender, boss = create_sender(world), world.service("acme", "boss", ALL_TENANT)
+    sender, admin_service = create_sender(world), world.service("acme", "boss", ALL_TENANT)
     (event_id,) = sender.send(UNUSUAL).json["event_ids"]
     producer = {"kind": "source", "id": sender.source_id, "name": "hooks", "signed": True}
     sender.update(name="renamed")
     assert sender.call("DELETE").status_code == 200
     assert alice.get(f"A/inbox/{event_id}").json["producer"] == producer
-    assert boss.get(f"events/{event_id}").json["producer"] == producer
+    assert admin_service.get(f"events/{event_id}").json["producer"] == producer
     assert alice.claim()[0]["producer"] == producer
     alice.post(f"A/inbox/{event_id}/reject", {"claim_generation": 1, "reason": "no"})
-    assert [e["producer"] for e in boss.get("admin/quarantine").json["events"]] == [producer]
+    assert [e["producer"] for e in admin_service.get("admin/quarantine").json["events"]] == [
+        producer
+    ]
     browser = signed_in(world)
     for path in (f"/events/{event_id}", "/events", f"/inboxes/{alice.id}"):
         page = browser.get(path)
         assert (page.status_code, "hooks" in page.text) == (200, True), path
     redrive = {"event_ids": [event_id], "reason": "fixed"}
-    assert boss.post("admin/quarantine/redrive", redrive).status_code == 202
+    assert admin_service.post("admin/quarantine/redrive", redrive).status_code == 202
     make_job("triage", world.state.database).run_once()
     assert f"source {sender.source_id} (signed request)" in json.dumps(call_tool(alice, "claim"))
 
 
 def test_event_is_forwarded_to_an_agents_webhook(
-    world: World, outside: Outside, webhook_agent: Caller
+    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller
 ) -> None:
     decided(world.service("acme", "boss", ALL_TENANT), registered(webhook_agent), "approve")
     sender = create_sender(world, recipients=[webhook_agent.id])
     sender.deliver(UNUSUAL)
-    outside.receiver.answering = lambda _: http(b"")
-    assert run_relay_once(outside) == 1
-    forwarded = json.dumps(outside.receiver.bodies[-1])
+    fake_receiver.receiver.answering = lambda _: http(b"")
+    assert run_relay_once(fake_receiver) == 1
+    forwarded = json.dumps(fake_receiver.receiver.bodies[-1])
     assert f'"kind": "source", "id": "{sender.source_id}"' in forwarded
     assert json.dumps(json.loads(UNUSUAL)) in forwarded
 
@@ -206,16 +208,22 @@ def test_ordering_key_comes_from_the_pointer(world: World, alice: Caller) -> Non
 def test_recipients_without_the_project_are_skipped(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    boss, carol = world.service("acme", "boss", ALL_TENANT), world.agent("acme", "c", verbs("main"))
+    admin_service, carol = (
+        world.service("acme", "boss", ALL_TENANT),
+        world.agent("acme", "c", verbs("main")),
+    )
     sender = create_sender(world, recipients=["alice", bob.id, "c"])
 
     def grant(agent: Caller, project: str) -> None:
         grants = {"grants": verbs(project)}
-        assert boss.call("PUT", f"admin/agents/{agent.id}/grants", json=grants).status_code == 200
+        assert (
+            admin_service.call("PUT", f"admin/agents/{agent.id}/grants", json=grants).status_code
+            == 200
+        )
 
     assert len(sender.send(build_body(1)).json["event_ids"]) == 3
     grant(bob, "other")
-    boss.post(f"admin/agents/{carol.id}/remove")
+    admin_service.post(f"admin/agents/{carol.id}/remove")
     assert len(sender.send(build_body(2)).json["event_ids"]) == 1
     assert len(read_types(alice)) == 2
     grant(alice, "other")
@@ -229,14 +237,14 @@ def test_recipients_without_the_project_are_skipped(
 def test_one_full_inbox_refuses_the_whole_delivery(
     world: World, alice: Caller, bob: Caller
 ) -> None:
-    boss = world.service("acme", "boss", ALL_TENANT)
+    admin_service = world.service("acme", "boss", ALL_TENANT)
     sender = create_sender(world, recipients=["alice", "bob"])
-    boss.call("PATCH", f"admin/agents/{bob.id}", json={"max_pending": 1})
+    admin_service.call("PATCH", f"admin/agents/{bob.id}", json={"max_pending": 1})
     assert sender.deliver(build_body(1)) == "accepted"
     refused = sender.send(build_body(2))
     assert (*problem(refused), "Retry-After" in refused.headers) == (429, "inbox-full", True)
     assert len(read_types(alice)) == 1
-    boss.call("PATCH", f"admin/agents/{bob.id}", json={"max_pending": 2})
+    admin_service.call("PATCH", f"admin/agents/{bob.id}", json={"max_pending": 2})
     assert sender.deliver(build_body(2)) == "accepted"
     assert len(read_types(alice)) == len(read_types(bob)) == 2
     assert sender.counts() == {"accepted": 2, "inbox_full": 1}

@@ -79,12 +79,12 @@ def test_api_key_is_refused_as_a_secret(world: World) -> None:
 
 @pytest.mark.slow
 def test_flood_of_forgeries_causes_few_writes_and_blocks_no_delivery(
-    world: World, counted: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
+    world: World, record_statements: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sender, state = create_sender(world), world.state
     monkeypatch.setattr(state.source_refusals._writes, "per_second", 1e-9)  # No time passes.
     forged = sender.sign(BODY, secret=OTHER_SECRET)
-    with counted() as statements:
+    with record_statements() as statements:
         assert {sender.post(BODY, forged).status_code for _ in range(60)} == {401}
     writes = [text.split()[:2] for text in statements if not text.startswith("SELECT")]
     assert writes == [["UPDATE", "restante_source_count"]] * refusals.BURST_WRITES

@@ -177,8 +177,11 @@ def test_only_the_five_newest_replaced_secrets_are_valid(world: World) -> None:
 
 
 def test_rules_for_api_clients_do_not_apply(world: World) -> None:
-    boss = world.service("acme", "boss", ["tenant:agents:write"])
-    assert boss.call("PATCH", "admin/tenant", json={"require_signatures": True}).status_code == 200
+    admin_service = world.service("acme", "boss", ["tenant:agents:write"])
+    assert (
+        admin_service.call("PATCH", "admin/tenant", json={"require_signatures": True}).status_code
+        == 200
+    )
     sender = create_sender(world)
     unrelated = {
         "Origin": "https://elsewhere.example",

@@ -18,7 +18,7 @@ from testkit.factories import PAYLOAD, AgentInbox, Event, Tenant, pass_time, set
 from tests.restante.snapshot import only_changing, unchanged
 
 
-def test_ack_completes_the_event(inbox: AgentInbox, gallery: dict[str, bytes]) -> None:
+def test_ack_completes_the_event(inbox: AgentInbox, events_by_state: dict[str, bytes]) -> None:
     inbox.publish()
     event = inbox.take_one("p")
     before = inbox.run(database_now)

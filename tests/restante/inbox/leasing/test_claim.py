@@ -20,7 +20,7 @@ from tests.restante.snapshot import only_changing, unchanged
 from tests.support.databases import TestDatabase
 
 
-def test_claim_leases_the_event(inbox: AgentInbox, gallery: dict[str, bytes]) -> None:
+def test_claim_leases_the_event(inbox: AgentInbox, events_by_state: dict[str, bytes]) -> None:
     event = inbox.publish().event_id
     before = inbox.run(database_now)
     with only_changing(inbox.database, event):
@@ -86,7 +86,7 @@ def test_claim_is_limited_to_the_token_projects(inbox: AgentInbox, tenant: Tenan
     assert len(inbox.only("q").take()) == 1
 
 
-def test_empty_claim_changes_nothing(inbox: AgentInbox, gallery: dict[str, bytes]) -> None:
+def test_empty_claim_changes_nothing(inbox: AgentInbox, events_by_state: dict[str, bytes]) -> None:
     with unchanged(inbox.database):
         claimed = inbox.claim("p", claim_id=secrets.token_hex(16))
     assert (claimed.events, claimed.claimable, claimed.reason) == ([], 0, None)

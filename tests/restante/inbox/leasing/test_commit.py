@@ -15,7 +15,7 @@ def commit(inbox: AgentInbox, through: int, epoch: str | None = None) -> tuple[i
 
 
 def test_commit_completes_only_events_never_claimed(
-    inbox: AgentInbox, gallery: dict[str, bytes]
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
 ) -> None:
     released = inbox.publish().event_id
     inbox.release(inbox.take_one("p"))

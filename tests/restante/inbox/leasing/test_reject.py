@@ -8,7 +8,9 @@ from testkit.factories import PAYLOAD, AgentInbox, pass_time
 from tests.restante.snapshot import only_changing, unchanged
 
 
-def test_reject_quarantines_immediately(inbox: AgentInbox, gallery: dict[str, bytes]) -> None:
+def test_reject_quarantines_immediately(
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
+) -> None:
     inbox.publish(max_attempts=9)
     event = inbox.take_one("p", consumer="laptop")
     with only_changing(inbox.database, event.id):

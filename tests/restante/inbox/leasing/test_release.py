@@ -14,7 +14,7 @@ from tests.restante.snapshot import only_changing, unchanged
 
 
 def test_release_without_error_refunds_the_attempt(
-    inbox: AgentInbox, gallery: dict[str, bytes]
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
 ) -> None:
     inbox.publish()
     event = inbox.take_one("p")
@@ -119,7 +119,7 @@ def test_backoff_is_capped_at_15_minutes(
 
 
 def test_exhausted_attempts_quarantine_the_event(
-    inbox: AgentInbox, gallery: dict[str, bytes]
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
 ) -> None:
     inbox.publish(max_attempts=2)
     inbox.fail(inbox.take_one("p"))

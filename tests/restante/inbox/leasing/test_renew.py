@@ -12,7 +12,9 @@ from testkit.factories import AgentInbox, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
 
 
-def test_renew_changes_only_the_lease_expiry(inbox: AgentInbox, gallery: dict[str, bytes]) -> None:
+def test_renew_changes_only_the_lease_expiry(
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
+) -> None:
     inbox.publish()
     event = inbox.take_one("p", lease_seconds=10)
     before = inbox.row(event.id)

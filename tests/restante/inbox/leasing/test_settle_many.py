@@ -10,7 +10,7 @@ from tests.restante.snapshot import only_changing
 
 
 def test_settlements_succeed_or_fail_independently(
-    inbox: AgentInbox, gallery: dict[str, bytes]
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
 ) -> None:
     inbox.publish_many(inbox.publication() for _ in range(7))
     a, b, c, d, e, f, g = inbox.take("p")
@@ -23,9 +23,9 @@ def test_settlements_succeed_or_fail_independently(
             Release(c.id, 1),
             Ack(unknown, 1),
             Reject(d.id, 1, "never"),
-            Ack(gallery["claimed"], 2),
+            Ack(events_by_state["claimed"], 2),
             Release(b.id, 1, 0, Failure("x", "y")),
-            Ack(gallery["completed"], 1),
+            Ack(events_by_state["completed"], 1),
         )
     assert isinstance(results[0], StaleClaim)
     assert isinstance(results[4], NotFound)

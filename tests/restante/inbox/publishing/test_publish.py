@@ -116,7 +116,7 @@ def test_payload_is_stored_byte_for_byte(inbox: AgentInbox) -> None:
 
 
 def test_fan_out_writes_only_to_its_recipients(
-    tenant: Tenant, inbox: AgentInbox, gallery: dict[str, bytes]
+    tenant: Tenant, inbox: AgentInbox, events_by_state: dict[str, bytes]
 ) -> None:
     others, bystander = [tenant.agent() for _ in range(3)], tenant.agent()
     bystander.publish()
@@ -127,7 +127,7 @@ def test_fan_out_writes_only_to_its_recipients(
     assert [p.recipient_id for p in published] == [m.id for m in to] * 2
     assert [p.sequence_number for p in published] == [head + 1, 1, 1, 1, head + 2, 2, 2, 2]
     assert bystander.inbox_row().head == 1
-    assert inbox.state(gallery["pending"]) is State.CLAIMABLE
+    assert inbox.state(events_by_state["pending"]) is State.CLAIMABLE
 
 
 @pytest.mark.parametrize("ahead", [{"delay_seconds": 60}, {"available_at": None}], ids=str)
@@ -205,7 +205,7 @@ def test_publish_requires_scope_for_the_project(
 
 
 def test_rejected_publication_rolls_back_its_batch(
-    inbox: AgentInbox, gallery: dict[str, bytes]
+    inbox: AgentInbox, events_by_state: dict[str, bytes]
 ) -> None:
     with only_changing(inbox.database), pytest.raises(RecipientRefused):
         inbox.publish_many([inbox.publication(), inbox.publication(recipients=(b"\0" * 16,))])

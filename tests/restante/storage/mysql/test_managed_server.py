@@ -28,7 +28,7 @@ from restante_agent.outbox import database as outbox
 from restante_server.cli.connection_check import ConnectionReport, describe_connection
 from testkit import servers
 from testkit.serving import RestanteCommand, Served
-from tests.acceptance.stage import Stage, call
+from tests.acceptance.deployment import Deployment, call
 from tests.blueprints.support.a2a import answer
 from tests.blueprints.support.world import open_world, verbs
 from tests.support.database_proxy import database_proxy
@@ -287,13 +287,18 @@ def test_server_fits_its_pools_into_the_connection_limit(
 ) -> None:
     served = serve(managed.url(managed.create_user("WITH MAX_USER_CONNECTIONS 5")), workers=2)
     with open_database(f"{managed.server.url}mail") as database:
-        stage = Stage(database, served)
-    agent, producer = stage.token(stage.agent), stage.token(stage.producer)
-    body = {"recipients": [stage.agent["agent_id"]], "project": "p", "type": "t", "payload": {}}
+        deployment = Deployment(database, served)
+    agent, producer = deployment.token(deployment.agent), deployment.token(deployment.producer)
+    body = {
+        "recipients": [deployment.agent["agent_id"]],
+        "project": "p",
+        "type": "t",
+        "payload": {},
+    }
     requests = [
         (f"{served.url}/api/v1/events", producer, body),
-        (stage.address("inbox/claim"), agent, {}),
-        (stage.address("inbox"), agent, None),
+        (deployment.address("inbox/claim"), agent, {}),
+        (deployment.address("inbox"), agent, None),
     ]
     with ThreadPoolExecutor(24) as clients:
         statuses = Counter(clients.map(lambda request: call(*request)[0], requests * 24))

@@ -19,7 +19,7 @@ from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.webhooks import callback_challenge
 from testkit.serving import Served
 from tests.acceptance.conftest import upgraded
-from tests.acceptance.stage import call, fetch_token
+from tests.acceptance.deployment import call, fetch_token
 from tests.blueprints.support.callbacks import SECRET
 
 OURS, OUR_ADDRESS = "inbox.example.org", "93.184.215.20"
@@ -33,7 +33,7 @@ def answered(ask: Callable[[], Any]) -> Any:
     return got
 
 
-class House:
+class Deployment:
     """A SQLite server with a tenant, an agent and a service, and a separate public URL."""
 
     def __init__(self, folder: Path, authority: trustme.CA) -> None:

@@ -19,7 +19,7 @@ DATABASE = "restante"
 
 
 @dataclass
-class Arena:
+class SystemUnderTest:
     """The running servers. Only processes that were started here receive signals."""
 
     backend: str
@@ -61,14 +61,14 @@ class Arena:
 
 
 @contextmanager
-def arena(
+def system(
     backend: str,
     folder: Path,
     *,
     seed: int,
     workers: int = 2,
     settings: Mapping[str, str] | None = None,
-) -> Iterator[Arena]:
+) -> Iterator[SystemUnderTest]:
     """Start a migrated database and a server. Raise Unavailable if there is no database."""
     folder.mkdir(parents=True, exist_ok=True)
     server = None if backend == "sqlite" else start(backend, folder / backend)
@@ -80,7 +80,7 @@ def arena(
         processes = 1 if server is None else workers
         served = Served(url, log=folder / "serve.log", workers=processes, settings=wanted)
         served.wait_until_ready()
-        yield Arena(backend, folder, url, served, server, random.Random(seed))
+        yield SystemUnderTest(backend, folder, url, served, server, random.Random(seed))
     finally:
         if served is not None:
             served.process.kill_group()

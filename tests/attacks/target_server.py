@@ -33,7 +33,7 @@ JSON = {"Content-Type": "application/json"}
 
 
 @dataclass
-class Arena:
+class TargetServer:
     """A running server, with direct access to its database and token signing key."""
 
     served: Served
@@ -89,13 +89,13 @@ class Arena:
 
 @dataclass
 class Tenant:
-    arena: Arena
+    target_server: TargetServer
     id: bytes
 
     def agent(self, *grants: str, name: str | None = None) -> Attacker:
         """Create an agent with the given grants (default: read and claim in project a)."""
         granted = grants or ("agent:a:read", "agent:a:claim")
-        created = self.arena.run(
+        created = self.target_server.run(
             lambda s: create_agent(
                 s, self.id, name=name or f"n-{secrets.token_hex(6)}", grants=granted
             )
@@ -103,14 +103,18 @@ class Tenant:
         return self._somebody(Prefix.AGENT, created)
 
     def service(self, *scopes: str) -> Attacker:
-        created = self.arena.run(
+        created = self.target_server.run(
             lambda s: create_service(s, self.id, name=f"n-{secrets.token_hex(6)}", scopes=scopes)
         )
         return self._somebody(Prefix.SERVICE, created)
 
     def _somebody(self, prefix: Prefix, created: EnrolledClient) -> Attacker:
         return Attacker(
-            self.arena, self, created.id, encode_id(prefix, created.id), created.client_secret
+            self.target_server,
+            self,
+            created.id,
+            encode_id(prefix, created.id),
+            created.client_secret,
         )
 
 
@@ -118,7 +122,7 @@ class Tenant:
 class Attacker:
     """An agent or service with its own source address."""
 
-    arena: Arena
+    target_server: TargetServer
     tenant: Tenant
     raw: bytes
     id: str
@@ -128,7 +132,7 @@ class Attacker:
 
     @property
     def wire(self) -> Wire:
-        return self.arena.wire(self.address)
+        return self.target_server.wire(self.address)
 
     @property
     def basic(self) -> dict[str, str]:
@@ -187,7 +191,7 @@ class Attacker:
         key: OKPKey | None = None,
     ) -> str:
         """Sign any header and claims with Ed25519, by default with the server's key."""
-        made_by = key or self.arena.own_key()[1]
+        made_by = key or self.target_server.own_key()[1]
         return forged_tokens.sign_token(
             forged_tokens.header_of(self.token) if header is None else header,
             forged_tokens.payload_of(self.token) if claims is None else claims,

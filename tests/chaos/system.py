@@ -86,7 +86,7 @@ def create_clients(database: Database, crew: Crew) -> Roster:
 
 
 @dataclass(repr=False)
-class House:
+class SystemUnderTest:
     """One run's processes."""
 
     backend: str
@@ -198,7 +198,7 @@ def _books(url: str) -> DatabaseState:
 
 
 @contextmanager
-def house(
+def system(
     backend: str,
     folder: Path,
     *,
@@ -211,7 +211,7 @@ def house(
     hours_off: Sequence[float] = (),
     small_disk: bool = False,
     web_nodes: int = 1,
-) -> Iterator[House]:
+) -> Iterator[SystemUnderTest]:
     """Start all processes and stop them afterwards. Raise Unavailable if there is no database.
 
     `server` is a running server with a migrated database, which faults must not stop. `options`
@@ -256,7 +256,9 @@ def house(
         for node in nodes:
             node.wait_until_ready()
         env = environment(storage.shown, {**nodes[0].settings, **clocks[-1]})
-        deployment = House(backend, folder, seed, crew, storage, nodes, streets, env, roster)
+        deployment = SystemUnderTest(
+            backend, folder, seed, crew, storage, nodes, streets, env, roster
+        )
         if backend != "sqlite":
             deployment.start_maintainer()
         stack.callback(deployment.end)

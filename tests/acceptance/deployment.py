@@ -50,7 +50,7 @@ def fetch_token(url: str, client: dict[str, Any], *, scope: str = "") -> str:
 
 
 @dataclass
-class Stage:
+class Deployment:
     """A new tenant with project `p`, an agent and a producer."""
 
     database: Database
