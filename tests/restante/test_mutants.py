@@ -7,9 +7,11 @@ untested rule.
 from __future__ import annotations
 
 import inspect
+import signal
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -48,6 +50,9 @@ from tests.support.databases import TestDatabase, empty_tables
 pytestmark = pytest.mark.slow
 
 Scenario = Callable[..., Any]
+
+MAX_CPU_SECONDS = 15.0
+"""Some mutants send a test into an endless loop. A test that computes for this long has failed."""
 
 
 def scenarios_of(*modules: Any) -> list[Scenario]:
@@ -168,17 +173,41 @@ def is_equivalent(description: str) -> bool:
     return (place.partition(":")[0], mutation) in EQUIVALENT_MUTANTS
 
 
-def fails(scenario: Scenario, sqlite: Any) -> bool:
+def test_endless_loop_counts_as_a_failure(sqlite: Any) -> None:
+    def loop() -> None:
+        while True:
+            pass
+
+    assert fails(loop, sqlite, cpu_seconds=0.01)
+
+
+@contextmanager
+def limit_cpu(seconds: float) -> Iterator[None]:
+    """Fail the block when it has used `seconds` of CPU time, and again if it ignores that."""
+    previous = signal.signal(signal.SIGVTALRM, lambda *_: pytest.fail("The test does not end."))
+    signal.setitimer(signal.ITIMER_VIRTUAL, seconds, 1)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+        signal.signal(signal.SIGVTALRM, previous)
+
+
+def fails(scenario: Scenario, sqlite: Any, cpu_seconds: float = MAX_CPU_SECONDS) -> bool:
     """Return whether a test fails."""
     url, engine = sqlite
     empty_tables(engine)
     database = TestDatabase("sqlite", url, engine)
     with pytest.MonkeyPatch.context() as patch:
         try:
-            scenario(**dict(fixtures(scenario, database, patch)))
+            arguments = dict(fixtures(scenario, database, patch))
+            with limit_cpu(cpu_seconds):
+                scenario(**arguments)
         except Exception:  # noqa: BLE001 - however it fails
             return True
-        except pytest.fail.Exception:
+        except pytest.fail.Exception as failure:
+            if "pytest-timeout" in str(failure):
+                raise
             return True
     return False
 
