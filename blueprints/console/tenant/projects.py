@@ -49,11 +49,13 @@ class DurationField(WholeNumberField):
 
     def process_formdata(self, valuelist: list[str]) -> None:
         if valuelist:
-            self.unit = request.form.get("unit", "")
+            self.unit = request.form.get("unit", "s")
         super().process_formdata(valuelist)
 
     def parse(self, text: str) -> int:
-        return super().parse(text) * UNIT_SECONDS.get(self.unit, 1)
+        if self.unit not in UNIT_SECONDS:
+            raise ValueError("Choose a unit from the list")
+        return super().parse(text) * UNIT_SECONDS[self.unit]
 
     def describe(self, value: int | None) -> str:
         return " ".join(_split_duration(value)) if value else "never"

@@ -67,6 +67,8 @@ def test_invalid_project_input_returns_422(world: World, admin: Browser) -> None
         response = admin.post("/projects/main", {**good, "unit": "d", field: typed})
         assert response.status_code == 422, field
         assert admin.page.one("p", id=f"error-{field}").text, field
+    unknown_unit = {**good, "unread_after_seconds": "2", "unit": "weeks"}
+    assert admin.post("/projects/main", unknown_unit).status_code == 422
     assert len(audit_entries(world)) == before
 
 
