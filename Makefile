@@ -94,7 +94,8 @@ acceptance: venv ## Run the full-size acceptance tests on MariaDB and MySQL, in 
 		$(BIN)/python -m tests.acceptance.full $$name $$backend || exit 1; done; done
 	@for backend in postgresql mariadb mysql; do \
 		$(BIN)/python -m tests.acceptance.full outbox $$backend || exit 1; done
-	@exec $(BIN)/python -m pytest --full tests/browser
+	@$(BIN)/python -m pytest --full -m acceptance
+	@exec $(BIN)/python -m pytest --full -m 'not acceptance' tests/browser
 
 .PHONY: chaos
 chaos: venv ## Inject faults under load and check the guarantees (options: BACKEND=mariadb/mysql/sqlite/cluster SECONDS=60 SEED=7 BROKEN=no_fence)

@@ -85,7 +85,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--full",
         action="store_true",
-        help="run the console's browser tests with the full data set, as `make acceptance` does",
+        help="include the tests marked `acceptance`, and give the browser tests the full data set",
     )
 
 
@@ -160,11 +160,14 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> ByFile:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Keep the tests of the selected tier, and put the long ones first."""
     tier = config.getoption("--tier")
+    others: set[pytest.Item] = set()
     if tier != "all":
         server = tiers.choose_fast_server(wanted_kinds(config))
-        others = {item for item in items if tiers.choose_tier(item, server) != tier}
-        config.hook.pytest_deselected(items=list(others))
-        items[:] = [item for item in items if item not in others]
+        others |= {item for item in items if tiers.choose_tier(item, server) != tier}
+    if not config.getoption("--full"):
+        others |= {item for item in items if item.get_closest_marker("acceptance")}
+    config.hook.pytest_deselected(items=list(others))
+    items[:] = [item for item in items if item not in others]
     items.sort(
         key=lambda item: not (item.nodeid.startswith(LONG) or item.get_closest_marker("slow"))
     )
@@ -191,6 +194,8 @@ def pytest_terminal_summary(
         terminalreporter.write_line(line, yellow=True)
     if config.getoption("--tier") == "fast":
         terminalreporter.write_line(tiers.LEFT_OUT)
+    elif not config.getoption("--full"):
+        terminalreporter.write_line("Tests marked `acceptance` need `make acceptance` or --full.")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
