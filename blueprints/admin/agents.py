@@ -80,7 +80,7 @@ class Agent(ResponseModel):
     capabilities: list[str] = Field(description="Labels that are used to route assignments.")
     a2a: bool = Field(description="Whether A2A clients can call the agent at `/a2a/{agent_id}`.")
     answered_by: list[str] = Field(
-        description="The email addresses of the operators who answer this inbox in the console, "
+        description="The email addresses of the members who answer this inbox in the console, "
         "in sorted order. Empty for an ordinary agent."
     )
     max_in_flight: int | None = Field(
@@ -168,7 +168,7 @@ class CreateAgentRequest(RequestModel):
         "It cannot be changed, and must not be `me` or look like an ID."
     )
     description: Description | None = Field(
-        default=None, description="What the agent does. The directory shows it to producers."
+        default=None, description="What the agent does. The directory shows it to senders."
     )
     capabilities: Capabilities | None = Field(
         default=None, description="Labels that are used to route assignments."
@@ -184,7 +184,7 @@ class UpdateAgentRequest(RequestModel):
 
     description: Description | None = Field(
         default=None,
-        description="What the agent does. The directory shows it to producers. Null removes it.",
+        description="What the agent does. The directory shows it to senders. Null removes it.",
     )
     capabilities: Capabilities | None = Field(
         default=None,
@@ -198,7 +198,7 @@ class UpdateAgentRequest(RequestModel):
     )
     answered_by: Emails | None = Field(
         default=None,
-        description="The email addresses of the tenant's operators who answer this inbox in the "
+        description="The email addresses of the tenant's members who answer this inbox in the "
         "console. They see its payloads without redaction. While the list is not empty, tokens "
         "and webhooks cannot claim, settle or commit in the inbox. The list replaces the current "
         "one. Case and duplicates are ignored.",

@@ -45,7 +45,7 @@ class RepublishResponse(ResponseModel):
     access=any_permission(Permission.EVENTS_REDRIVE),
     summary="Republish an expired event",
     description="Publishes a copy of an event that was still pending when the retention period "
-    "ended. The copy has the same recipient, type and payload. You are its producer, and its "
+    "ended. The copy has the same recipient, type and payload. You are its sender, and its "
     "`corrects` field is the ID of the expired event. It keeps `expires_at` only if that time is "
     "still in the future. Each event can be republished once.",
     examples={"basic": {"reason": "The agent is back after six weeks."}},
@@ -76,7 +76,8 @@ class CancelFilter(RequestModel):
 
     recipient: AgentAddress | None = Field(None, description="The name or ID of an agent.")
     producer: AgentAddress | None = Field(
-        None, description="The name or ID of the agent, service or source that published them."
+        None,
+        description="The name or ID of the agent, service or inbound webhook that published them.",
     )
     project: Slug | None = Field(None, description="A project slug.")
     type: Annotated[str, Field(min_length=1, max_length=128)] | None = Field(
@@ -90,7 +91,7 @@ class BulkCancelRequest(RequestModel):
     filter: CancelFilter = Field(description="Selects the events. It must not be empty.")
     reason: Reason | None = Field(
         None,
-        description="The reason, which producers see in their receipts. Required unless `dry_run` "
+        description="The reason, which senders see in their receipts. Required unless `dry_run` "
         "is true.",
     )
     dry_run: bool = Field(False, description="Count the events without changing anything.")

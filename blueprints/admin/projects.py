@@ -27,7 +27,7 @@ _MAX_HOPS_DESCRIPTION = (
     "The loop limit. An event with more `hops` is stored in quarantine with the reason `loop`."
 )
 _KEEP_PAYLOAD_DESCRIPTION = (
-    "For how many seconds operators can read the payload of a completed event in the console. With "
+    "For how many seconds members can read the payload of a completed event in the console. With "
     "0, the payload is deleted on completion. A change applies to events that complete after it."
 )
 
@@ -150,11 +150,11 @@ def list_projects(session: Session, call: ApiRequest, query: ListQuery) -> Proje
     "`on_quarantine` does not release ordering keys that are already held.\n\n"
     "Each unread event is escalated once. An escalation to an agent is an `unread_escalation` "
     "event, and that agent needs a grant in the project. An escalation to `operators` is "
-    "recorded for 30 days. The server escalates to operators instead if the agent was removed, "
+    "recorded for 30 days. The server escalates to members instead if the agent was removed, "
     "lost its grant or does not read the escalation.",
     examples={
         "hold": {"on_quarantine": "hold"},
-        "escalate to operators": {
+        "escalate to members": {
             "unread_after_seconds": 3600,
             "unread_escalate_to": tenant_projects.OPERATORS,
         },

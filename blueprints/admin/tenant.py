@@ -59,7 +59,7 @@ class UpdateTenantRequest(RequestModel):
     )
     redacted_paths: Annotated[list[_RedactedPath], Field(max_length=MAX_RULES)] | None = Field(
         default=None,
-        description="The payload fields that the console hides from operators other than "
+        description="The payload fields that the console hides from members other than "
         "administrators. API responses are never redacted.",
     )
     protocols: Annotated[list[_Protocol], Field(max_length=10)] | None = Field(
@@ -86,7 +86,7 @@ class Tenant(ResponseModel):
         "the same size."
     )
     redacted_paths: list[str] = Field(
-        description="JSON Pointers to the payload fields that the console hides from operators "
+        description="JSON Pointers to the payload fields that the console hides from members "
         "other than administrators."
     )
     protocols: list[_Protocol] = Field(description="The agent protocols that are turned on.")

@@ -99,7 +99,7 @@ class AckRequest(api_fields.RequestModel):
     claim_generation: api_fields.Generation
     result: Result | None = Field(
         default=None,
-        description="A JSON value that the producer can read in the receipt. The payload size "
+        description="A JSON value that the sender can read in the receipt. The payload size "
         "limit applies (256 KiB by default).",
     )
 

@@ -94,14 +94,14 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         {"reason": "reclaimed", "current_generation": 2},
     ),
     "right-missing": ProblemText(
-        "The signed-in operator's role does not have the permission for this action. Nothing was "
+        "The signed-in member's role does not have the permission for this action. Nothing was "
         "changed.",
         "Ask a tenant administrator for a role that has the permission.",
     ),
     "webhook-signature-invalid": ProblemText(
-        "A delivery to a source has no valid signature, or its signed timestamp is more than 5 "
+        "A delivery to an inbound webhook has no valid signature, or its signed timestamp is more than 5 "
         "minutes from the server's time. No event was published.",
-        "Check that the source has the provider's scheme and its current signing secret, and that "
+        "Check that the inbound webhook has the provider's scheme and its current signing secret, and that "
         "no proxy changes the body. Then redeliver the webhook.",
     ),
     "protocol-disabled": ProblemText(

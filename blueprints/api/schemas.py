@@ -55,8 +55,8 @@ class Producer(ResponseModel):
     id: str
     name: str
     signed: bool = Field(
-        description="Whether the publish request had a valid HTTP message signature or, for a "
-        "source, the provider's signature."
+        description="Whether the publish request had a valid HTTP message signature or, for an "
+        "inbound webhook, the provider's signature."
     )
 
 
@@ -99,9 +99,7 @@ class Event(ResponseModel):
     project: str
     type: str
     priority: int = Field(description="From -100 to 100. Higher priorities are claimed first.")
-    correlation_id: str | None = Field(
-        description="The producer's ID for a group of related events."
-    )
+    correlation_id: str | None = Field(description="The sender's ID for a group of related events.")
     causation_id: str | None = Field(
         description="The ID of the event or request that caused this event."
     )

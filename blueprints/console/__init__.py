@@ -96,6 +96,7 @@ def install(app: Flask) -> None:
         duration=filters.duration,
         full_stop=filters.full_stop,
         plural=filters.plural,
+        term=filters.term,
         milliseconds=filters.milliseconds,
         with_query=filter_bar.with_query,
         pairs=filter_bar.pair_with_labels,

@@ -17,6 +17,12 @@ from restante.storage.ids import Prefix, decode_id
 
 _MAX_TEXT_LENGTH = 200
 _MAX_COMBINING_MARKS = 3
+_TERMS = {
+    "callback": "webhook",
+    "claimed": "in progress",
+    "operator": "member",
+    "source": "inbound webhook",
+}
 _PLACEHOLDER = "\N{EN DASH}"
 _UNITS = ((86_400, "d"), (3_600, "h"), (60, "min"), (1, "s"))
 _NBSP = "\N{NO-BREAK SPACE}"
@@ -117,6 +123,11 @@ def is_event_id(text: str | None) -> bool:
 def full_stop(text: str) -> str:
     """Add a period to a message that does not already end with one."""
     return text if text.endswith((".", "?")) else f"{text}."
+
+
+def term(name: str) -> str:
+    """Return the console's word for a status, a scope action or a kind of sender in the HTTP API."""
+    return _TERMS.get(name, name)
 
 
 def plural(count: int, noun: str, plural_noun: str = "") -> str:

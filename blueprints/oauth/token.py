@@ -43,7 +43,7 @@ _INVALID_GRANT_MESSAGE = (
 _POLL_ERRORS: dict[DevicePollError, tuple[type[OAuth2Error], str]] = {
     DevicePollError.PENDING: (
         AuthorizationPendingError,
-        "An operator has not approved the login yet. Keep polling.",
+        "A tenant admin has not approved the login yet. Keep polling.",
     ),
     DevicePollError.SLOW_DOWN: (
         SlowDownError,
@@ -51,7 +51,7 @@ _POLL_ERRORS: dict[DevicePollError, tuple[type[OAuth2Error], str]] = {
     ),
     DevicePollError.DENIED: (
         AccessDeniedError,
-        "An operator denied the login, or its approval was cancelled. Start a new login.",
+        "A tenant admin denied the login, or its approval was cancelled. Start a new login.",
     ),
     DevicePollError.EXPIRED: (ExpiredTokenError, "The device code has expired. Start a new login."),
     DevicePollError.INVALID: (InvalidGrantError, _INVALID_GRANT_MESSAGE),

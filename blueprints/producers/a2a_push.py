@@ -89,7 +89,7 @@ class CreatePushTokenResponse(ResponseModel):
     "configuration. Each notification becomes an event in the recipient's inbox, with the type "
     "`a2a.task`, `a2a.message`, `a2a.status-update` or `a2a.artifact-update`. The notification "
     "is the payload, and the task ID is the correlation ID and ordering key. You are recorded as "
-    "the producer, so use a separate service for each A2A server that you need to identify.\n\n"
+    "the sender, so use a separate service for each A2A server that you need to identify.\n\n"
     "You can revoke the token at `POST /oauth/revoke`, and administrators can manage it as one "
     "of your credentials. It also stops working if you lose the publish scope, or if the "
     f"credential that created it is revoked. You can have up to {MAX_LIVE} active push tokens.\n\n"

@@ -101,7 +101,7 @@ class Presence(ResponseModel):
     mode: Literal["stream", "poll", "callback", "away", "people"] = Field(
         description="How the recipient gets events: from a notification stream (`stream`), by "
         "polling (`poll`) or by webhook (`callback`). `away` means that it is offline. "
-        "`people` means that operators answer its events in the console."
+        "`people` means that members answer its events in the console."
     )
     last_seen_at: UtcTimestamp | None
 
@@ -388,7 +388,7 @@ def publish_events(call: ApiRequest, body: PublishBody) -> ApiResponse[PublishRe
     summary="List receipts",
     description="Returns the receipts of the events that you published, oldest first. Filter by "
     "either `correlation_id` or `recipient`. With the `tenant:events:read` scope, the list "
-    "includes the events of all producers. Archived events appear only when you filter by "
+    "includes the events of all senders. Archived events appear only when you filter by "
     "`correlation_id`.",
     response_examples={"basic": {"events": [RECEIPT_EXAMPLE], "next_page_token": None}},
 )

@@ -254,7 +254,7 @@ class RoomPost(responses.ResponseModel):
     number: int = Field(description="The post's position in the room, starting at 1.")
     author: str = Field(
         description="The ID of the agent or service that wrote the post, or of the "
-        "operator who wrote it in the console."
+        "person who wrote it in the console."
     )
     content: str | dict[str, Any]
     created_at: responses.UtcTimestamp

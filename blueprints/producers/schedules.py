@@ -182,7 +182,7 @@ SCHEDULE_EXAMPLE = {**SUMMARY_EXAMPLE, "event": EVENT_EXAMPLE}
     "/schedules",
     access=PUBLISH_ACCESS,
     summary="Create a schedule",
-    description="Publishes `event` at the times that `cron` gives, with you as its producer. You "
+    description="Publishes `event` at the times that `cron` gives, with you as its sender. You "
     "need the right to publish the event now and at every occurrence. If you lose it, the "
     "schedule pauses. A full inbox only delays an occurrence.\n\n"
     "Each occurrence is published exactly once. After downtime, one occurrence is published for "

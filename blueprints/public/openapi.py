@@ -220,8 +220,8 @@ _TENANT_SCOPE_DESCRIPTIONS = {
     TenantScope.GRANTS_WRITE: "Change grants.",
     TenantScope.CALLBACKS_READ: "Read the webhooks of all agents.",
     TenantScope.CALLBACKS_WRITE: "Approve, reject, suspend and resume webhooks.",
-    TenantScope.SOURCES_READ: "Read sources (inbound webhooks) and their delivery counts.",
-    TenantScope.SOURCES_WRITE: "Create, change and delete sources.",
+    TenantScope.SOURCES_READ: "Read inbound webhooks and their delivery counts.",
+    TenantScope.SOURCES_WRITE: "Create, change and delete inbound webhooks.",
     TenantScope.QUARANTINE_READ: "Read quarantined events.",
     TenantScope.QUARANTINE_WRITE: "Redrive and discard quarantined events.",
     TenantScope.EVENTS_READ: "Read the receipts of all events in the tenant.",
@@ -257,7 +257,7 @@ TAGS = {
     "MCP": "Give a model the inbox as tools, through the Model Context Protocol (MCP).",
     "Signing keys": "Manage the keys that an agent uses to sign requests (RFC 9421).",
     "Agents": "Manage agents and their grants. An agent is a client that has an inbox.",
-    "Services": "Manage services. A service is a client without an inbox, such as a producer.",
+    "Services": "Manage services. A service is a client without an inbox, such as a sender.",
     "Credentials": "Manage the client secrets and public keys of agents and services.",
     "Projects": "Manage projects. Every event belongs to a project, and scopes are granted per "
     "project.",
@@ -272,7 +272,7 @@ TAGS = {
 """The description of each tag, in the order in which the tags are displayed."""
 
 API_DESCRIPTION = f"""\
-Restante is a durable inbox for AI agents that are often offline. A producer publishes an event to an
+Restante is a durable inbox for AI agents that are often offline. A sender publishes an event to an
 agent's inbox. The agent claims the event, processes it and acknowledges it.
 
 Requests and responses are JSON. The server rejects unknown fields and out-of-range values. Ignore
@@ -552,7 +552,7 @@ _PATH_PARAMETERS = {
     "room_id": ("The room's ID.", "room_0198c5a1f3f17e3692a4b6c8dae1f357"),
     "assignment_id": ("The assignment's ID.", "asg_0198c5a1f3f37c5184a2b6c8dae1f358"),
     "callback_id": ("The webhook's ID.", CALLBACK_ID),
-    "source_id": ("The source's ID.", SOURCE_ID),
+    "source_id": ("The inbound webhook's ID.", SOURCE_ID),
     "job_id": ("The job's ID.", "job_0198c5b27c3d7e408f1a2b3c4d5e6f71"),
     "service_id": ("The service's ID.", SERVICE_ID),
 }

@@ -110,7 +110,7 @@ def invite_operator(
     if tenant_id is not None and role is roles.Role.PLATFORM_ADMIN:
         raise ValidationFailed.at("/tenant", f"must be omitted for the {role} role")
     if lookup_operator(session, email, tenant_id) is not None:
-        raise ValidationFailed.at("/email", f"must be unique, but {email} is already an operator")
+        raise ValidationFailed.at("/email", f"must be unique, but {email} is already a member")
     operator_id = new_id()
     with retry_on_duplicate():
         session.execute(
@@ -150,7 +150,7 @@ def find_operator(session: Session, email: str, tenant_id: bytes | None = None) 
     has_email = operator.c.email == email.translate(_ASCII_LOWERCASE)
     matches = find_operators(session, has_email, *conditions)
     if not matches:
-        raise NotFound(f"No operator has the email address {email[:MAX_EMAIL_LENGTH]!r}.")
+        raise NotFound(f"No member has the email address {email[:MAX_EMAIL_LENGTH]!r}.")
     if len(matches) > 1:
         raise AmbiguousOperator
     return matches[0]
@@ -323,7 +323,7 @@ class Administrator:
             ]
             if not scopes:
                 description = roles.RULES[permissions[0]].description
-                raise NoSingleScope(f"Only an operator can {description}. Use the console.")
+                raise NoSingleScope(f"Only a member can {description}. Use the console.")
             if self.scopes.isdisjoint(scopes):
                 raise InsufficientScope(scopes[0])
             return

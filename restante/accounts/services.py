@@ -69,7 +69,7 @@ def _require_own_scopes(admin: Administrator, requested: Sequence[Scope]) -> Non
             raise ValidationFailed.at(
                 f"/scopes/{index}",
                 "must not use *, because a service can grant only the scopes in its own token. "
-                "List each project, or ask an operator to create the service",
+                "List each project, or ask a tenant admin to create the service",
             )
         if not _has_scope(admin, scope):
             raise InsufficientScope(str(scope))

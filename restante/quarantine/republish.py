@@ -27,7 +27,7 @@ from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import archived_event
 
-_ASK_PRODUCER = "If the work is needed, ask the producer to publish a new event."
+_ASK_PRODUCER = "If the work is needed, ask the sender to publish a new event."
 REMEDIES = {
     Status.SCHEDULED: "This event is scheduled. Its agent can claim it when it is due.",
     Status.PENDING: "This event is pending, so its agent can still claim it.",

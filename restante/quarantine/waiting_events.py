@@ -83,7 +83,7 @@ def check_names(session: Session, tenant_id: bytes, filters: WaitingFilter) -> N
         raise NotFound(f"No project in this tenant has the slug {project!r}.")
     if producer and not _is_known_producer(session, tenant_id, producer):
         raise NotFound(
-            f"No agent, service or source in this tenant has the ID or name {producer!r}."
+            f"No agent, service or inbound webhook in this tenant has the ID or name {producer!r}."
         )
 
 
@@ -215,6 +215,6 @@ def _resolve_producer(session: Session, tenant_id: bytes, address: str) -> str:
     if len(public_ids) > 1:
         raise ValidationFailed.at(
             "/filter/producer",
-            f"is the name of more than one producer. Use one of their IDs: {', '.join(public_ids)}",
+            f"is the name of more than one sender. Use one of their IDs: {', '.join(public_ids)}",
         )
     return public_ids[0] if public_ids else address

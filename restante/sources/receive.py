@@ -47,7 +47,7 @@ class SourceVerifier:
         """Raise SourceSignatureInvalid unless the provider signed this request."""
         if not self.keys:
             raise SourceSignatureInvalid(
-                "The source has no signing secret yet, so it refuses every delivery. Set the "
+                "The inbound webhook has no signing secret yet, so it refuses every delivery. Set the "
                 "secret in the console or with `restante source set-secret`, then redeliver."
             )
         verify_signature(self.source.scheme, self.keys, headers, body, self.now)
@@ -139,7 +139,7 @@ def _find_recipients(session: Session, source: Source) -> tuple[bytes, ...]:
     if remaining := tuple(a for a in agent_ids if found.can_receive(a, source.project)):
         return remaining
     raise RecipientRefused(
-        f"None of the source's recipients has access to the project {source.project}. Grant the "
-        "project to one of them, or change the source's recipients. Then redeliver the webhook.",
+        f"None of the inbound webhook's recipients has access to the project {source.project}. Grant the "
+        "project to one of them, or change the recipients. Then redeliver the webhook.",
         recipients=sorted(source.recipients),
     )

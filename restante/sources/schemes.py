@@ -174,7 +174,7 @@ def _require_header(headers: Headers, name: str) -> bytes:
         return value
     raise SourceSignatureInvalid(
         f"The request has no {name} header, so its signature cannot be verified. Set a signing "
-        "secret at the provider, and check that the source was created for this provider."
+        "secret at the provider, and check that the inbound webhook was created for this provider."
     )
 
 

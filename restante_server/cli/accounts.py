@@ -72,7 +72,7 @@ def list_tenant_projects(tenant: str, **paging: Any) -> None:
     "--keep-payload-seconds",
     type=int,
     metavar="SECONDS",
-    help="How long operators can read the payload of a completed event. With 0, it is deleted on "
+    help="How long members can read the payload of a completed event. With 0, it is deleted on "
     "completion.",
 )
 @click.option("--max-hops", type=int, metavar="HOPS", help="The loop limit.")
@@ -150,7 +150,7 @@ def show_agent(tenant: str, agent: str) -> None:
     "--answered-by",
     multiple=True,
     metavar="EMAIL",
-    help="Replace the operators who answer this inbox in the console. Repeat the option for each "
+    help="Replace the members who answer this inbox in the console. Repeat the option for each "
     "one.",
 )
 @click.option("--no-answered-by", is_flag=True, help="Let the agent claim its own events again.")
@@ -218,13 +218,13 @@ def list_services(tenant: str, status: str | None, **paging: Any) -> None:
 )
 @pagination_options
 def list_operators(tenant: str | None, **paging: Any) -> None:
-    """List a tenant's operators or the platform admins."""
+    """List a tenant's members or the platform admins."""
     if tenant is None:
         page = run(list_platform_admins, **paging)
     else:
         page = run_as_admin(tenant, list_members, **paging)
     columns = ("operator_id", "email", "role", "status", "signed_in_at")
-    print_page("operators", page.map(_serialize_operator), columns)
+    print_page("operators", page.map(_serialize_operator), columns, "members")
 
 
 def find_agent(session: Session, admin: Administrator, reference: str) -> Client:

@@ -119,7 +119,7 @@ def db_restored() -> None:
     """Recover after a manual restore or a lossy failover.
 
     Run this command once. It changes the epoch (the ID of the history) of every inbox, so that
-    agents reload their state. It also signs out all devices and operators. On SQLite, stop the
+    agents reload their state. It also signs out all devices and members. On SQLite, stop the
     server first. Other servers answer 503 until the command has finished.
     """
     settings = load_settings(BackupSettings)
@@ -326,7 +326,7 @@ def _recover(settings: Settings) -> tuple[dict[str, Any], str]:
     return result, (
         f"Inboxes with a new epoch: {inboxes}. Their agents will be told to reload their state.\n"
         f"Device logins revoked: {ended.logins}. Those devices must sign in again.\n"
-        f"Console sessions closed: {ended.sessions}. Create new sign-in links for operators who "
+        f"Console sessions closed: {ended.sessions}. Create new sign-in links for members who "
         "need them.\nIf you revoked or disabled anything in the time that was lost, revoke or "
         "disable it again now."
     )

@@ -106,7 +106,7 @@ def check_passkeys(settings: Settings) -> Iterator[Finding]:
         yield Finding(
             Severity.NOTE if settings.localhost_url else Severity.WARNING,
             "passkeys",
-            "Passkeys are unavailable, because RESTANTE_PUBLIC_URL has an IP address. Operators "
+            "Passkeys are unavailable, because RESTANTE_PUBLIC_URL has an IP address. Members "
             "need a link from `restante operator link` for every sign-in. Set RESTANTE_PUBLIC_URL "
             f"to {settings.localhost_url or 'an https URL with a host name'}.",
         )
@@ -336,9 +336,9 @@ def check_source_secrets(settings: Settings, database: Database) -> Iterator[Fin
     if source_ids := database.run(SourceSecrets(settings.secret_keys).find_undecryptable):
         yield Finding.warning(
             "source_secrets",
-            f"The secrets of some sources ({len(source_ids)} in total, such as {source_ids[0]}) "
+            f"The secrets of some inbound webhooks ({len(source_ids)} in total, such as {source_ids[0]}) "
             "were encrypted with a different key, so their deliveries fail. Put that key in "
-            "RESTANTE_SECRET_KEY_PREVIOUS, or set each source's secret again.",
+            "RESTANTE_SECRET_KEY_PREVIOUS, or set each inbound webhook's secret again.",
         )
 
 
@@ -387,7 +387,7 @@ def check_identity_provider(settings: Settings, database: Database) -> Iterator[
     except ProviderFailed as error:
         yield Finding.warning(
             "identity_provider",
-            f"Operators cannot sign in through the identity provider: {error.note}. Check "
+            f"Members cannot sign in through the identity provider: {error.note}. Check "
             "RESTANTE_OIDC_ISSUER.",
         )
     for name in oidc_config.tenants:

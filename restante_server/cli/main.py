@@ -68,7 +68,7 @@ agent = Group(
 service = Group(
     "service",
     [accounts.list_services, create.service_create, *build_access_commands(PrincipalKind.SERVICE)],
-    help="Manage services: clients without an inbox, such as producers.",
+    help="Manage services: clients without an inbox, such as senders.",
 )
 TENANT_GROUPS = (tenant, project, agent, service, operator, source, event, quarantine)
 SERVER_GROUPS = (audit, client, db, egress, keys, secrets)

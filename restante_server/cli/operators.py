@@ -34,17 +34,17 @@ T = TypeVar("T")
 _tenant_option = click.option(
     "--tenant",
     metavar="TENANT",
-    help="The tenant's ID or name. Required only if the email address belongs to operators in "
+    help="The tenant's ID or name. Required only if the email address belongs to members in "
     "several tenants.",
 )
 _email_option = click.option(
-    "--email", required=True, metavar="EMAIL", help="The operator's email address."
+    "--email", required=True, metavar="EMAIL", help="The member's email address."
 )
 
 
 @click.group(cls=Group)
 def operator() -> None:
-    """Manage operators: the people who sign in to the console."""
+    """Manage members: the people who sign in to the console."""
 
 
 operator.add_command(list_operators)
@@ -66,12 +66,12 @@ operator.add_command(list_operators)
     "--role",
     required=True,
     type=click.Choice([role.value for role in Role]),
-    help="The operator's role. An operator monitors and triages events, a tenant_admin "
+    help="The member's role. An operator monitors and triages events, a tenant_admin "
     "also manages access, and a platform_admin creates and manages tenants.",
 )
 @if_missing_option
 def operator_invite(tenant: str | None, email: str, role: str, *, if_missing: bool) -> None:
-    """Add an operator and print a sign-in link.
+    """Add a member and print a sign-in link.
 
     The link works once and is valid for three days. A platform_admin belongs to no tenant, even if
     --tenant is given.
@@ -98,7 +98,7 @@ def operator_invite(tenant: str | None, email: str, role: str, *, if_missing: bo
 
     found, _ = find_or_create(find, invite, if_missing=if_missing)
     if isinstance(found, operators.Operator):
-        text = describe_creation("operator", found.email, found.public_id, is_new=False)
+        text = describe_creation("member", found.email, found.public_id, is_new=False)
         print_creation({"operator_id": found.public_id, "role": found.role}, text, is_new=False)
     else:
         _print_link(*found)
@@ -108,7 +108,7 @@ def operator_invite(tenant: str | None, email: str, role: str, *, if_missing: bo
 @_tenant_option
 @_email_option
 def operator_link(tenant: str | None, email: str) -> None:
-    """Print a sign-in link for an operator.
+    """Print a sign-in link for a member.
 
     The link works once and is valid for 15 minutes.
     """
@@ -122,13 +122,13 @@ def operator_link(tenant: str | None, email: str) -> None:
 @_tenant_option
 @_email_option
 def operator_unbind(tenant: str | None, email: str) -> None:
-    """Unlink an operator from the identity provider.
+    """Unlink a member from the identity provider.
 
-    The operator is signed out. The next person who signs in through the provider with this verified
-    email address gets the operator's account.
+    The member is signed out. The next person who signs in through the provider with this verified
+    email address gets the member's account.
     """
     account, _ = _run_on_operator(tenant, email, operators.unbind_operator)
-    _print_operator(account, "The operator is signed out and unlinked from the identity provider.")
+    _print_operator(account, "The member is signed out and unlinked from the identity provider.")
 
 
 @operator.command("disable")
@@ -137,12 +137,12 @@ def operator_unbind(tenant: str | None, email: str) -> None:
 @click.option(
     "--revoke-logins",
     is_flag=True,
-    help="Also revoke the device logins that the operator approved.",
+    help="Also revoke the device logins that the member approved.",
 )
 def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool) -> None:
-    """Disable an operator and sign them out.
+    """Disable a member and sign them out.
 
-    Their unused sign-in links stop working. The command lists the device logins that the operator
+    Their unused sign-in links stop working. The command lists the device logins that the member
     approved. Those logins keep working unless you also revoke them. It is safe to run the command
     again.
     """
@@ -156,12 +156,12 @@ def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool) -> 
         return approved_logins.list_approved_logins(session, account.id)
 
     account, logins = _run_on_operator(tenant, email, disable)
-    lines = ["The operator is disabled and signed out."]
+    lines = ["The member is disabled and signed out."]
     if logins:
         lines.append(
-            "Revoked these device logins, which the operator approved:"
+            "Revoked these device logins, which the member approved:"
             if revoke_logins
-            else "These device logins, which the operator approved, still work. "
+            else "These device logins, which the member approved, still work. "
             "Repeat the command with --revoke-logins to revoke them:"
         )
     lines += [
@@ -182,12 +182,12 @@ def operator_disable(tenant: str | None, email: str, *, revoke_logins: bool) -> 
 @_tenant_option
 @_email_option
 def operator_enable(tenant: str | None, email: str) -> None:
-    """Allow a disabled operator to sign in again.
+    """Allow a disabled member to sign in again.
 
     Run `restante operator link` afterwards if they need a sign-in link.
     """
     account, _ = _run_on_operator(tenant, email, operators.enable_operator)
-    _print_operator(account, "The operator can sign in again.")
+    _print_operator(account, "The member can sign in again.")
 
 
 def _find_tenant_id(session: Session, tenant: str | None) -> bytes | None:

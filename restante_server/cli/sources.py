@@ -62,7 +62,7 @@ secret_option = click.option(
 
 @click.group(cls=base.Group)
 def source() -> None:
-    """Manage sources, which turn inbound webhooks into events."""
+    """Manage inbound webhooks, which turn deliveries into events."""
 
 
 @source.command(
@@ -79,7 +79,7 @@ def source() -> None:
     ],
 )
 @base.tenant_option
-@click.option("--name", required=True, help="The name that events show as their producer.")
+@click.option("--name", required=True, help="The name that events show as their sender.")
 @click.option(
     "--scheme",
     required=True,
@@ -109,11 +109,11 @@ def create(
     if_missing: bool,
     **options: Any,
 ) -> None:
-    """Create a source and print the URL to give to the provider.
+    """Create an inbound webhook and print the URL to give to the provider.
 
-    If you give no secret, a github or standard_webhooks source gets a random one, which is printed
+    If you give no secret, the schemes github and standard_webhooks get a random one, which is printed
     once. Stripe and Slack issue their own. You can set it later with `restante source
-    set-secret`, and the source refuses every delivery until then.
+    set-secret`, and the inbound webhook refuses every delivery until then.
     """
     provider, secret, generated = Scheme(scheme), _read_secret(secret_file), None
     if secret is None and provider in source_secrets.CHOSEN_SECRET_SCHEMES:
@@ -132,7 +132,7 @@ def create(
 
     with _explain_refused_recipients():
         found, is_new = find_or_create(find, add, if_missing=if_missing)
-    headline = describe_creation("source", name, found.public_id, is_new=is_new)
+    headline = describe_creation("inbound webhook", name, found.public_id, is_new=is_new)
     _print_change(found, headline, generated if is_new else None, created=is_new)
     if is_new and found.types:
         _warn_about_filter(found)
@@ -142,19 +142,19 @@ def create(
 @base.tenant_option
 @base.pagination_options
 def list_tenant_sources(tenant: str, **paging: Any) -> None:
-    """List a tenant's sources, sorted by name. Secrets are never shown."""
+    """List a tenant's inbound webhooks, sorted by name. Secrets are never shown."""
     page = run_as_admin(tenant, manage.list_sources, **paging)
     columns = ("source_id", "name", "scheme", "project", "last_delivery_at", "refused")
-    print_page("sources", page.map(_serialize), columns)
+    print_page("sources", page.map(_serialize), columns, "inbound webhooks")
 
 
 @source.command("show", examples=["restante source show --tenant acme github"])
 @base.tenant_option
 @source_argument
 def show(tenant: str, reference: str) -> None:
-    """Show a source's URL, settings and delivery counts.
+    """Show an inbound webhook's URL, settings and delivery counts.
 
-    SOURCE is the source's name or ID.
+    SOURCE is the inbound webhook's name or ID.
     """
 
     def work(session: Session, admin: Administrator) -> tuple[manage.SourceDetails, dict[str, str]]:
@@ -186,9 +186,9 @@ def show(tenant: str, reference: str) -> None:
     "--revoke-old-secrets", is_flag=True, help="Stop accepting replaced secrets immediately."
 )
 def update(tenant: str, reference: str, *, revoke_old_secrets: bool, **options: Any) -> None:
-    """Change a source's settings. Its URL stays the same.
+    """Change an inbound webhook's settings. Its URL stays the same.
 
-    SOURCE is the source's name or ID. --recipient and --type replace the whole list.
+    SOURCE is the inbound webhook's name or ID. --recipient and --type replace the whole list.
     """
     changes = base.select_given(options)
     for flag, field, both in (
@@ -202,7 +202,7 @@ def update(tenant: str, reference: str, *, revoke_old_secrets: bool, **options: 
     if not changes and not revoke_old_secrets:
         raise click.UsageError("Give at least one setting to change, such as --recipient.")
     found = _update(tenant, reference, revoke_old_secrets=revoke_old_secrets, **changes)
-    _print_change(found, f"Updated source {found.name}.", None)
+    _print_change(found, f"Updated inbound webhook {found.name}.", None)
     if changes.get("types"):
         _warn_about_filter(found)
 
@@ -219,11 +219,11 @@ def update(tenant: str, reference: str, *, revoke_old_secrets: bool, **options: 
 def rotate_secret(
     tenant: str, reference: str, secret_file: BinaryIO | None, *, revoke_old_secrets: bool
 ) -> None:
-    """Set or replace a source's signing secret.
+    """Set or replace an inbound webhook's signing secret.
 
-    SOURCE is the source's name or ID. The old secret stays valid for 24 hours.
+    SOURCE is the inbound webhook's name or ID. The old secret stays valid for 24 hours.
 
-    If you give no secret, a github or standard_webhooks source gets a random one, which is printed
+    If you give no secret, the schemes github and standard_webhooks get a random one, which is printed
     once. For Stripe and Slack, the command prompts for the provider's secret, or reads it from
     standard input.
     """
@@ -234,7 +234,7 @@ def rotate_secret(
     elif secret is None:
         secret = _read_secret(sys.stdin.buffer)
     found = _update(tenant, current.public_id, secret=secret, revoke_old_secrets=revoke_old_secrets)
-    headline = f"Set the secret of source {found.name}."
+    headline = f"Set the secret of inbound webhook {found.name}."
     if found.old_secret_expires_at is not None:
         headline += f" The old one is valid until {format_timestamp(found.old_secret_expires_at)}."
     _print_change(found, headline, generated)
@@ -243,7 +243,7 @@ def rotate_secret(
 set_secret = copy(rotate_secret)
 set_secret.name = "set-secret"
 set_secret.help = (
-    "Set a source's first signing secret.\n\nThis is another name for `rotate-secret`."
+    "Set an inbound webhook's first signing secret.\n\nThis is another name for `rotate-secret`."
 )
 set_secret.epilog = base.format_examples("restante source set-secret --tenant acme stripe")
 source.add_command(set_secret)
@@ -253,9 +253,9 @@ source.add_command(set_secret)
 @base.tenant_option
 @source_argument
 def delete(tenant: str, reference: str) -> None:
-    """Delete a source. Its URL stops working, and its events are kept.
+    """Delete an inbound webhook. Its URL stops working, and its events are kept.
 
-    SOURCE is the source's name or ID.
+    SOURCE is the inbound webhook's name or ID.
     """
 
     def work(session: Session, admin: Administrator) -> manage.SourceDetails:
@@ -264,7 +264,7 @@ def delete(tenant: str, reference: str) -> None:
         return found
 
     found = run_as_admin(tenant, work)
-    text = f"Deleted source {found.name}. Also delete the webhook at the provider."
+    text = f"Deleted inbound webhook {found.name}. Also delete the webhook at the provider."
     print_result({"source_id": found.public_id}, text)
 
 
@@ -298,7 +298,7 @@ def _find_source(session: Session, admin: Administrator, reference: str) -> mana
     if reference.isprintable() and (found := manage.find_source_by_name(session, admin, reference)):
         return found
     raise NotFound(
-        f"No source in this tenant has the ID or name {reference!r}. To see the sources, run "
+        f"No inbound webhook in this tenant has the ID or name {reference!r}. To list them, run "
         "`restante source list`."
     )
 
@@ -325,14 +325,14 @@ def _print_change(
     print_result(data, *lines)
     if not found.has_secret:
         print_notice(
-            "The source has no secret yet, so it refuses every delivery. Set the provider's "
+            "The inbound webhook has no secret yet, so it refuses every delivery. Set the provider's "
             "signing secret with `restante source set-secret`."
         )
 
 
 def _warn_about_filter(found: manage.SourceDetails) -> None:
     print_notice(
-        f"The source publishes only these types: {', '.join(found.types or ())}. Check their "
+        f"The inbound webhook publishes only these types: {', '.join(found.types or ())}. Check their "
         "spelling. A delivery of any other type is dropped for good, and redelivering it after you "
         "change the filter has no effect."
     )
@@ -343,7 +343,7 @@ def _describe(found: manage.SourceDetails, names: dict[str, str]) -> str:
     if found.old_secret_expires_at is not None:
         secret += f", old one valid until {format_timestamp(found.old_secret_expires_at)}"
     facts = {
-        "Source": f"{found.name} ({found.public_id})",
+        "Inbound webhook": f"{found.name} ({found.public_id})",
         "URL": found.build_url(load_public_url()),
         "Scheme": found.scheme,
         "Secret": secret,
@@ -362,7 +362,7 @@ def _describe(found: manage.SourceDetails, names: dict[str, str]) -> str:
         lines.append(f"{outcome:<15}{count.count:<7} {last}  {detail}".rstrip())
     if found.filter_drops_everything:
         lines.append(
-            "\nWarning: since the source was last changed, its type filter has dropped deliveries "
+            "\nWarning: since the inbound webhook was last changed, its type filter has dropped deliveries "
             "and accepted none. Compare Types with the last ignored type, and correct the filter "
             "with `restante source update --type`. Dropped deliveries cannot be redelivered."
         )

@@ -29,7 +29,7 @@ def suspend(tenant: str, *, reason: str | None) -> None:
     """Suspend a tenant, and keep all of its data.
 
     TENANT is the tenant's name or ID. It gets no tokens, its requests fail with 401, and its
-    operators cannot use the console. Its schedules, webhooks and retention stop.
+    members cannot use the console. Its schedules, webhooks and retention stop.
     """
     _set_suspended(tenant, suspended=True, reason=reason)
 

@@ -87,7 +87,7 @@ def test_operator_list_is_per_tenant_and_omits_sign_in_links(
     }
     (platform,) = sqlite_command.json("operator", "list")["operators"]
     assert (platform["operator_id"], platform["role"]) == (above, "platform_admin")
-    assert sqlite_command.text("operator", "list", "--tenant", "other") == "No operators.\n"
+    assert sqlite_command.text("operator", "list", "--tenant", "other") == "No members.\n"
     first = sqlite_command.json("operator", "list", "--tenant", "acme", "--limit", "1")
     rest = sqlite_command.json(
         *("operator", "list", "--tenant", "acme", "--page-token", first["next_page_token"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from blueprints.console.filters import term
 from restante.accounts.grants import ALL_PROJECTS, AgentGrants
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
 
@@ -28,7 +29,7 @@ _ACTION_LABELS = {
     ScopeAction.CLAIM: ("Claim and acknowledge", "its events in"),
     ScopeAction.PUBLISH: ("Publish", "events to agents in"),
     ScopeAction.MEMORY: ("Write", "its own memory in"),
-    ScopeAction.CALLBACK: ("Register", "webhooks for"),
+    ScopeAction.CALLBACK: ("Register", "outbound webhooks for"),
     ScopeAction.PEER_MEMORY: ("Write", "the memory of other agents in"),
 }
 
@@ -50,7 +51,10 @@ class MatrixCell:
     @property
     def label(self) -> str:
         """The cell's content as text."""
-        parts = [*self.granted, *(f"{verb} inherited from *" for verb in self.inherited)]
+        parts = [
+            *map(term, self.granted),
+            *(f"{term(verb)} inherited from *" for verb in self.inherited),
+        ]
         return ", ".join(parts) or "no scopes"
 
 

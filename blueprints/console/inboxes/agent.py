@@ -63,7 +63,7 @@ TABS = (
     Tab("streams", "Open streams", "console.agent.streams", Permission.EVENTS_READ),
     Tab("grants", "Scopes", "console.agent.grants", Permission.AGENTS_READ),
     Tab("credentials", "Credentials", "console.credentials.index", Permission.AGENTS_READ),
-    Tab("callbacks", "Webhooks", "console.agent.callbacks", Permission.CALLBACKS_READ),
+    Tab("callbacks", "Outbound webhooks", "console.agent.callbacks", Permission.CALLBACKS_READ),
     Tab("a2a", "A2A", "console.a2a.show", Permission.AGENTS_READ),
     Tab("memory", "Memory", "console.agent.memory", Permission.EVENTS_READ),
     Tab("settings", "Settings", "console.agent_settings.show", Permission.AGENTS_READ),

@@ -9,6 +9,7 @@ from typing import Any
 from flask import Response, request, url_for
 
 from blueprints.console.filter_bar import MAX_SUGGESTIONS, with_query
+from blueprints.console.filters import term
 from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.event_filter import FILTER_FIELDS, ParsedFilter, parse_event_filter
@@ -229,7 +230,7 @@ def _list_choices(session: Session, page: EventPage) -> dict[str, Any]:
     return {name: sorted(values) for name, values in choices.items()} | {
         "inbox": list_agent_names(session, admin, limit=MAX_SUGGESTIONS),
         "project": load_slugs(session),
-        "state": {status.value: status.capitalize() for status in Status},
+        "state": {status.value: term(status).capitalize() for status in Status},
         "hours": TIME_RANGES,
     }
 

@@ -184,7 +184,7 @@ _FAILURE_PAGES: dict[oidc_users.LoginFailureReason, FailurePage] = {
     oidc_users.UnknownUserReason.NO_EMAIL: FailurePage(
         403,
         "The identity provider did not send an email address",
-        "Restante identifies operators by email address. Ask your server administrator to check "
+        "Restante identifies members by email address. Ask your server administrator to check "
         "the identity provider's settings.",
         shows_email=True,
     ),

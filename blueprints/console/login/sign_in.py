@@ -40,7 +40,7 @@ def index() -> Response:
 
 
 @blueprint.post("/sign-in/passkey/options")
-@requires(public("a challenge names no operator and is not stored"))
+@requires(public("a challenge names no member and is not stored"))
 def start_passkey() -> Response:
     """Return the options with which the browser asks for any of its passkeys for this server."""
     visitor = read_cookie(request, VISITOR_COOKIE)

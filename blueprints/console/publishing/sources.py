@@ -115,7 +115,7 @@ def new(session: Session) -> Response:
 @blueprint.post("/sources/new")
 @permission_required(
     Permission.SOURCES_WRITE,
-    sudo_label="Create source",
+    sudo_label="Create inbound webhook",
     draft_form=NewSourceForm,
     changes=Affects.SOURCES,
     max_bytes=MAX_FORM_BYTES,
@@ -165,7 +165,7 @@ def edit(session: Session, source_id: str) -> Response:
 @blueprint.post("/sources/<source_id>/edit")
 @permission_required(
     Permission.SOURCES_WRITE,
-    sudo_label="Save source",
+    sudo_label="Save inbound webhook",
     draft_form=SourceForm,
     changes=Affects.SOURCES,
     max_bytes=MAX_FORM_BYTES,
@@ -191,7 +191,9 @@ def confirm_delete(session: Session, source_id: str) -> Response:
 
 
 @blueprint.post("/sources/<source_id>/delete")
-@permission_required(Permission.SOURCES_WRITE, sudo_label="Delete source", changes=Affects.SOURCES)
+@permission_required(
+    Permission.SOURCES_WRITE, sudo_label="Delete inbound webhook", changes=Affects.SOURCES
+)
 def delete(session: Session, source_id: str) -> Response:
     """Delete the source. Its events are kept."""
     manage.delete_source(session, current_user.admin, source_id)

@@ -89,7 +89,7 @@ class ProjectForm(EditForm):
     max_hops = WholeNumberField()
     keep_payload_seconds = WholeNumberField()
 
-    empty_label = "operators"  # Only `unread_escalate_to` can be empty.
+    empty_label = "members"  # Only `unread_escalate_to` can be empty.
 
     def describe_error(self, error: RestanteError) -> FormError:
         if isinstance(error, RecipientRefused):

@@ -36,7 +36,7 @@ _TEXTS = {
     Quota.PROJECTS: ("Projects", ""),
     Quota.ROOMS: ("Rooms", ""),
     Quota.SCHEDULES: ("Schedules", ""),
-    Quota.SOURCES: ("Sources", ""),
+    Quota.SOURCES: ("Inbound webhooks", ""),
     Quota.PENDING_EVENTS: ("Pending events", "Includes scheduled events."),
     Quota.STORED_BYTES: ("Stored data", "Payloads, results, memory, room posts and A2A tasks."),
     Quota.STREAMS: ("Open streams", "Per server process."),

@@ -64,7 +64,7 @@ _REMEDIES = {
     Quota.PROJECTS: "Use an existing project",
     Quota.ROOMS: "Use an existing room",
     Quota.SCHEDULES: "Delete a schedule",
-    Quota.SOURCES: "Delete a source",
+    Quota.SOURCES: "Delete an inbound webhook",
     Quota.PENDING_EVENTS: "Retry after events have been completed or cancelled",
     Quota.STORED_BYTES: "Retry after events have been completed or data has been deleted",
     Quota.STREAMS: "Close a stream or poll instead",

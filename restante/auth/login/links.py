@@ -174,7 +174,7 @@ _AUDIT_REASONS = {
     LinkRejectionReason.UNKNOWN: "unknown sign-in link",
     LinkRejectionReason.SPENT: "the sign-in link was already used",
     LinkRejectionReason.EXPIRED: "the sign-in link has expired",
-    LinkRejectionReason.DISABLED: "the operator is disabled, or the tenant is suspended",
+    LinkRejectionReason.DISABLED: "the member is disabled, or the tenant is suspended",
     LinkRejectionReason.NEEDS_PROVIDER: "a link from the console cannot bypass the identity provider",
 }
 

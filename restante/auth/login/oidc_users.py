@@ -227,12 +227,12 @@ _AUDIT_REASONS: dict[LoginFailureReason, str] = {
     InvalidState.OTHER_BROWSER: "the sign-in was started in another browser",
     UnknownUserReason.NO_EMAIL: "the identity provider sent no email address",
     UnknownUserReason.UNVERIFIED: "the identity provider has not verified the email address",
-    UnknownUserReason.UNKNOWN: "no operator was invited with this email address",
+    UnknownUserReason.UNKNOWN: "no member was invited with this email address",
     UnknownUserReason.TAKEN: (
-        "the operator with this email address is linked to another account at the identity provider"
+        "the member with this email address is linked to another account at the identity provider"
     ),
     UnknownUserReason.NO_GROUP: "the user is not in a group that has a role",
-    UnknownUserReason.DISABLED: "the operator is disabled, or the tenant is suspended",
+    UnknownUserReason.DISABLED: "the member is disabled, or the tenant is suspended",
     UnknownUserReason.TOO_MANY_GROUPS: (
         "the user has too many groups for a token, so the identity provider sent none. Send only "
         "the groups that are assigned to the application, or use app roles with "
@@ -246,7 +246,7 @@ _AUDIT_REASONS: dict[LoginFailureReason, str] = {
     OidcFailure.DENIED: "the identity provider denied the sign-in",
     OidcFailure.PROVIDER: "the request to the identity provider failed",
     OidcFailure.TOKEN: "the identity provider's response is invalid",
-    OidcFailure.SESSION_OVER: "the session expired before the operator re-authenticated",
+    OidcFailure.SESSION_OVER: "the session expired before the member re-authenticated",
     OidcFailure.OTHER_PERSON: "a different user signed in during re-authentication",
     OidcFailure.NOT_REAUTHENTICATED: "the identity provider did not re-authenticate the user",
 }

@@ -45,11 +45,11 @@ class PasskeyFailure(StrEnum):
     INVALID = "the passkey's response could not be verified"
     CHALLENGE = "the passkey challenge has expired, was already used or is for another request"
     UNKNOWN = "unknown passkey"
-    OTHER_OPERATOR = "the passkey belongs to another operator"
+    OTHER_OPERATOR = "the passkey belongs to another member"
     COUNTER = "the passkey's signature counter did not increase, so it may have been cloned"
-    LOCKED_OUT = "the operator is disabled, or the tenant is suspended"
+    LOCKED_OUT = "the member is disabled, or the tenant is suspended"
     DUPLICATE = "the passkey is already registered"
-    TOO_MANY = "the operator has too many passkeys"
+    TOO_MANY = "the member has too many passkeys"
 
 
 @dataclass(frozen=True, slots=True)

@@ -122,7 +122,7 @@ def check_hops(hops: int, project: Project) -> Failure | None:
     return Failure(
         LOOP_REASON,
         f"The event has {hops} hops, but the project's max_hops is {project.max_hops}. Agents may "
-        "be answering each other without end. An operator can redrive or discard the event.",
+        "be answering each other without end. A console member can redrive or discard the event.",
         FailureOutcome.NONE,
     )
 

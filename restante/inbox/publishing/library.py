@@ -115,7 +115,7 @@ def producer_of(session: AnySession, public_id: str) -> Principal:
         expanded = frozenset(expand_grants(scopes, projects.keys()))
         return Principal(row.tenant_id, kind, principal_id, row.name, expanded, projects)
     raise NotFound(
-        "The producer was not found. Pass the ID of an active service (svc_…) or agent (agt_…) "
+        "The sender was not found. Pass the ID of an active service (svc_…) or agent (agt_…) "
         "whose tenant is not suspended."
     )
 

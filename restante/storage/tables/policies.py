@@ -394,7 +394,10 @@ POLICIES: Mapping[Table, Policy] = {
     ),
     sources.source_secret: Policy(_SOURCE, Job.CLEANUP, _SETTINGS),
     sources.source_count: Policy(
-        _SOURCE, NotPruned("Each source has a fixed number of rows."), SHORT_ROWS, exported=True
+        _SOURCE,
+        NotPruned("Each inbound webhook has a fixed number of rows."),
+        SHORT_ROWS,
+        exported=True,
     ),
     # Streams and statistics
     notifications.notification: Policy(_RECIPIENT, Job.CLEANUP, SHORT_ROWS),

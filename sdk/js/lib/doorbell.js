@@ -8,7 +8,7 @@ const MAX_FRAME_LENGTH = 65_536;
 const FRAME_KINDS = ["ready", "inbox_updated", "heartbeat", "reconnect", "revoked"];
 /** A stream counts as dead after this many heartbeat intervals without data. */
 const MISSED_HEARTBEATS = 2.5;
-const ACTIVITY = "the doorbell stream";
+const ACTIVITY = "the live connection";
 
 /** An open stream. Iterating it yields frames {kind, ...data} until the server closes it. */
 export class DoorbellStream {

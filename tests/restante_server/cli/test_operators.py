@@ -58,7 +58,7 @@ def test_errors_exit_1_with_a_message_and_no_traceback(command: RestanteCommand)
         ((*invite, "nonsense", "--tenant", "acme", "--role", "operator"), "valid email address"),
         ((*invite, "a@example.com", "--role", "operator"), "tenant"),
         ((*invite, "a@example.com", "--tenant", "nobody", "--role", "operator"), "No tenant"),
-        (("operator", "link", "--email", "b@example.com"), "No operator"),
+        (("operator", "link", "--email", "b@example.com"), "No member"),
         (("operator", "link", "--email", "ops@example.com"), "several tenants"),
     ):
         done = command.run(*words)
@@ -70,7 +70,7 @@ def test_errors_exit_1_with_a_message_and_no_traceback(command: RestanteCommand)
 def test_unbind_disable_and_doctor_oidc_checks(command: RestanteCommand, tmp_path: Path) -> None:
     invited(command, "--tenant", "acme", "--role", "operator")
     assert command.json("operator", "unbind", "--email", "ops@example.com")["operator_id"]
-    assert "No operator" in command.run("operator", "unbind", "--email", "x@example.com").stderr
+    assert "No member" in command.run("operator", "unbind", "--email", "x@example.com").stderr
     for act in ("disable", "enable"):
         assert command.json("operator", act, "--email", "ops@example.com")["operator_id"]
         refused = command.run("operator", "link", "--email", "ops@example.com").stderr

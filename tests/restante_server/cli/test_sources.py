@@ -128,8 +128,13 @@ def test_errors_name_the_problem(command: SourceCommand) -> None:
     command.json(*CREATE, "slack")
     for words, stdin, code, expected in (
         ((*CREATE, "github"), "", 1, "--name: must be unique"),
-        (("show", "nothing"), "", 1, "No source in this tenant has the ID or name 'nothing'"),
-        (("show", "\udcff"), "", 1, "No source"),
+        (
+            ("show", "nothing"),
+            "",
+            1,
+            "No inbound webhook in this tenant has the ID or name 'nothing'",
+        ),
+        (("show", "\udcff"), "", 1, "No inbound webhook"),
         ((*CREATE, "github", "--name", "\udcff", "--if-missing"), "", 1, "--name: must be 1 to"),
         (("update", "hub", "--recipient", "nobody"), "", 1, "--recipient: 'nobody' cannot"),
         (("update", "hub", "--recipient", "\udcff"), "", 1, "--recipient:"),

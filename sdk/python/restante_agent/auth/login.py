@@ -59,7 +59,7 @@ _TIMEOUT_SECONDS = 15.0
 _MAX_POLL_SECONDS = 60.0
 _DEVICE_ERRORS = {
     "access_denied": "The login was denied, or its approval was cancelled.",
-    "expired_token": "The code expired before an operator approved it. Log in again.",
+    "expired_token": "The code expired before a tenant admin approved it. Log in again.",
     "invalid_grant": "The code is no longer valid, or the server's response was lost. Log in again.",
 }
 
@@ -133,7 +133,7 @@ def log_in(
             yield from _revoke(endpoints, tokens)
         raise LoginDenied(
             "access_denied",
-            f"The operator chose the agent {name!r}, but you requested {agent_name!r}. Nothing was"
+            f"The tenant admin chose the agent {name!r}, but you requested {agent_name!r}. Nothing was"
             " saved. Log in again.",
         )
     store = open_store(agent_id)

@@ -52,7 +52,7 @@ def login(connection: Connection, scopes: tuple[str, ...]) -> None:
 
     def show_codes(codes: DeviceCodes) -> None:
         lines = [
-            f"Ask an operator to open {codes.verification_uri}",
+            f"Ask a tenant admin to open {codes.verification_uri}",
             f"and enter the code      {codes.user_code}",
         ]
         if codes.verification_uri_complete:

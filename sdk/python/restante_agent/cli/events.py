@@ -199,7 +199,7 @@ def renew(connection: Connection, event_id: str, generation: int, **options: Any
         renewed = client.renew(event_id, generation, **options)
     text = f"The lease on {event_id} expires in {renewed.lease_remaining_ms // 1000} s."
     if renewed.cancel_requested:
-        text += " The producer has asked to cancel the event."
+        text += " The sender has asked to cancel the event."
     connection.print_result(renewed.raw, text)
 
 

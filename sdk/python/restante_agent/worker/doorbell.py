@@ -46,7 +46,7 @@ class DoorbellListener:
         self._client = client.with_options(retry=NO_RETRY)
         self._state, self._on_update = state, on_update
         self._backoff = ReconnectBackoff(random=state.random)
-        self._access = AccessLog("the doorbell stream")
+        self._access = AccessLog("the live connection")
         self._stream: FrameStream | None = None
         self._epoch = ""
         self._silence_seconds = 30.0 * SILENT_HEARTBEATS

@@ -96,7 +96,7 @@ def test_admin_posts_once_as_an_operator(world: World, alice: Caller, bob: Calle
     posts = [(e.target, e.reason) for e in audit_entries(world) if e.action == "room.post"]
     assert posts == [(room, "message 1")]
     browser.follow()
-    assert "ops@example.com operator" in browser.page.one("li", id="post-1").text
+    assert "ops@example.com person" in browser.page.one("li", id="post-1").text
 
 
 def test_refused_message_is_kept_in_the_form(world: World, alice: Caller, bob: Caller) -> None:

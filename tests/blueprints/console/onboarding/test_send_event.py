@@ -34,7 +34,7 @@ def test_event_is_sent_once_and_audited(world: World, admin: Browser, alice: Cal
     (entry,) = [entry for entry in audit_entries(world) if entry.action == "event.send"]
     assert (entry.target, entry.reason) == (event["event_id"], f"to {alice.id} in main")
     admin.get(first)
-    assert "admin@example.com (operator)" in admin.page.text
+    assert "admin@example.com (member)" in admin.page.text
     assert "admin@example.com" not in str(event)
 
 

@@ -62,7 +62,7 @@ def test_invalid_field_is_explained_and_the_input_is_kept(
     assert admin.send(NEW, **{**FIELDS, field: text}).status_code == 422
     assert message in admin.page.one("p", id=f"error-{field}").text
     assert admin.page.form(NEW)["recipients"] == (text if field == "recipients" else "alice")
-    assert "No sources yet" in admin.get("/sources").text
+    assert "No inbound webhooks yet" in admin.get("/sources").text
 
 
 def test_settings_forms_survive_reauthentication(world: World, alice: Caller) -> None:
@@ -125,9 +125,9 @@ def test_refusal_is_an_alert_for_a_day_in_its_own_tenant(world: World, alice: Ca
     deliver(world, first, secret="forged")
     world.pass_time(REFUSAL_WINDOW.total_seconds() / 2)
     deliver(world, second, b"[]")
-    assert list_alerts() == ["2 sources refused inbound webhooks"]
+    assert list_alerts() == ["2 inbound webhooks refused deliveries"]
     world.pass_time(REFUSAL_WINDOW.total_seconds() / 2 + 1)
-    assert list_alerts() == ["Source “b” refused inbound webhooks"]
+    assert list_alerts() == ["Inbound webhook “b” refused deliveries"]
 
 
 def test_edit_keeps_other_changes_and_reports_conflicts(
@@ -172,7 +172,7 @@ def test_event_links_to_its_source_until_the_source_is_deleted(
     assert admin.send(f"{path}/delete").headers["Location"] == "/sources"
     assert deliver(world, source_id).status_code == 404
     admin.get(f"/events/{event}")
-    assert "hub (source)" in admin.page.text
+    assert "hub (inbound webhook)" in admin.page.text
     assert not admin.page.all("a", href=path)
 
 
