@@ -43,6 +43,7 @@ def _start_login(client: clients.OAuthClient) -> dict[str, Any]:
         session,
         client.name,
         requested_scope=request.form.get("scope"),
+        agent_name=request.form.get("agent_name"),
         host=request.form.get("host"),
         user_agent=request.headers.get("User-Agent"),
         address=attempt.audit.address,

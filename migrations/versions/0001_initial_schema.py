@@ -309,6 +309,7 @@ def create_authentication_tables() -> None:
         sa.Column("client", ascii_text(64), nullable=False),
         sa.Column("tenant_id", ID),
         sa.Column("principal_id", ID),
+        sa.Column("requested_agent", sa.String(190)),
         sa.Column("requested_scopes", sa.Text),
         sa.Column("granted_scopes", sa.Text),
         sa.Column("host", sa.String(190)),

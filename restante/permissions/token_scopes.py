@@ -128,8 +128,7 @@ def scopes_for_token(
                 # The response is identical for unknown projects and those of other tenants.
                 raise InvalidScope(
                     "A requested scope is not granted to this client. Check its spelling, or ask an "
-                    "administrator to grant it.",
-                    ungranted=str(scope),
+                    "administrator to grant it."
                 )
             scopes.append(scope)
     if len(scopes) > MAX_SCOPES:

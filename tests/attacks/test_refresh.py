@@ -129,7 +129,7 @@ def test_jo_069_refresh_cannot_add_scopes(bob: Attacker) -> None:
 
 
 def test_jo_070_narrowed_scope_can_be_restored(bob: Attacker) -> None:
-    token = log_in(bob)["refresh_token"]
+    token = log_in(bob, scope="agent:a:claim agent:a:read")["refresh_token"]
     narrow = refresh(bob, token, scope="agent:a:read").json
     assert narrow["scope"] == "agent:a:read"
     assert (

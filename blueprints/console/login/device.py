@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from flask import Response, request
+from flask import Response, abort, request
 
 from blueprints.console.access.scope_labels import describe_scope
 from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
+from blueprints.console.onboarding import new_agent
 from blueprints.console.user import current_user
 from restante.auth.oauth.device_approval import (
     DeviceRequest,
@@ -25,10 +26,11 @@ from restante.auth.oauth.device_approval import (
 from restante.auth.oauth.device_approval import approve as approve_device
 from restante.auth.oauth.device_approval import deny as deny_device
 from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME
-from restante.errors import NotFound
+from restante.errors import NotFound, QuotaExceeded, ValidationFailed
+from restante.notifications.console_feed import Topic
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import parse_scope
-from restante.permissions.token_scopes import InvalidScope
+from restante.permissions.token_scopes import MAX_SCOPES, InvalidScope
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 
@@ -36,7 +38,10 @@ blueprint = SectionBlueprint("device", __name__, section="inboxes")
 
 _MAX_CODE_LENGTH = 64
 _UNKNOWN_AGENT_ID = bytes(16)
+_NEW_AGENT = "new"
 NO_AGENT = "That agent does not exist or is no longer active. Select another agent."
+_REVIEW, _PICKER = "login/device_review.html", "login/device_agent.html"
+_NOW_EXISTS = "Someone has just created an agent with this name. Review its scopes."
 _NOT_CONFIRMED = "To approve the device, confirm that it shows exactly this code."
 
 
@@ -52,27 +57,31 @@ def new(session: Session) -> Response:
 @permission_required(Permission.DEVICES_APPROVE, sudo_label="Review device request")
 def confirm(session: Session) -> Response:
     """Show the device and the scopes that approving it would grant."""
-    return render_review(session, _user_code(), _agent())
+    return _render_review(session, _find_device(session))
 
 
 @blueprint.post("/device/approve")
-@permission_required(Permission.DEVICES_APPROVE, sudo_label="Approve device")
+@permission_required(
+    Permission.DEVICES_APPROVE,
+    sudo_label="Approve device",
+    changes=(Topic.AGENTS, Topic.SCOPES, Topic.TENANT),
+)
 def approve(session: Session) -> Response:
-    """Approve the device login."""
-    if request.form.get("same") != "yes":
-        return render_review(session, _user_code(), _agent(), FormError(_NOT_CONFIRMED))
+    """Approve the device login with the selected scopes, after creating its agent if it is new."""
+    device = _find_device(session)
+    if device is None or device.decided or request.form.get("same") != "yes":
+        return _render_review(session, device, FormError(errors={"same": _NOT_CONFIRMED}))
+    if _agent() == _NEW_AGENT:
+        return _create_and_approve(session, device)
     try:
-        device = approve_device(
-            session,
-            current_user.operator,
-            user_code=_user_code(),
-            principal_id=decode_id(Prefix.AGENT, _agent()),
-            audit=current_user.origin,
+        return _approve_as(session, decode_id(Prefix.AGENT, _agent()))
+    except InvalidScope as error:
+        return _render_review(
+            session, device, FormError(errors={"scope": error.detail}, status=409)
         )
-    except (InvalidScope, NotFound):
+    except NotFound:
         # Nothing was changed. The review page shows why the approval is not possible.
-        return render_review(session, _user_code(), _agent(), FormError(status=409))
-    return _render_decision(session, _user_code(), device)
+        return _render_review(session, device, FormError(status=409))
 
 
 @blueprint.post("/device/refuse")
@@ -82,56 +91,85 @@ def deny(session: Session) -> Response:
     device = deny_device(
         session, current_user.operator, user_code=_user_code(), audit=current_user.origin
     )
-    return _render_decision(session, _user_code(), device)
+    return _render_decision(session, device)
 
 
-def render_review(
-    session: Session, user_code: str, agent_id: str, error: FormError | None = None
-) -> Response:
-    """Look up a code and render its review. Only a POST may call this.
+def _find_device(session: Session) -> DeviceRequest | None:
+    """Look up the submitted code. Only a POST may call this."""
+    operator, audit = current_user.operator, current_user.origin
+    return find_device_request(session, _user_code(), operator=operator, audit=audit)
 
-    `agent_id` is the public id of the operator's choice, or empty. It applies only if the device
-    names no agent.
-    """
-    device = find_device_request(
-        session, user_code, operator=current_user.operator, audit=current_user.origin
+
+def _approve_as(session: Session, agent_id: bytes | None) -> Response:
+    device = approve_device(
+        session,
+        current_user.operator,
+        user_code=_user_code(),
+        principal_id=agent_id,
+        scopes=_selected_scopes(),
+        audit=current_user.origin,
     )
-    if device is None or device.decided:
-        return _render_decision(session, user_code, device)
-    if device.principal_id is None and not agent_id:
-        return _render_agent_picker(session, user_code, device, error)
-    agent = device.principal_id or decode_id(Prefix.AGENT, agent_id) or _UNKNOWN_AGENT_ID
+    return _render_decision(session, device)
+
+
+def _create_and_approve(session: Session, device: DeviceRequest) -> Response:
+    if device.principal_id is not None:
+        return _render_review(session, device, FormError(errors={"same": _NOW_EXISTS}, status=409))
+    choices = new_agent.load_choices(session)
     try:
-        details = review_device(session, current_user.admin.tenant_id, device, principal_id=agent)
+        agent = new_agent.create_from_form(session, choices, with_secret=False)
+        return _approve_as(session, agent.id)
+    except (ValidationFailed, QuotaExceeded) as error:
+        problem = new_agent.describe_error(error)
+    except InvalidScope as error:
+        problem = FormError(errors={"scope": error.detail})
+    # Raising rolls the transaction back, so that no new agent or project is left behind.
+    fields = new_agent.build_fields(choices, device.requested_scopes or "")
+    return abort(_render_step(session, _REVIEW, device, problem, **fields))
+
+
+def _render_review(
+    session: Session, device: DeviceRequest | None, error: FormError | None = None
+) -> Response:
+    """Render the approval form, or first the list of agents if the operator has to choose one."""
+    if device is None or device.decided:
+        return _render_decision(session, device)
+    tenant_id, agent = current_user.admin.tenant_id, device.principal_id
+    if agent is None and (
+        device.requested_agent
+        or _agent() == _NEW_AGENT
+        or not (_agent() or list_agent_choices(session, tenant_id).agents)
+    ):
+        choices = new_agent.load_choices(session)
+        fields = new_agent.build_fields(choices, device.requested_scopes or "")
+        return _render_step(session, _REVIEW, device, error, **fields)
+    agent = agent or decode_id(Prefix.AGENT, _agent()) or _UNKNOWN_AGENT_ID
+    try:
+        review = review_device(session, tenant_id, device, principal_id=agent)
     except NotFound:
-        return _render_agent_picker(session, user_code, device, FormError(NO_AGENT))
+        error = FormError(NO_AGENT) if _agent() else error
+        return _render_step(
+            session, _PICKER, device, error, **load_agent_picker(session, tenant_id)
+        )
+    scopes, selected = list(map(describe_scope, review.granted_scopes)), _selected_scopes()
+    if selected is None:
+        selected = [label.scope for label in scopes[:MAX_SCOPES]]
+    fields = {"review": review, "scopes": scopes, "selected": selected, "max_scopes": MAX_SCOPES}
+    return _render_step(session, _REVIEW, device, error, **fields)
+
+
+def _render_step(
+    session: Session, template: str, device: DeviceRequest, error: FormError | None, **fields: Any
+) -> Response:
     return render_page(
-        "login/device_review.html",
+        template,
         session,
         error=error,
-        code=format_user_code(user_code),
+        code=format_user_code(_user_code()),
         device=device,
-        review=details,
-        agent_chosen=device.principal_id is None,
-        granted_scopes=[describe_scope(scope) for scope in details.granted_scopes],
-        omitted_scopes=[describe_scope(scope) for scope in details.omitted_scopes],
         login_lifetime=FAMILY_LIFETIME,
         ip_address=request.remote_addr,
-    )
-
-
-def _render_agent_picker(
-    session: Session, user_code: str, device: DeviceRequest, error: FormError | None = None
-) -> Response:
-    """Ask the operator to choose an agent, because the device did not name one."""
-    return render_page(
-        "login/device_agent.html",
-        session,
-        error=error,
-        code=format_user_code(user_code),
-        device=device,
-        ip_address=request.remote_addr,
-        **load_agent_picker(session, current_user.admin.tenant_id),
+        **fields,
     )
 
 
@@ -143,11 +181,11 @@ def load_agent_picker(session: Session, tenant_id: bytes) -> dict[str, Any]:
     return {"name_prefix": name_prefix, "after": after, "choices": choices}
 
 
-def _render_decision(session: Session, user_code: str, device: DeviceRequest | None) -> Response:
+def _render_decision(session: Session, device: DeviceRequest | None) -> Response:
     """Show the decision, or ask for the code again if no device has it."""
     if device is None:
         return render_page(
-            "login/device_code.html", session, status=404, user_code=user_code, unknown=True
+            "login/device_code.html", session, status=404, user_code=_user_code(), unknown=True
         )
     scopes = [parse_scope(text) for text in (device.granted_scopes or "").split()]
     labels = [describe_scope(scope) for scope in scopes if scope is not None]
@@ -160,3 +198,9 @@ def _user_code() -> str:
 
 def _agent() -> str:
     return request.form.get("agent", "")
+
+
+def _selected_scopes() -> list[str] | None:
+    """Return the selected scopes, or None if the form had no list to select from."""
+    form = request.form
+    return form.getlist("scope") if "shown" in form or "scope" in form else None

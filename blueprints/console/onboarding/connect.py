@@ -11,25 +11,21 @@ from blueprints.api.call import Affects
 from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
-from blueprints.console.lookups import load_grants
 from blueprints.console.new_secrets import create_secret_once, take_secret
 from blueprints.console.onboarding.snippets import ConnectionDetails, build_guides
 from blueprints.console.user import current_user
-from restante.accounts.grants import ALL_PROJECTS, list_granted_projects
+from restante.accounts.grants import list_granted_projects
 from restante.accounts.tenants import load_protocols, requires_signatures
 from restante.auth.credentials import add_secret
 from restante.errors import TooManyKeys
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.protocols import AgentProtocol
 from restante.permissions.roles import Permission
-from restante.permissions.scopes import ProjectScope, ScopeAction
+from restante.permissions.scopes import ScopeAction
 from restante.session import Session
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("connect", __name__)
-
-LOGIN_ACTIONS = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.MEMORY)
-"""A device login requests each of these actions that the agent is granted."""
 
 
 @blueprint.get("/inboxes/<agent_id>/connect")
@@ -70,16 +66,11 @@ def _render_tab(
     projects = list_granted_projects(session, tenant_id, agent.id, ScopeAction.CLAIM)
     project = request.values.get("project")
     project = project if project in projects else next(iter(projects), None)
-    grants, scopes = load_grants(session, agent), []
-    if project is not None:
-        granted = grants.verbs(project) | grants.verbs(ALL_PROJECTS)
-        scopes = [str(ProjectScope(project, verb)) for verb in LOGIN_ACTIONS if verb in granted]
     guides = build_guides(
         ConnectionDetails(
             url=app_state().settings.public_url,
             agent_id=agent.public_id,
             project=project,
-            scopes=scopes,
             must_sign=requires_signatures(session, tenant_id),
             secret=secret,
         )

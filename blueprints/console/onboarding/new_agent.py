@@ -1,14 +1,15 @@
 """The form that creates an agent with its scopes and, if needed, its project.
 
-The device and consent pages link here with `next`, which is the approval to return to, and with the
-scopes that their client asked for in `requested`.
+The consent page links here with `next`, which is the approval to return to, and with the scopes that
+its client asked for in `requested`. The device page has the same fields in its own form.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from urllib.parse import parse_qsl, urlsplit
+from typing import Any
+from urllib.parse import urlsplit
 
 from flask import Response, abort, request, url_for
 
@@ -18,7 +19,6 @@ from blueprints.console.forms import FormError, field_errors, previous_result, s
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES
 from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.login.device import render_review
 from blueprints.console.lookups import load_slugs
 from blueprints.console.new_secrets import redirect_with_secret
 from blueprints.console.responses import NEXT_FIELD, match_rule, redirect, safe_next_url
@@ -39,7 +39,7 @@ from restante.storage.ids import Prefix, encode_id
 blueprint = SectionBlueprint("new_agent", __name__, section="inboxes")
 
 DEFAULT_TEMPLATE = "answers"
-_DEVICE, _CONSENT = "console.device.new", "console.consent.show"
+_CONSENT = "console.consent.show"
 _ERRORS = {
     "name": ("name", "The name"),
     "project": ("project", "The project"),
@@ -62,12 +62,8 @@ class Choices:
 @blueprint.get("/inboxes/new")
 @permission_required(Permission.GRANTS_WRITE)
 def new(session: Session) -> Response:
-    """Show the form, with the project that the URL or the first requested scope names."""
-    choices = _load_choices(session)
-    named = [scope.project for scope in _read_requested_scopes() if scope.project != ALL_PROJECTS]
-    project = next(iter(named), request.args.get("project") or next(iter(choices.slugs), ""))
-    field = "project" if project in choices.slugs else "new_project"
-    return _render_form(session, choices, {field: project, "template": DEFAULT_TEMPLATE})
+    """Show the form."""
+    return _render_form(session, load_choices(session))
 
 
 @blueprint.post("/inboxes/new")
@@ -79,33 +75,36 @@ def new(session: Session) -> Response:
 )
 def create(session: Session) -> Response:
     """Create the agent once. Then show its secret, or return to the approval that needs no secret."""
-    form, approval_url = request.form, _find_approval_url()
-    project = form.get("project") or form.get("new_project", "").strip()
+    approval_url = _find_approval_url()
     agent_id, secret = previous_result(session), None
     if agent_id is None:
-        choices = _load_choices(session)
+        choices = load_choices(session)
         try:
-            agent = _create_agent(session, choices, project, with_secret=approval_url is None)
+            agent = create_from_form(session, choices, with_secret=approval_url is None)
         except (ValidationFailed, QuotaExceeded) as error:
             # Raising rolls the transaction back, so that no new project is left behind.
-            abort(_render_form(session, choices, form, _describe_error(error)))
+            abort(_render_form(session, choices, describe_error(error)))
         agent_id, secret = agent.id, agent.client_secret
         save_result(session, agent_id)
     public_id = encode_id(Prefix.AGENT, agent_id)
     if approval_url is not None:
-        return _resume_approval(session, approval_url, public_id)
-    url = url_for("console.connect.show", agent_id=public_id, project=project, new="agent")
+        return redirect(f"{urlsplit(approval_url).path}?agent={public_id}")
+    url = url_for("console.connect.show", agent_id=public_id, project=_read_project(), new="agent")
     return redirect_with_secret(session, url, secret)
 
 
-def _load_choices(session: Session) -> Choices:
+def load_choices(session: Session) -> Choices:
+    """Return the projects and templates that the form offers."""
     return Choices(load_slugs(session), list_templates(session, current_user.admin))
 
 
-def _create_agent(
-    session: Session, choices: Choices, project: str, *, with_secret: bool
-) -> EnrolledClient:
-    admin, form = current_user.admin, request.form
+def _read_project() -> str:
+    return request.form.get("project") or request.form.get("new_project", "").strip()
+
+
+def create_from_form(session: Session, choices: Choices, *, with_secret: bool) -> EnrolledClient:
+    """Create the submitted agent. The caller must roll back on ValidationFailed or QuotaExceeded."""
+    admin, form, project = current_user.admin, request.form, _read_project()
     grants, errors = [], []
     try:
         grants = [*map(str, _prepare_scopes(session, choices, project)), *form.getlist("scope")]
@@ -159,32 +158,15 @@ def _expand_template(
     ]
 
 
-def _read_requested_scopes() -> list[ProjectScope]:
-    """Return the valid scopes that the approval's client asked for."""
-    if _find_approval_url() is None:
-        return []
-    texts = request.values.get("requested", "").split()[:MAX_GRANTS]
-    scopes = map(parse_scope, dict.fromkeys(texts))
-    return [scope for scope in scopes if isinstance(scope, ProjectScope)]
-
-
 def _find_approval_url() -> str | None:
-    """Return the `next` parameter if it leads to a device or consent page."""
+    """Return the `next` parameter if it leads to the consent page."""
     url = safe_next_url(request.values.get(NEXT_FIELD))
     rule = None if url is None else match_rule(urlsplit(url).path, "GET")
-    return url if rule is not None and rule.endpoint in (_DEVICE, _CONSENT) else None
+    return url if rule is not None and rule.endpoint == _CONSENT else None
 
 
-def _resume_approval(session: Session, url: str, agent_id: str) -> Response:
-    """Show the step of the approval that follows the choice of an agent."""
-    parts = urlsplit(url)
-    if parts.path != url_for(_DEVICE):
-        return redirect(f"{parts.path}?agent={agent_id}")
-    user_code = dict(parse_qsl(parts.query)).get("user_code")
-    return render_review(session, user_code, agent_id) if user_code else redirect(url)
-
-
-def _describe_error(error: ValidationFailed | QuotaExceeded) -> FormError:
+def describe_error(error: ValidationFailed | QuotaExceeded) -> FormError:
+    """Assign an error of `create_from_form` to the fields."""
     if isinstance(error, QuotaExceeded):
         field = "new_project" if error.members.get("quota") == "projects" else "name"
         return FormError(errors={field: error.detail}, status=429)
@@ -195,19 +177,31 @@ def _describe_error(error: ValidationFailed | QuotaExceeded) -> FormError:
     return FormError(errors=errors)
 
 
-def _render_form(
-    session: Session, choices: Choices, values: Mapping[str, str], error: FormError | None = None
-) -> Response:
-    requested = [str(scope) for scope in _read_requested_scopes()]
+def build_fields(choices: Choices, requested: str) -> dict[str, Any]:
+    """Return the template variables of the form, for a client that requested these scopes.
+
+    The fields keep what was submitted. At first, the project is that of the first scope or the URL.
+    """
+    parsed = map(parse_scope, dict.fromkeys(requested.split()[:MAX_GRANTS]))
+    scopes = [scope for scope in parsed if isinstance(scope, ProjectScope)]
+    named = [scope.project for scope in scopes if scope.project != ALL_PROJECTS]
+    project = next(iter(named), request.args.get("project") or next(iter(choices.slugs), ""))
+    field = "project" if project in choices.slugs else "new_project"
+    submitted, texts = "name" in request.form, list(map(str, scopes))
+    values = request.form.to_dict() if submitted else {field: project, "template": DEFAULT_TEMPLATE}
     fields = ("name", "project", "new_project", "template", "capabilities")
+    return {
+        "values": {name: values.get(name, "") for name in fields},
+        "choices": choices,
+        "builtin_templates": [template for template in BUILTIN_TEMPLATES if template.verbs],
+        "requested_scopes": texts,
+        "checked_scopes": request.form.getlist("scope") if submitted else texts,
+    }
+
+
+def _render_form(session: Session, choices: Choices, error: FormError | None = None) -> Response:
+    url = _find_approval_url()
+    fields = build_fields(choices, request.values.get("requested", "") if url else "")
     return render_page(
-        "onboarding/new_agent.html",
-        session,
-        error=error,
-        values={name: values.get(name, "") for name in fields},
-        choices=choices,
-        builtin_templates=[template for template in BUILTIN_TEMPLATES if template.verbs],
-        approval_url=_find_approval_url(),
-        requested_scopes=requested,
-        checked_scopes=request.form.getlist("scope") if error else requested,
+        "onboarding/new_agent.html", session, error=error, approval_url=url, **fields
     )

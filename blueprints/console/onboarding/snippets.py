@@ -18,7 +18,6 @@ class ConnectionDetails:
 
     Attributes:
         project: The slug of the project to work in, or None if the agent cannot claim in any.
-        scopes: The scopes that a device login requests.
         secret: A client secret that was just created, or None for a placeholder.
         must_sign: Whether the tenant requires signed write requests.
     """
@@ -26,7 +25,6 @@ class ConnectionDetails:
     url: str
     agent_id: str
     project: str | None
-    scopes: Sequence[str]
     must_sign: bool
     secret: str | None = field(default=None, repr=False)
 
@@ -196,11 +194,10 @@ def _build_harness_guide(details: ConnectionDetails, name: str, title: str, docs
 
 
 def _build_login_step(details: ConnectionDetails) -> Step:
-    options = [f"--scope {scope}" for scope in details.scopes]
     # A secret in the environment would take precedence over the login.
     return Step(
         "Log in on the agent's machine",
-        f"unset RESTANTE_CLIENT_SECRET\n{_format_command(details, 'login', *options)}",
+        f"unset RESTANTE_CLIENT_SECRET\n{_format_command(details, 'login')}",
         "The command prints a link and a code, which a tenant admin approves in the console. It "
         "needs no client secret.",
     )
@@ -223,7 +220,7 @@ def _build_curl_steps(*, must_sign: bool) -> tuple[Step, Step]:
     return setup, Step("Claim and acknowledge one event", _CURL_CLAIM)
 
 
-def _format_command(details: ConnectionDetails, command: str, *options: str) -> str:
+def _format_command(details: ConnectionDetails, command: str) -> str:
     """Return a `restante-agent` command that names the server and the agent."""
     first = f"restante-agent {command} --url {shlex.quote(details.url)}"
-    return " \\\n  ".join([first, f"--agent {details.agent_id}", *options])
+    return f"{first} \\\n  --agent {details.agent_id}"

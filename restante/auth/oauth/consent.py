@@ -1,6 +1,6 @@
 """The operator's side of a browser login: choose an agent and its scopes, then approve or deny.
 
-The rules are those of `device_approval`, except that the operator can also choose the scopes.
+The rules are those of `device_approval`, except that scopes which the agent lacks are left out.
 """
 
 from __future__ import annotations
@@ -13,16 +13,19 @@ from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action, abbreviate
 from restante.auth.audiences import Audience
-from restante.auth.oauth.device_approval import require_agent
+from restante.auth.oauth.device_approval import (
+    MAX_OFFERED_SCOPES,
+    check_selected_scopes,
+    require_agent,
+)
 from restante.auth.oauth.public_clients import PublicClient
 from restante.auth.oauth.redirect_uris import parse_redirect_uri
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
-from restante.permissions.token_scopes import MAX_SCOPES, InvalidScope, expand_grants
+from restante.permissions.token_scopes import MAX_SCOPES, expand_grants
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 
-MAX_OFFERED_SCOPES = 200
 _SUGGESTED_ACTIONS = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.MEMORY)
 
 
@@ -116,10 +119,7 @@ def approve_login(
         InvalidScope: There are no scopes or too many, or one of them was not offered.
     """
     offer, chosen = offer_scopes(session, admin, request, principal_id), sorted(set(scopes))
-    if not 1 <= len(chosen) <= MAX_SCOPES:
-        raise InvalidScope(f"Select at least 1 and at most {MAX_SCOPES} scopes.")
-    if not set(map(str, offer.scopes)).issuperset(chosen):
-        raise InvalidScope("A selected scope is not available. Select from the scopes below.")
+    check_selected_scopes(chosen, offer.scopes)
     reason = f"{request.describe()}: {' '.join(chosen)}"
     admin.record(session, Action.CLIENT_APPROVE, offer.agent_id, reason=reason)
     return Approval(request, admin.tenant_id, principal_id, chosen, operator_id)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import hmac
 import secrets
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
@@ -20,7 +20,7 @@ from sqlalchemy import func, select, update
 
 from restante.accounts.clients import Client, ClientStatus, find_client
 from restante.accounts.grants import get_grants
-from restante.accounts.names import load_client_name
+from restante.accounts.names import find_agent_id_by_name, load_client_name
 from restante.accounts.operators import Operator
 from restante.accounts.projects import load_projects
 from restante.audit.chain import record, record_refusal
@@ -32,7 +32,7 @@ from restante.errors import NotFound
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission, require
 from restante.permissions.scopes import Scope
-from restante.permissions.token_scopes import InvalidScope, expand_grants, scopes_for_token
+from restante.permissions.token_scopes import MAX_SCOPES, InvalidScope, expand_grants
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -100,6 +100,7 @@ def get_user_codes(session: Session) -> UserCodeHasher:
     return codes
 
 
+MAX_OFFERED_SCOPES = 200
 MAX_WRONG_CODES = 10
 MAX_WRONG_CODES_PER_TENANT = 200
 
@@ -116,8 +117,9 @@ class DeviceRequest:
     """A device's request to log in. Times are in UTC.
 
     Attributes:
-        principal_id: The agent, or None if the operator must pick one.
-        requested_scopes: The requested scopes, or None for the agent's default scopes.
+        principal_id: The agent, or None if the operator must pick or create one.
+        requested_agent: The agent name that the device sent, if any.
+        requested_scopes: The requested scopes, or None for all of the agent's grants.
         decided: The decision that this same operator has already made, if any.
         granted_scopes: The scopes that the device received, if it was approved.
     """
@@ -126,6 +128,7 @@ class DeviceRequest:
     client: str
     principal_id: bytes | None
     agent_name: str | None
+    requested_agent: str | None
     requested_scopes: str | None
     host: str | None
     user_agent: str | None
@@ -170,8 +173,12 @@ def find_device_request(
         reason = "no pending device login has this code"
         record_refusal(session, operator.tenant_id, audit, Action.DEVICE_REFUSE, reason=reason)
         return None
-    agent_name = load_client_name(session, row.principal_id) if row.principal_id else None
-    return _REQUESTS.build(row, agent_name=agent_name, decided=_DECISIONS.get(row.status))
+    agent_id = row.principal_id
+    if agent_id is None and row.requested_agent and operator.tenant_id:
+        agent_id = find_agent_id_by_name(session, operator.tenant_id, row.requested_agent)
+    agent_name = load_client_name(session, agent_id) if agent_id else None
+    request = _REQUESTS.build(row, agent_name=agent_name, decided=_DECISIONS.get(row.status))
+    return replace(request, principal_id=agent_id)
 
 
 _DECISIONS = {
@@ -189,16 +196,12 @@ def _is_visible(row: DeviceRequestRow, operator: Operator, now: datetime) -> boo
     return bool(row.decided_by == operator.id)
 
 
-def resolve_login_scopes(
-    session: Session, tenant_id: bytes, *, principal_id: bytes, requested_scope: str | None
-) -> list[Scope]:
-    """Return the scopes that approving would grant. Raises InvalidScope if any is not granted."""
-    return scopes_for_token(
-        requested_scope,
-        PrincipalKind.AGENT,
-        grants=get_grants(session, principal_id),
-        slugs=load_projects(session, tenant_id),
-    )
+def check_selected_scopes(selected: Collection[str], offered: Sequence[Scope]) -> None:
+    """Raise InvalidScope unless the operator's selection is among the offered scopes and fits a token."""
+    if not 1 <= len(selected) <= MAX_SCOPES:
+        raise InvalidScope(f"Select at least 1 and at most {MAX_SCOPES} scopes.")
+    if not set(map(str, offered)).issuperset(selected):
+        raise InvalidScope("A selected scope is not available. Select from the scopes below.")
 
 
 def approve(
@@ -207,29 +210,33 @@ def approve(
     *,
     user_code: str,
     principal_id: bytes | None = None,
+    scopes: Collection[str] | None = None,
     audit: AuditContext = IN_PROCESS,
 ) -> DeviceRequest | None:
     """Let a device log in as the agent that it named, or as the agent that the operator picked.
 
     An earlier decision is never changed; check `decided` on the result. A wrong code returns None
-    and is counted, as in `find_device_request`, whose errors also apply.
+    and is counted, as in `find_device_request`, whose errors also apply. `scopes` narrows the login.
 
     Raises:
         NotFound: The agent is not an active agent of this tenant, or is not the one that the device
             named.
-        InvalidScope: The device requested a scope that the agent has not been granted.
+        InvalidScope: The login would have no scopes or too many, or one that was not requested or
+            is not granted.
     """
     request = find_device_request(session, user_code, operator=operator, audit=audit)
     if request is None or operator.tenant_id is None or request.decided:
         return request
-    agent_id = request.principal_id or principal_id
+    agent_id = request.principal_id or (None if request.requested_agent else principal_id)
     if agent_id is None or principal_id not in (None, agent_id):
         raise NotFound
     agent_name = require_agent(session, operator.tenant_id, agent_id)
-    scopes = resolve_login_scopes(
-        session, operator.tenant_id, principal_id=agent_id, requested_scope=request.requested_scopes
-    )
-    granted = " ".join(map(str, scopes))
+    review = review_device(session, operator.tenant_id, request, principal_id=agent_id)
+    if review.blocked_reason and scopes is None:
+        raise InvalidScope(review.blocked_reason)
+    selected = dict.fromkeys(map(str, review.granted_scopes) if scopes is None else scopes)
+    check_selected_scopes(selected, review.granted_scopes)
+    granted = " ".join(selected)
     target = encode_id(Prefix.AGENT, agent_id)
     reason = f"{_describe_location(request)}: {granted}"
     record(session, operator.tenant_id, audit, Action.DEVICE_APPROVE, target, reason=reason)
@@ -297,9 +304,9 @@ class DeviceReview:
     """What an operator sees before deciding on a device login. Times are in UTC.
 
     Attributes:
-        granted_scopes: The scopes that approving grants. Empty if `blocked_reason` is set.
+        granted_scopes: The requested scopes that the agent has.
         omitted_scopes: The agent's other scopes, which the device will not receive.
-        blocked_reason: Why the login cannot be approved, or None.
+        blocked_reason: Why the login cannot be approved as requested, or None.
         logins: The number of the agent's live device logins.
         last_login_seen_at: When any of those logins was last refreshed.
     """
@@ -341,29 +348,23 @@ def review_device(
         NotFound: The tenant has no such agent.
     """
     agent = _find_agent(session, tenant_id, principal_id)
-    granted = expand_grants(get_grants(session, principal_id), load_projects(session, tenant_id))
-    scopes: list[Scope] = []
+    grants = expand_grants(get_grants(session, principal_id), load_projects(session, tenant_id))
+    granted = {str(scope): scope for scope in grants}
+    requested = (device.requested_scopes or "").split() or list(granted)[:MAX_OFFERED_SCOPES]
     blocked_reason = None
     if agent.status is not ClientStatus.ACTIVE:
         blocked_reason = f"This agent is {agent.status}."
-    else:
-        try:
-            scopes = resolve_login_scopes(
-                session,
-                tenant_id,
-                principal_id=principal_id,
-                requested_scope=device.requested_scopes,
-            )
-        except InvalidScope as error:
-            blocked_reason = error.detail
-            if scope := error.members.get("ungranted"):
-                blocked_reason = f"The scope {scope} is not granted to this client."
+    elif missing := [text for text in requested if text not in granted]:
+        blocked_reason = f"The scope {missing[0]} is not granted to this client."
+    elif not requested:
+        blocked_reason = "This agent has no scopes."
+    scopes = [granted[text] for text in requested if text in granted]
     logins, seen_at = _count_logins(session, principal_id)
     return DeviceReview(
         agent_id=agent.public_id,
         agent_name=agent.name,
         granted_scopes=scopes,
-        omitted_scopes=[scope for scope in granted if scope not in scopes],
+        omitted_scopes=[scope for text, scope in granted.items() if text not in requested],
         blocked_reason=blocked_reason,
         logins=logins,
         last_login_seen_at=seen_at,

@@ -30,7 +30,7 @@ from restante.storage.tables.auth import device_authorization as device
 from restante.tokens import hash_secret, new_secret
 
 ANY_AGENT = "restante-agent"
-"""The client id of a device that does not name an agent. The approving operator picks one."""
+"""The client id of a device that knows no agent's id. It sends a name, or the operator chooses."""
 LIFETIME = timedelta(seconds=600)
 INTERVAL_SECONDS = 5
 SLOW_DOWN_SECONDS = 5
@@ -80,13 +80,15 @@ def start_device_login(
     client: str,
     *,
     requested_scope: str | None,
+    agent_name: str | None = None,
     host: str | None = None,
     user_agent: str | None = None,
     address: str | None = None,
 ) -> DeviceAuthorization | None:
     """Start a device login and return its codes.
 
-    Returns None if `client` is neither the id of an active agent nor `ANY_AGENT`.
+    Returns None if `client` is neither the id of an active agent nor `ANY_AGENT`. `agent_name` is
+    stored without a lookup, so the response does not reveal which names exist.
 
     Raises:
         InvalidScope: The request has too many scopes, or one that no agent can have.
@@ -105,6 +107,7 @@ def start_device_login(
             client=client,
             tenant_id=agent and agent.tenant_id,
             principal_id=agent and agent.principal_id,
+            requested_agent=sanitize_text(agent_name, 190),
             requested_scopes=scope,
             host=sanitize_text(host, 190),
             user_agent=sanitize_text(user_agent, 512),

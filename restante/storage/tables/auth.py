@@ -74,6 +74,8 @@ device_authorization = Table(
     # The tenant and agent that the device requested, or that the operator chose.
     Column("tenant_id", types.Id, nullable=True),
     Column("principal_id", types.Id, nullable=True),
+    # A name, which is looked up only in the tenant of the operator who enters the code.
+    Column("requested_agent", String(190), nullable=True),
     Column("requested_scopes", Text, nullable=True),
     Column("granted_scopes", Text, nullable=True),
     Column("host", String(190), nullable=True),

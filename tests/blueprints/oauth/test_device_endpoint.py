@@ -154,7 +154,7 @@ def test_refresh_tokens_rotate_and_reuse_ends_the_login(login: Login) -> None:
 
 def test_refresh_rejects_wider_scope_and_other_clients(login: Login) -> None:
     """JO-068, JO-069, JO-070."""
-    first = log_in(login).json["refresh_token"]
+    first = log_in(login, scope="agent:p1:read agent:p1:claim").json["refresh_token"]
     more = refresh(login, first, scope="agent:p1:read agent:p1:publish")
     assert error(more) == (400, "invalid_scope")
     narrow = refresh(login, first, scope="agent:p1:read").json

@@ -30,7 +30,7 @@ def test_approved_device_gets_its_tokens_once(login: Login) -> None:
     assert login.poll(started.device_code, client=ANY_AGENT) is DevicePollError.INVALID
     found = login.poll(started.device_code)
     assert isinstance(found, LoginGrant)
-    assert sorted(map(str, found.scopes)) == ["agent:p1:claim", "agent:p1:read"]
+    assert sorted(map(str, found.scopes)) == ["agent:p1:claim", "agent:p1:publish", "agent:p1:read"]
     assert login.poll(started.device_code) is DevicePollError.INVALID
     assert login.poll("rstd_nothing") is DevicePollError.INVALID
     assert login.audited("device.approve") == login.audited("token.issue") == 1
@@ -156,7 +156,7 @@ def test_refresh_returns_only_scopes_that_are_still_granted(login: Login) -> Non
         login.refresh(first, "agent:p1:claim")
     left = login.refresh(first)
     assert left
-    assert set(map(str, left.scopes)) == {"agent:p1:read"}
+    assert set(map(str, left.scopes)) == {"agent:p1:publish", "agent:p1:read"}
     login.run(lambda s: s.execute(granted_scope.delete().where(mine)))
     assert login.refresh(left.refresh_token) is None
     assert login.audited("token.refuse") == 1

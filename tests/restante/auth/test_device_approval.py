@@ -78,7 +78,7 @@ def test_decision_is_final_and_idempotent(
         found = database.run(lambda s, v=verb: v(s, operator, user_code=code, audit=FROM))
         assert found is not None
         assert (found.decided, found.agent_name) == (Decision.APPROVED, "dock")
-        assert found.granted_scopes == "agent:p1:claim agent:p1:read"
+        assert found.granted_scopes == "agent:p1:claim agent:p1:memory agent:p1:read"
     assert database.run(lambda s: deny(s, colleague, user_code=code, audit=FROM)) is None
     entries = database.run(lambda s: list_entries(s, tenant.id, limit=50)).items
     audited = [(e.action, e.outcome) for e in entries if e.action.startswith("device")]
@@ -99,7 +99,7 @@ def test_only_one_of_two_concurrent_decisions_wins(
     assert (denied.decided, late.decided) == (Decision.DENIED, Decision.DENIED)
 
 
-def test_review_shows_requested_and_other_granted_scopes(
+def test_review_offers_all_grants_by_default(
     database: TestDatabase, tenant: Tenant, operator: Operator
 ) -> None:
     dock = agent(database, tenant, "dock")
@@ -112,8 +112,8 @@ def test_review_shows_requested_and_other_granted_scopes(
         seen = database.run(lambda s, f=found: review_device(s, tenant.id, f, principal_id=dock))
         assert (seen.agent_name, seen.blocked_reason, seen.logins) == ("dock", None, logins)
         assert (seen.last_login_seen_at is None) == (logins == 0)
-        assert sorted(map(str, seen.granted_scopes)) == ["agent:p1:claim", "agent:p1:read"]
-        assert list(map(str, seen.omitted_scopes)) == ["agent:p1:memory"]
+        granted = ["agent:p1:claim", "agent:p1:memory", "agent:p1:read"]
+        assert (list(map(str, seen.granted_scopes)), seen.omitted_scopes) == (granted, [])
         database.run(lambda s, c=started.user_code: approve(s, operator, user_code=c))
         logged_in = database.run(
             lambda s, d=started.device_code: poll_device_login(

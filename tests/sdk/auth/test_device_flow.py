@@ -42,7 +42,7 @@ class Device:
     def open_store(self, agent_id: str = AGENT) -> SavedLogin:
         return SavedLogin(BASE, agent_id, base=self.directory, environ={}, keychain=no_keychain)
 
-    def log_in(self, client_id: str = AGENT, *scopes: str) -> NewLogin:
+    def log_in(self, client_id: str = AGENT, *scopes: str, name: str | None = None) -> NewLogin:
         exchange = log_in(
             BASE,
             client_id,
@@ -52,6 +52,7 @@ class Device:
             open_store=self.open_store,
             wall=self.clock.monotonic,
             random=Random(1),
+            agent_name=name,
         )
         return self.play(exchange)
 
@@ -246,4 +247,12 @@ def test_login_raises_login_busy_while_the_store_is_locked(device: Device) -> No
     with pytest.raises(LoginBusy, match="Another process"):
         device.log_in()
     holder.unlock()
+    assert device.open_store().read() is None
+
+
+def test_login_for_another_agent_than_the_named_one_is_not_saved(device: Device) -> None:
+    device.approve_after(0)
+    with pytest.raises(LoginDenied, match="but you requested 'wanted'"):
+        device.log_in("restante-agent", name="wanted")
+    assert device.server.requests[0]["agent_name"] == "wanted"
     assert device.open_store().read() is None

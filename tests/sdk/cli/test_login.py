@@ -55,13 +55,13 @@ class Operator:
     def send(self, action: str, **values: str) -> None:
         self.post(action, **{**self.page.form(action), **values})
 
-    def decide(self, action: str, code: str, *, agent: str | None = None) -> None:
+    def decide(self, action: str, code: str, *, agent: str | None = None, **typed: str) -> None:
         self.page = parse(self.http.get("/device", params={"user_code": code}).text)
         self.send("/device")
         if agent is not None:
             self.send("/device", agent=agent)
         same = {"same": "yes"} if action == "/device/approve" else {}
-        self.send(action, **same)
+        self.send(action, **same, **typed)
 
 
 @dataclass
@@ -123,14 +123,14 @@ def test_approved_login_works_for_all_commands_until_logout(
     server: Server, machine: Machine
 ) -> None:
     agent = server.agent().client_id
-    login = machine.start("--agent", agent, *scopes("read", "claim", "publish"))
+    login = machine.start("--agent", agent)
     Operator(server, server.tenant, "ops@example.com").decide(
         "/device/approve", machine.read_code(login)
     )
     assert machine.wait_for_exit(login) == 0
     output = login.log.read_text()
     assert f"or to open              {server.served.url}/device?user_code=" in output
-    assert f"({agent}) at {server.served.url} with agent:{PROJECT}:claim" in output
+    assert f"({agent}) at {server.served.url} with agent:{PROJECT}:" in output
     assert "logins" not in output
     path = next((machine.folder / "state").glob("*/login.json"))
     assert f"Saved in {path}, encrypted with a key in {path.with_name('login.key')} (" in output
@@ -147,7 +147,7 @@ def test_approved_login_works_for_all_commands_until_logout(
     assert created["events"][0]["recipient_id"] == agent
     denied = machine.run("publish", '{"type": "n"}', "--to", agent, "--project", "other")
     assert denied.returncode == 5
-    assert "log in again with --scope agent:other:publish" in denied.stderr
+    assert "agent:other:publish, run `restante-agent login` again" in denied.stderr
     before = path.read_bytes()
     assert machine.json("listen", "--until-empty", "--exec", "cat")["acked"] == 1
     assert machine.json("stats")["head"] == 1
@@ -163,7 +163,7 @@ def test_approved_login_works_for_all_commands_until_logout(
     assert "restante-agent login --url" in refused["message"]
 
 
-def test_operator_chooses_the_agent_in_a_tenant_that_requires_signatures(
+def test_name_selects_the_agent_in_a_tenant_that_requires_signatures(
     server: Server, machine: Machine
 ) -> None:
     strict = server.command.json("tenant", "create", "strict")["tenant_id"]
@@ -178,9 +178,9 @@ def test_operator_chooses_the_agent_in_a_tenant_that_requires_signatures(
         keychain=no_keychain,
     )
     other.begin(StoredTokens("rstr_1", "agt_1"))
-    login = machine.start("--json", "--agent", "picked", *scopes("read", "claim", "publish"))
+    login = machine.start("--json", "--agent", "picked")
     Operator(server, strict, "strict@example.com").decide(
-        "/device/approve", machine.read_code(login), agent=agent
+        "/device/approve", machine.read_code(login)
     )
     assert machine.wait_for_exit(login) == 0
     output = json.loads(login.log.read_text().splitlines()[-1])
@@ -195,16 +195,13 @@ def test_operator_chooses_the_agent_in_a_tenant_that_requires_signatures(
     assert event["producer"]["signed"] is True
 
 
-def test_login_for_another_agent_than_the_named_one_is_not_saved(
-    server: Server, machine: Machine
-) -> None:
+def test_approval_creates_the_named_agent(server: Server, machine: Machine) -> None:
     login = machine.start("--agent", "wanted")
     Operator(server, server.tenant, "third@example.com").decide(
-        "/device/approve", machine.read_code(login), agent=server.agent().client_id
+        "/device/approve", machine.read_code(login), project=PROJECT
     )
-    assert machine.wait_for_exit(login) == 5
-    assert "but you requested 'wanted'" in login.log.read_text()
-    assert not list((machine.folder / "state").glob("*/login.json"))
+    assert machine.wait_for_exit(login) == 0
+    assert machine.json("publish", '{"type": "n"}', "--to", "wanted")["events"]
 
 
 def test_denied_login_exits_5_and_stores_nothing(server: Server, machine: Machine) -> None:

@@ -109,7 +109,7 @@ def log_in(
     """Log in as `client_id`, store the tokens in `open_store(agent_id)`, and revoke the previous ones.
 
     `host` is the machine name that the operator sees. `wall` returns the Unix time. With
-    `agent_name`, the operator must choose the agent that has this name.
+    `agent_name`, the login is for the agent with this name, which the operator can create.
 
     Raises:
         LoginDenied: The operator denied the login or chose another agent, or the code expired.
@@ -118,7 +118,7 @@ def log_in(
 
     """
     endpoints = yield from _discover_endpoints(base_url)
-    codes = yield from _request_codes(endpoints, client_id, scopes, host)
+    codes = yield from _request_codes(endpoints, client_id, scopes, host, agent_name)
     show_codes(codes)
     response = yield from _poll_for_tokens(endpoints, client_id, codes)
     tokens = _parse_tokens(response, StoredTokens("", client_id), now=wall())
@@ -197,11 +197,13 @@ def _discover_endpoints(base_url: str) -> Exchange[Endpoints]:
 
 
 def _request_codes(
-    endpoints: Endpoints, client_id: str, scopes: Collection[str], host: str
+    endpoints: Endpoints, client_id: str, scopes: Collection[str], host: str, agent_name: str | None
 ) -> Exchange[DeviceCodes]:
     if endpoints.device is None:
         raise UnexpectedResponse("The server does not support device login. Use a client secret.")
     fields = {"client_id": client_id, "host": host}
+    if agent_name:
+        fields["agent_name"] = agent_name
     if scopes:
         fields["scope"] = " ".join(scopes)
     reply = yield build_form_post(endpoints.device, fields, read_seconds=_TIMEOUT_SECONDS)

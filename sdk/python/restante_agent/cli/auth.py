@@ -34,15 +34,15 @@ T = TypeVar("T")
     "--scope",
     "scopes",
     multiple=True,
-    help="Scope to request, such as agent:demo:publish. Can be repeated. Default: the agent's read"
-    " and claim scopes.",
+    help="Request only this scope, such as agent:demo:read. Can be repeated. Default: all of the"
+    " agent's scopes.",
 )
 def login(connection: Connection, scopes: tuple[str, ...]) -> None:
     """Log in as an agent on this machine, without a client secret.
 
     The command prints a code and a URL. A tenant admin opens the URL and enters the code to approve
-    the login. With --json, the code and the URL go to stderr. The admin chooses the agent,
-    unless --agent is an ID. If --agent is a name, the admin must choose that agent.
+    the login. With --json, the code and the URL go to stderr. --agent takes a name or an ID. If no
+    agent has the name, the admin can create it while approving. Without --agent, the admin chooses.
 
     The saved login is shared by all processes that run as the current user. A process uses the
     login when no client secret is set.
@@ -57,8 +57,6 @@ def login(connection: Connection, scopes: tuple[str, ...]) -> None:
         ]
         if codes.verification_uri_complete:
             lines.append(f"or to open              {codes.verification_uri_complete}")
-        if name is not None:
-            lines.append(f"and choose the agent    {name}")
         minutes = codes.expires_in_seconds / 60
         for line in (
             *lines,
@@ -98,14 +96,14 @@ def login(connection: Connection, scopes: tuple[str, ...]) -> None:
 
 
 def _parse_agent(agent: str) -> tuple[str, str | None]:
-    """Return the OAuth client ID for --agent, and the name of the agent that must be chosen."""
+    """Return the OAuth client ID for --agent, and the agent's name if it is one."""
     if agent.startswith("svc_"):
         raise ConfigurationError(
             f"{agent!r} is not an agent. Pass an agent's name or ID to --agent, or omit the option."
         )
     if agent == ANY_AGENT or agent.startswith("agt_"):
         return agent, None
-    return ANY_AGENT, agent  # The server cannot look up a name without knowing the tenant.
+    return ANY_AGENT, agent  # The server looks the name up in the approving admin's tenant.
 
 
 def _warn_of_several_logins(connection: Connection, store: SavedLogin) -> None:

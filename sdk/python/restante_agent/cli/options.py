@@ -122,7 +122,8 @@ class Connection:
             )
         if not self.has_secret and isinstance(error, InsufficientScope) and error.required_scope:
             return (
-                f"To add the scope to this login, log in again with --scope {error.required_scope}."
+                f"A login keeps the scopes that were approved. Once the agent has {error.required_scope},"
+                " run `restante-agent login` again without --scope."
             )
         return ""
 

@@ -23,7 +23,7 @@ def test_snippets_use_a_project_in_which_the_agent_can_claim(world: World, admin
     agent = world.agent("acme", "packer", [*verbs("main", "read"), *verbs("other", "claim")])
     text = admin.get(f"/inboxes/{agent.id}/connect?project=main").text
     assert "RESTANTE_PROJECT=other" in text
-    assert "--scope agent:other:claim" in text
+    assert "--scope agent:" not in text
     assert "agent:main" not in text
 
 

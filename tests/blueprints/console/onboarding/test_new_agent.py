@@ -20,6 +20,7 @@ from tests.blueprints.console.support.browser import (
     actions,
     device,
     make_operator,
+    poll_device,
     signed_in,
 )
 from tests.blueprints.console.support.operators import make_template
@@ -142,12 +143,11 @@ def test_agent_created_for_a_device_can_be_approved(world: World, admin: Browser
     login = device(world, requested_scope="agent:shop:claim agent:shop:memory")
     admin.get("/device")
     admin.send("/device", user_code=login.user_code)
-    follow_new_agent_link(admin)
-    requested: Any = [box.attributes["value"] for box in admin.page.all("input", name="scope")]
-    admin.send(PATH, name="packer", scope=requested)
-    assert admin.heading == "Approve this device for packer?"
+    admin.send("/device/approve", same="yes", name="packer", scope="agent:shop:claim")
+    assert admin.heading == "Device approved for packer"
     assert count_credentials(world) == 0
-    admin.send("/device/approve", same="yes")
+    assert read_grants(world) == set(verbs("shop", "read", "claim", "publish"))
+    assert list(map(str, poll_device(world, login).scopes)) == ["agent:shop:claim"]
     assert ("device.approve", "done") in actions(world)
 
 

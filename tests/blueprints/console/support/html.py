@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import lru_cache
 from html.parser import HTMLParser
+from typing import Any
 
 _INLINE = {"a", "abbr", "b", "bdi", "code", "mark", "span", "strong", "time"}
 _VOID = {"input", "meta", "link", "br", "img", "hr", "base", "source"}
@@ -60,13 +61,17 @@ class Element:
         owner = found.attributes.get("id")
         inside = [one for one in found if "form" not in one.attributes]
         inside += [one for one in self if owner and one.attributes.get("form") == owner]
-        sent = {
+        sent: dict[str, Any] = {
             one.attributes["name"]: one.attributes.get("value", "")
             for one in inside
             if one.tag == "input"
             and one.attributes.get("type") != "checkbox"
             and (one.attributes.get("type") != "radio" or "checked" in one.attributes)
         }
+        if sent.get("shown") == "scopes":
+            sent["scope"] = [
+                box.attributes["value"] for box in found.all("input", name="scope", checked="")
+            ]
         areas = [one for one in inside if one.tag == "textarea"]
         return sent | {one.attributes["name"]: one.raw.removeprefix("\n") for one in areas}
 
