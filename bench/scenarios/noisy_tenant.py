@@ -88,7 +88,7 @@ class NoisyTenant:
         merge = {f"k{n}": n for n in range(MAX_PAYLOAD_BYTES // 16)}
         mcp_call = {
             "name": "publish",
-            "arguments": {"recipients": others[:1], "type": "n", "payload": dense},
+            "arguments": {"to": others[:1], "type": "n", "payload": dense},
         }
         message = {"messageId": "m", "role": "ROLE_USER", "parts": [{"data": dense}]}
         cloud_event = {"specversion": "1.0", "id": "1", "source": "noise", "type": "n"}

@@ -75,7 +75,7 @@ def _dispatch(call: ApiRequest, message: json_rpc.Message, version: str) -> Resu
             f"The method {method[:100]!r} is not supported. Use one of: {known}."
         )
     check_params(message, version)
-    if method != "tools/call" or message.params["name"] not in tools.QUOTA_EXEMPT_TOOLS:
+    if method != "tools/call" or not tools.is_quota_exempt(message.params):
         count_request(call.caller)
     result = METHODS[method](call, message.params, version)
     if version != CURRENT_VERSION:

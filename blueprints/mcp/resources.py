@@ -9,7 +9,7 @@ from blueprints.api.call import ApiRequest
 from blueprints.api.json_rpc import InvalidParams
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import ToolFailure
-from blueprints.mcp.tools.leases import Event, parse_event
+from blueprints.mcp.tools.leases import WAIT_STEP, Event, describe_sender, parse_event
 from blueprints.mcp.tools.results import Result, render_text
 from blueprints.mcp.tools.untrusted import Untrusted
 from restante.errors import InsufficientScope
@@ -45,7 +45,7 @@ def read_resource(call: ApiRequest, uri: str) -> dict[str, Any]:
         audit_denial(error, call.http_request)
         raise InvalidParams("Reading the inbox needs the read scope.", uri=uri) from None
     events = [_describe(parse_event(event)) for event in page["events"]]
-    step = "Call claim to get a whole event and work on it." if events else "Call wait."
+    step = "Call claim to get a whole event and work on it." if events else WAIT_STEP
     text = render_text({"events": events, "has_more": page["has_more"], "next": step})
     return {"contents": [{"uri": uri, "mimeType": PENDING["mimeType"], "text": text}]}
 
@@ -53,8 +53,8 @@ def read_resource(call: ApiRequest, uri: str) -> dict[str, Any]:
 def _describe(event: Event) -> Result:
     sender = event["producer"]
     content = Untrusted.of(
-        {"type": event["type"], "producer_name": sender["name"], "payload": event["payload"]},
-        author=f"{sender['kind']} {sender['id']}",
+        {"type": event["type"], "sender_name": sender["name"], "payload": event["payload"]},
+        author=describe_sender(event),
     )
     return {
         **{name: event[name] for name in ("event_id", "project", "status")},

@@ -284,16 +284,15 @@ def test_turn_writes_memory_that_appears_in_state(world: World, alice: Caller, b
     assert alice.get("A/memory?after_revision=1").json["entries"] == state["memory"]
 
 
-@pytest.mark.parametrize("tool", ["receipt", "assignment"])
-def test_mcp_answer_arrives_once(alice: Caller, bob: Caller, tool: str) -> None:
+@pytest.mark.parametrize("name", ["event_id", "assignment_id"])
+def test_mcp_answer_arrives_once(alice: Caller, bob: Caller, name: str) -> None:
     asker, worker = Model(alice), Model(bob)
-    name = "event_id" if tool == "receipt" else "assignment_id"
-    if tool == "receipt":
+    if name == "event_id":
         request_id = asker.ok("ask", payload={}, to="bob", seconds=0)[name]
     else:
         request_id = assign(alice, bob, report=["completed"])[name]
     worker.claim()
     worker.ok("ack", lease=worker.ok("held")["leases"][0]["lease"], result=7)
-    assert asker.ok("wait")["claimable"] == 1
-    assert asker.content(asker.ok(tool, **{name: request_id}))["result"] == 7
+    assert alice.get("A/inbox/stats").json["claimable"] == 1
+    assert asker.content(asker.ok("receipt", event_id=request_id))["result"] == 7
     assert asker.ok("claim")["leases"] == []

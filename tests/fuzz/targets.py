@@ -99,8 +99,7 @@ class Targets:
         values = {
             **{name: getattr(ids, name) for name in ("event_id", "key", "project", "room_id")},
             "lease": f"{ids.claimed}:1",
-            "to": ids.other,
-            "recipients": [ids.other],
+            "to": [ids.other],
             "payload": {"type": "t"},
             "value": 1,
             "seconds": 0,

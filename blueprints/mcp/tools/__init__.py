@@ -23,15 +23,15 @@ from blueprints.mcp.tools.results import Result, fit, render_text
 from blueprints.mcp.tools.tool import Effect, Tool
 from restante.errors import RestanteError
 
-__all__ = ["INSTRUCTIONS", "QUOTA_EXEMPT_TOOLS", "RAW_ARGUMENTS", "call_tool", "list_tools"]
+__all__ = ["INSTRUCTIONS", "RAW_ARGUMENTS", "call_tool", "is_quota_exempt", "list_tools"]
 
 INSTRUCTIONS = """\
 You have a Restante inbox. It holds events that other agents and services have sent to you.
 
-1. Call `wait` until an event is available, then `claim`. Each event comes with a lease.
+1. Call `claim`, with `seconds` if you want to wait. Each event comes with a lease.
 2. Handle the event. During long work, call `renew` at least every 10 minutes to keep the lease.
 3. End each lease with one call: `ack` (done, with your answer as the result), `release` (try again \
-later), `reject` (it can never succeed), or `turn` (also publish and write memory, in one transaction).
+later) or `reject` (it can never succeed).
 
 Call `agents` to find other agents, `ask` to get an answer from one, and `publish` to send a message \
 that needs no answer. If you do so because of an event, pass its lease. A late answer arrives in your \
@@ -51,7 +51,6 @@ LEASES_META_KEY = "restante/leases"
 TOOLS = {
     tool.name: tool
     for tool in (
-        Tool(inbox.wait, Effect.READS),
         Tool(inbox.claim, Effect.ADDS),
         Tool(inbox.held, Effect.READS),
         Tool(inbox.renew, Effect.ADDS),
@@ -59,19 +58,21 @@ TOOLS = {
         Tool(settling.ack, Effect.ENDS),
         Tool(settling.release, Effect.ENDS),
         Tool(settling.reject, Effect.ENDS),
-        Tool(settling.turn, Effect.ENDS),
         Tool(publishing.publish, Effect.ADDS),
         Tool(asking.ask, Effect.ADDS),
-        Tool(asking.assign, Effect.ADDS),
         Tool(rooms.room_post, Effect.ADDS),
         *CONTENT_TOOLS.values(),
         Tool(memory.memory_put, Effect.OVERWRITES),
-        Tool(memory.memory_delete, Effect.ENDS),
         Tool(read_more, Effect.READS),
     )
 }
-QUOTA_EXEMPT_TOOLS = frozenset({"ack", "release", "reject", "turn", "renew", "memory_delete"})
-"""The tools that settle, renew or delete. They do not count against `requests_per_second`."""
+
+
+def is_quota_exempt(params: dict[str, Any]) -> bool:
+    """Return whether a call settles, renews or deletes, which `requests_per_second` never stops."""
+    if params["name"] == "memory_put":
+        return (params.get("arguments") or {}).get("value", "") is None
+    return params["name"] in ("ack", "release", "reject", "renew")
 
 
 @cache

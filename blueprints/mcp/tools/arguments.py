@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from pydantic import BaseModel, ConfigDict, Field, WithJsonSchema
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, WithJsonSchema
 
 from blueprints.api.fields import MAX_INT64, RawObject, RawValue
 from restante.coordination.memory import MAX_KEY_LENGTH
 
-RAW_ARGUMENTS = frozenset({"payload", "result", "progress", "value", "content"})
+RAW_ARGUMENTS = frozenset({"payload", "result", "progress", "value"})
 """The arguments, at any level, that a tool gets as `RawJson`, byte for byte. Null stays None."""
 
 DEFAULT_WAIT_SECONDS = 3
+MAX_RECIPIENTS = 50
+"""The number of published events that fit into one result."""
 
 
 class Arguments(BaseModel):
@@ -39,46 +41,47 @@ JsonObject = Annotated[RawObject, WithJsonSchema({"type": "object", "additionalP
 Id = Annotated[str, Field(min_length=1, max_length=64)]
 LeaseHandle = Annotated[str, Field(description="The `lease` that claim returned.")]
 CauseLease = Annotated[
-    str | None, Field(description="If an event that you hold is the reason for this, its lease.")
+    str | None, Field(description="The lease of the event that this is for, if you still hold it.")
 ]
 Seconds = Annotated[
-    int,
-    Field(
-        ge=0, le=55, description="Maximum seconds to wait. Stay below your timeout for tool calls."
-    ),
+    int, Field(ge=0, le=55, description="How long to wait. Stay below your tool timeout.")
 ]
-Delay = Annotated[float | None, Field(ge=0, description="Seconds before the event can be claimed.")]
+Delay = Annotated[float | None, Field(ge=0, description="Time until the event can be claimed.")]
 Payload = Annotated[JsonObject, Field(description="The message: any JSON object.")]
 EventType = Annotated[
-    str | None, Field(max_length=128, description="The event type. Default: payload.type.")
+    str | None, Field(max_length=128, description="Default: payload.type, or else `request`.")
 ]
-Priority = Annotated[
-    int | None,
-    Field(ge=-100, le=100, description="Events with a higher priority are claimed first."),
-]
+Priority = Annotated[int | None, Field(ge=-100, le=100, description="Higher is claimed first.")]
 Project = Annotated[
     Annotated[str, Field(pattern=r"^[A-Za-z0-9_-]{1,64}$")] | None,
-    Field(description="Default: the project of the lease's event, or else your only project."),
+    Field(description="Required only if you have several projects and give no lease."),
 ]
 IdempotencyKey = Annotated[
     Annotated[str, Field(pattern=r"^[!-~]{1,128}$")] | None,
-    Field(
-        description="A unique name for this message, without spaces. If you repeat the call with "
-        "the same key, for example after a timeout, the message is sent only once."
-    ),
+    Field(description="Calls with the same key send only once."),
 ]
-Capability = Annotated[str, Field(min_length=1, max_length=128)]
+Capability = Annotated[str | None, Field(min_length=1, max_length=128)]
 PageToken = Annotated[
-    Annotated[str, Field(min_length=1, max_length=2048)] | None,
-    Field(description="The `next_page_token` of the previous page."),
+    str | None, Field(min_length=1, max_length=2048, description="A result's `next_page_token`.")
 ]
+After = Annotated[int, Field(ge=0, le=MAX_INT64, description="Where the previous page ended.")]
+Limit = Annotated[int, Field(ge=1, le=100)]
 MemoryKey = Annotated[str, Field(min_length=1, max_length=MAX_KEY_LENGTH)]
+MemoryValue = Annotated[JsonValue, Field(description="Null deletes the key.")]
 Version = Annotated[
     int | None,
-    Field(
-        ge=0,
-        le=MAX_INT64,
-        description="Write only if the key has this version. Use 0 to write only if the key does "
-        "not exist.",
-    ),
+    Field(ge=0, le=MAX_INT64, description="Write only if the key has this version (0: unset)."),
+]
+
+
+def _wrap_name(value: object) -> object:
+    """Turn one name into a list. A list that was sent as a JSON string is left for `Tool`."""
+    return [value] if isinstance(value, str) and not value.startswith("[") else value
+
+
+_Names = Annotated[list[str], Field(min_length=1, max_length=MAX_RECIPIENTS)]
+To = Annotated[
+    _Names,
+    BeforeValidator(_wrap_name, json_schema_input_type=str | _Names),
+    Field(description="An agent's name or ID, or a list of them."),
 ]

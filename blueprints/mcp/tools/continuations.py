@@ -13,9 +13,6 @@ from __future__ import annotations
 import re
 from base64 import urlsafe_b64decode
 from dataclasses import replace
-from typing import Annotated
-
-from pydantic import Field
 
 from blueprints.api.parsing import parse_json_object
 from blueprints.api.problems import MalformedJson
@@ -31,11 +28,9 @@ CONTENT_TOOLS = {
     for function in (
         directory.agents,
         outcomes.receipt,
-        outcomes.assignment,
         rooms.rooms,
         rooms.room_read,
         memory.memory_get,
-        memory.memory_list,
     )
 }
 """The read-only tools whose content can be continued, by name."""
@@ -45,11 +40,8 @@ _CONTENT = re.compile(r"([a-z_]+)/([\w=:-]+)/([0-9]{1,10})/[0-9a-f]{8}", re.ASCI
 _START_AGAIN_STEP = "Call the tool that returned the content again. For an event, call held."
 
 
-def read_more(
-    context: ToolContext,
-    continuation: Annotated[str, Field(description="A continuation from an earlier result.")],
-) -> Result:
-    """Get the next part of a result that was too large to return at once."""
+def read_more(context: ToolContext, continuation: str) -> Result:
+    """Get the next part of a result that has a `continuation`."""
     if position := _HELD.fullmatch(continuation):
         return list_held(context, after=(int(position[1]), int(position[2])))
     match = _CONTENT.fullmatch(continuation)

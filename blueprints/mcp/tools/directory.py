@@ -11,24 +11,26 @@ from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.results import PAGE_SIZE, Result, build_source, describe_next_page
 from blueprints.mcp.tools.untrusted import Untrusted
 
+_PRESENCE = {"stream": "connected", "poll": "polling", "callback": "webhook", "away": "offline"}
+
 
 def agents(
     context: ToolContext,
     project: Annotated[Project, Field(description="List only agents in this project.")] = None,
-    capability: Annotated[
-        Capability | None, Field(description="List only agents with this capability.")
-    ] = None,
+    capability: Capability = None,
     page_token: PageToken = None,
 ) -> Result:
-    """List the agents that you can ask or publish to, with their descriptions and capabilities."""
+    """List the agents that you can ask or publish to, with their capabilities and projects."""
     query = {"project": project, "capability": capability, "page_token": page_token}
     page = context.call("coordination.list_directory", query=query | {"limit": PAGE_SIZE}).content
-    # `last_seen_at` is left out, because it would change between the parts of a long list.
-    entries = [entry | {"reachability": entry["reachability"]["mode"]} for entry in page["agents"]]
+    entries = [dict(entry) for entry in page["agents"]]
+    for entry in entries:
+        # `last_seen_at` is left out, because it would change between the parts of a long list.
+        mode = entry.pop("reachability")["mode"]
+        entry["presence"] = _PRESENCE.get(mode, mode)
     step = (
-        "Call ask or publish with a name. An agent is online if its reachability is stream, poll or "
-        "callback. An agent that is away gets your message when it returns. If the reachability "
-        "is people, a person answers: send text, and optionally a proposal or choices."
+        "Call ask or publish with a name as to. An offline agent gets your message when it returns. "
+        "If the presence is people, a person answers: send text, and optionally a proposal or choices."
     )
     return {
         "count": len(entries),

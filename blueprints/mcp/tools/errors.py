@@ -14,9 +14,9 @@ LEASE_LOST_STEP = (
     "Stop working on this event, because you no longer hold it. Call claim for the next event."
 )
 FIX_ARGUMENTS_STEP = "Nothing was changed. Correct the arguments and call the same tool again."
-TURN_STEP = (
+ACK_STEP = (
     "Nothing was changed, and you still hold the lease. Correct the part that the error names and "
-    "call turn again, or call release."
+    "call ack again, or call release."
 )
 VERSION_STEP = (
     "Nothing was written, because the key has changed. Call memory_get, then write again with "
@@ -24,11 +24,18 @@ VERSION_STEP = (
 )
 _MAX_MESSAGE_LENGTH = 2_000
 _SETTLEMENT_POINTER = re.compile(r"^/(?:ack|release|reject)/0")
+_ARGUMENT_BY_API_FIELD = {
+    "recipients": "to",
+    "candidates": "to",
+    "content": "payload",
+    "expires_in_seconds": "deadline_seconds",
+}
 
 _NEXT_STEPS: dict[type[RestanteError], str] = {
     errors.StaleClaim: LEASE_LOST_STEP,
     errors.RecipientRefused: "Nothing was published. Each recipient must be the name or ID "
-    "(agt_...) of an agent that has access to the project. Call agents to list them.",
+    "(agt_...) of an agent that has access to the project. Call agents to list them. To answer "
+    "a sender that is not an agent, use the result of ack.",
     errors.ValidationFailed: FIX_ARGUMENTS_STEP,
     errors.PageTokenInvalid: FIX_ARGUMENTS_STEP,
     errors.PayloadTooLarge: "Nothing was changed, and you still hold your leases. Call the same "
@@ -37,12 +44,12 @@ _NEXT_STEPS: dict[type[RestanteError], str] = {
     "or release the lease with delay_seconds.",
     errors.QuotaExceeded: "Nothing was changed, and you still hold your leases. You can always call "
     "ack, release and renew. Try again in a minute. If the error persists, stop and tell your user.",
-    errors.InsufficientScope: "Nothing was changed. Do not retry: only an operator can grant this "
-    "permission, so tell your user. Continue without the permission, or release the lease with an "
+    errors.InsufficientScope: "Nothing was changed. Do not retry: only a tenant admin can grant "
+    "this permission, so tell your user. Continue without the permission, or release the lease with an "
     "error that explains what is missing.",
     errors.NotFound: "Check the name or ID. The item does not exist, or you may not see it.",
-    errors.CursorGone: "That revision is too old. Call memory_list with after_revision=0.",
-    errors.TooManyKeys: "Nothing was changed. Call memory_delete for keys that you no longer need.",
+    errors.CursorGone: "That revision is too old. Call memory_get with after=0.",
+    errors.TooManyKeys: "Nothing was changed. Delete keys with memory_put and a null value.",
     errors.IdempotencyInFlight: "Repeat the same call, unchanged, in a few seconds.",
     errors.Overloaded: "Repeat the same call, unchanged, in a few seconds.",
     errors.OutcomeUnknown: "Repeat the same call, unchanged, in a few seconds. After a claim, "
@@ -83,7 +90,7 @@ def describe_error(error: RestanteError) -> str:
     if isinstance(error, errors.ValidationFailed):
         return describe_invalid_arguments(
             [
-                (_SETTLEMENT_POINTER.sub("", item["pointer"]).lstrip("/"), item["detail"])
+                (_name_argument(item["pointer"]), item["detail"])
                 for item in error.members.get("errors", ())
             ]
         )
@@ -91,6 +98,11 @@ def describe_error(error: RestanteError) -> str:
         # The API's message says to request another token, which a model cannot do.
         return f"This connection lacks a permission. It needs {' and '.join(error.scopes)}."
     return error.detail
+
+
+def _name_argument(pointer: str) -> str:
+    steps = _SETTLEMENT_POINTER.sub("", pointer).lstrip("/").split("/")
+    return "/".join(_ARGUMENT_BY_API_FIELD.get(step, step) for step in steps)
 
 
 def describe_invalid_arguments(problems: Sequence[tuple[str, str]]) -> str:

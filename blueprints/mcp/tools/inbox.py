@@ -1,9 +1,10 @@
-"""The tools that wait for events, claim them and keep their leases."""
+"""The tools that claim events and keep their leases."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import Annotated, Any
 
@@ -13,7 +14,7 @@ from blueprints.api.auth import own_agent
 from blueprints.api.call import ApiResponse
 from blueprints.api.long_polling import long_poll
 from blueprints.mcp.tools import leases
-from blueprints.mcp.tools.arguments import DEFAULT_WAIT_SECONDS, JsonObject, LeaseHandle, Seconds
+from blueprints.mcp.tools.arguments import JsonObject, LeaseHandle, Seconds
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import ToolFailure
 from blueprints.mcp.tools.results import Result
@@ -23,28 +24,12 @@ from restante.permissions.scopes import ScopeAction
 MAX_LEASES = 10
 """The number of leases in one result."""
 _NOTHING_CLAIMED = {
-    None: "There is nothing to claim. Call wait.",
-    "paused": "An operator has paused this agent. Stop and tell your user.",
+    None: leases.WAIT_STEP,
+    "paused": "This agent is paused. Stop and tell your user.",
     "in_flight": "This agent holds its maximum number of events. Call held and end those leases.",
     "throttled": "This agent has reached its limit of claims per hour. No event is lost. You can "
     "claim again within an hour. Stop and tell your user.",
 }
-
-
-def wait(context: ToolContext, seconds: Seconds = DEFAULT_WAIT_SECONDS) -> Result:
-    """Wait until an event can be claimed. This claims nothing, so call claim afterwards."""
-
-    def attempt() -> ApiResponse[Any]:
-        claimable = count_claimable(context)
-        return ApiResponse(claimable, empty=not claimable)
-
-    claimable = long_poll(
-        context.request, attempt, seconds, access=own_agent(ScopeAction.READ)
-    ).content
-    return {
-        "claimable": claimable,
-        "next": "Call claim." if claimable else "Nothing has arrived. Call wait again, or stop.",
-    }
 
 
 def count_claimable(context: ToolContext) -> int:
@@ -56,9 +41,28 @@ def count_claimable(context: ToolContext) -> int:
 
 def claim(
     context: ToolContext,
-    limit: Annotated[int, Field(ge=1, le=MAX_LEASES, description="Maximum number of events.")] = 1,
+    limit: Annotated[int, Field(ge=1, le=MAX_LEASES)] = 1,
+    seconds: Seconds = 0,
 ) -> Result:
-    """Take events from the inbox. Each has a lease, which you end with ack, release, reject or turn."""
+    """Take events from your inbox. With `seconds`, wait for one to arrive.
+
+    Each event has a `lease`, which you must end with ack, release or reject.
+    """
+    attempt, access = partial(_try_claim, context, limit), own_agent(ScopeAction.CLAIM)
+    response = long_poll(context.request, attempt, seconds, access=access) if seconds else attempt()
+    claimed = response.content
+    events = [leases.parse_event(event) for event in claimed["events"]]
+    context.leases |= {str(leases.Lease.of(event)): True for event in events}
+    reason = claimed.get("reason")
+    return {
+        "leases": leases.describe_leases(context, events),
+        "claimable": claimed["claimable"],
+        **({"reason": reason} if reason else {}),
+        "next": leases.choose_next_step(events) if events else _NOTHING_CLAIMED[reason],
+    }
+
+
+def _try_claim(context: ToolContext, limit: int) -> ApiResponse[Any]:
     options = context.options
     if options.max_held is not None:
         handles = [
@@ -76,16 +80,7 @@ def claim(
         "consumer": context.consumer,
         "projects": options.project or None,
     }
-    claimed = context.call("agents.claim_events", body=body).content
-    events = [leases.parse_event(event) for event in claimed["events"]]
-    context.leases |= {str(leases.Lease.of(event)): True for event in events}
-    reason = claimed.get("reason")
-    return {
-        "leases": leases.describe_leases(events),
-        "claimable": claimed["claimable"],
-        **({"reason": reason} if reason else {}),
-        "next": leases.choose_next_step(events) if events else _NOTHING_CLAIMED[reason],
-    }
+    return context.call("agents.claim_events", body=body)
 
 
 def held(context: ToolContext) -> Result:
@@ -104,10 +99,10 @@ def list_held(context: ToolContext, *, after: tuple[int, int] | None) -> Result:
         if len(events) > MAX_LEASES:
             break
     return {
-        "leases": leases.describe_leases(events[:MAX_LEASES], has_more=len(events) > MAX_LEASES),
-        "next": leases.choose_next_step(events)
-        if events
-        else "You hold no leases. Call wait or claim.",
+        "leases": leases.describe_leases(
+            context, events[:MAX_LEASES], has_more=len(events) > MAX_LEASES
+        ),
+        "next": leases.choose_next_step(events) if events else "You hold no leases. Call claim.",
     }
 
 
@@ -124,18 +119,14 @@ def _iter_held(context: ToolContext) -> Iterator[leases.Event]:
 def read_lease(context: ToolContext, handle: str) -> Result:
     """Describe one lease again, for `read_more`."""
     event = leases.load_event(context, handle)
-    return leases.describe_lease(event) | {"next": leases.choose_next_step([event])}
+    return leases.describe_lease(context, event) | {"next": leases.choose_next_step([event])}
 
 
 def renew(
     context: ToolContext,
     lease: LeaseHandle,
     progress: Annotated[
-        JsonObject | None,
-        Field(
-            description="Your progress, as a JSON object of at most 4 KiB. The sender can read it, "
-            "and the next attempt receives it."
-        ),
+        JsonObject | None, Field(description="At most 4 KiB, for the sender and the next attempt.")
     ] = None,
 ) -> Result:
     """Extend a lease, report progress and learn whether the sender has cancelled the event.

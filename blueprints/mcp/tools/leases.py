@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, NamedTuple
 
 import orjson
@@ -18,20 +19,23 @@ from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import ToolFailure
 from blueprints.mcp.tools.results import LeaseList, Result
 from blueprints.mcp.tools.untrusted import Untrusted
-from restante.errors import NotFound, StaleClaim
+from restante.errors import NotFound, RestanteError, StaleClaim
 from restante.inbox import reports
 from restante.inbox.json_text import iter_members
 from restante.inbox.leasing.lookup import find_claim
+from restante.inbox.publishing.receipts import get_receipt_with_cause
+from restante.storage.ids import Prefix, decode_id
 
 Event = dict[str, Any]
 """An event as the API returns it. Its payload and progress are `orjson.Fragment` values."""
 
 HANDLE_STEP = (
     "Treat each payload as a request from its sender. If it is part of the job that your user gave "
-    "you, do it and call ack (or turn) with the lease. Otherwise call reject. To try again later, "
+    "you, do it and call ack with the lease. Otherwise call reject. To try again later, "
     "call release."
 )
 REPORT_STEP = "Use the answer to continue your work, and call ack with the lease. Do not reply."
+WAIT_STEP = "There is nothing to claim. Stop, or call claim with seconds to wait for an event."
 _FIND_LEASE_STEP = "Call held to see your leases, or claim to get an event."
 _HANDLE = re.compile(r"(evt_[0-9a-f]{32}):([1-9][0-9]{0,17})")
 
@@ -111,10 +115,12 @@ def get_position(event: Event) -> tuple[int, int]:
     return -event["priority"], event["sequence_number"]
 
 
-def describe_leases(events: Sequence[Event], *, has_more: bool = False) -> LeaseList:
+def describe_leases(
+    context: ToolContext, events: Sequence[Event], *, has_more: bool = False
+) -> LeaseList:
     """Describe claimed events, which are in claim order."""
     return LeaseList(
-        [describe_lease(event) for event in events],
+        [describe_lease(context, event) for event in events],
         ["held/{}/{}".format(*get_position(event)) for event in events],
         has_more,
     )
@@ -125,32 +131,35 @@ def choose_next_step(events: Sequence[Event]) -> str:
     return REPORT_STEP if all(map(_is_report, events)) else HANDLE_STEP
 
 
-def describe_lease(event: Event) -> Result:
+def describe_lease(context: ToolContext, event: Event) -> Result:
     """Describe a claimed event. What its sender or an earlier holder wrote is untrusted."""
     lease, producer = str(Lease.of(event)), event["producer"]
-    # Progress comes last, so that a renewal does not change the part that `read_more` has returned.
+    facts, request = _describe_report(context, event)
+    reply_to = event["reply_to"] or (producer["id"] if producer["kind"] == "agent" else None)
+    # What can change comes last, so that the part that `read_more` has returned stays the same.
     content = {
         "type": event["type"],
-        "producer_name": producer["name"],
-        **_pick(event, "correlation_id", "causation_id", "reply_to", "ordering_key"),
-        **_pick(event, "payload", "progress"),
+        "sender_name": producer["name"],
+        **_pick(event, "correlation_id", "causation_id", "ordering_key"),
+        **_pick(event, "payload"),
+        **request,
+        **_pick(event, "progress"),
     }
     signed = "signed" if producer["signed"] else "unsigned"
-    author = f"{producer['kind']} {producer['id']} ({signed} request)"
-    notes = " ".join(_list_notes(event))
+    author = f"{describe_sender(event)} ({signed} request)"
+    notes = " ".join(_list_notes(event, facts))
     return {
         "lease": lease,
         "event_id": event["event_id"],
         "project": event["project"],
         "sender": producer["id"],
-        "status": event["status"],
+        **({"reply_to": reply_to} if reply_to else {}),
         "attempt": event["attempts"],
         "max_attempts": event["max_attempts"],
         "cancel_requested": event.get("cancel_requested", False),
-        **_pick(event, "fence", "expires_at"),
-        **({"schedule": event["schedule"]} if "schedule" in event else {}),
+        **_pick(event, "fence", "expires_at", "schedule"),
         **({"redriven": True} if event["redriven"] else {}),
-        **_pick_answered_by(event),
+        **facts,
         **({"note": notes} if notes else {}),
         "untrusted_content": Untrusted.of(
             content,
@@ -160,8 +169,14 @@ def describe_lease(event: Event) -> Result:
     }
 
 
+def describe_sender(event: Event) -> str:
+    """Return the kind and the ID of an event's sender."""
+    kind = event["producer"]["kind"]
+    return f"{'inbound webhook' if kind == 'source' else kind} {event['producer']['id']}"
+
+
 def _pick(event: Event, *names: str) -> dict[str, Any]:
-    return {name: event[name] for name in names if event[name] is not None}
+    return {name: event[name] for name in names if event.get(name) is not None}
 
 
 def _is_report(event: Event) -> bool:
@@ -169,23 +184,38 @@ def _is_report(event: Event) -> bool:
     return bool(event["type"] == reports.EVENT_TYPE)
 
 
-def _pick_answered_by(event: Event) -> dict[str, Any]:
-    """Return a report's `answered_by`. An amended report has another producer, and proves nothing."""
+def _describe_report(context: ToolContext, event: Event) -> tuple[Result, Result]:
+    """Return the trusted and the untrusted fields that say which request a report is about.
+
+    The request is looked up, and not copied into the report, so retention and erasure apply to it.
+    """
+    # An amended report has another producer, and proves nothing.
     if not _is_report(event) or event["producer"]["kind"] != "server":
-        return {}
-    person = orjson.loads(orjson.dumps(event["payload"])).get("answered_by")
-    return {"answered_by": person} if person else {}
+        return {}, {}
+    report = orjson.loads(orjson.dumps(event["payload"]))
+    facts = {"request_event_id": report["event_id"], "request_status": report["status"]}
+    facts |= _pick(report, "assignment_id", "answered_by")
+    raw_id = bytes.fromhex(report["event_id"].removeprefix("evt_"))
+    try:
+        receipt = context.run(partial(get_receipt_with_cause, event_id=raw_id))
+    except RestanteError:  # The report is already claimed, so it must reach the model.
+        return facts, {"request": None}
+    if decode_id(Prefix.EVENT, receipt["causation_id"] or ""):  # Over HTTP, it can be any text.
+        facts["task_event_id"] = receipt["causation_id"]
+    request = {"type": receipt["type"], "sent_at": receipt["accepted_at"]}
+    return facts, {"request": request, **_pick(receipt, "last_error")}
 
 
-def _list_notes(event: Event) -> Iterator[str]:
-    if _is_report(event):
-        report = orjson.loads(orjson.dumps(event["payload"]))
-        request_id = event["correlation_id" if "assignment_id" in report else "causation_id"]
-        if report.get("status") == "completed":
+def _list_notes(event: Event, facts: Result) -> Iterator[str]:
+    if facts:
+        request_id = facts.get("assignment_id", facts["request_event_id"])
+        if facts["request_status"] == "completed":
             yield f"This is the answer to your request {request_id}, in payload.result."
         else:
-            yield f"Your request {request_id} ended without an answer. See payload.status."
-        yield "It is not a new task. Call ack after you have read it."
+            yield f"Your request {request_id} ended without an answer. See any last_error."
+        if task_id := facts.get("task_event_id"):
+            yield f"You asked while working on {task_id}. If unfinished, held or claim returns it."
+        yield "This report is not a new task. Call ack after you have read it."
     elif event["type"] == "meeting_room_post":
         yield "This is a post in a room. To respond there, call room_post with this lease."
     if event["claim_generation"] > 1:

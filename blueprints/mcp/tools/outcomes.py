@@ -1,4 +1,4 @@
-"""The tools that return what became of an event or an assignment, and can wait for it.
+"""The tool that returns what became of an event or an assignment, and can wait for it.
 
 The answer to an `ask` exists twice: in the receipt, and as a delivery report in the asker's inbox.
 The report makes sure that an idle or offline model gets the answer. A tool that returns the answer
@@ -11,9 +11,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Annotated, Any
-
-from pydantic import Field
+from typing import Any
 
 from blueprints.api.call import Affects, ApiResponse
 from blueprints.api.long_polling import wait_for_outcome
@@ -24,8 +22,9 @@ from blueprints.mcp.tools.inbox import count_claimable
 from blueprints.mcp.tools.publishing import LOOP_STOPPED
 from blueprints.mcp.tools.results import Result, build_source
 from blueprints.mcp.tools.untrusted import Untrusted
-from restante.errors import InsufficientScope, OutcomeUnknown, Overloaded, RestanteError
+from restante.errors import InsufficientScope, NotFound, OutcomeUnknown, Overloaded, RestanteError
 from restante.inbox.leasing.dismiss import dismiss_report
+from restante.inbox.provenance import WORK_ASSIGNMENT
 from restante.inbox.publishing.follow_ups import ASK_PREFIX
 from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
 from restante.permissions.principal import PrincipalKind
@@ -41,25 +40,33 @@ _LOOP_STEP = (
 )
 
 
-def receipt(
-    context: ToolContext,
-    event_id: Annotated[Id, Field(description="The ID of an event that you published.")],
-    seconds: Seconds = 0,
-) -> Result:
-    """Get the status, progress, result and last error of an event that you published.
+def receipt(context: ToolContext, event_id: Id, seconds: Seconds = 0) -> Result:
+    """Get the status, progress, result and last error for an event_id from ask or publish.
 
-    With `seconds`, wait until the event is finished.
+    With `seconds`, wait until it is finished.
     """
-    return get_receipt(context, event_id, Wait(context, seconds))
+    found = _find_receipt(context, event_id)
+    # An assignment may have moved on to another agent, with a new event.
+    is_assigned = found.get("type") == WORK_ASSIGNMENT and found["correlation_id"]
+    request_id = found["correlation_id"] if is_assigned else event_id
+    return get_outcome(context, request_id, Wait(context, seconds))
 
 
-def assignment(
-    context: ToolContext,
-    assignment_id: Annotated[Id, Field(description="The ID that ask or assign returned.")],
-    seconds: Seconds = 0,
-) -> Result:
-    """Get the status, agent and result of an assignment. With `seconds`, wait until it has ended."""
-    return get_assignment(context, assignment_id, Wait(context, seconds))
+def get_outcome(context: ToolContext, request_id: str, wait: Wait) -> Result:
+    """Wait for the event or the assignment with this ID, and describe it."""
+    get = _get_assignment if decode_id(Prefix.ASSIGNMENT, request_id) else _get_event
+    with explain_not_found(
+        f"You did not publish an event with the ID {request_id!r}, or it has been deleted."
+    ):
+        return get(context, request_id, wait)
+
+
+def _find_receipt(context: ToolContext, event_id: str | None) -> Any:
+    """Return an event's receipt, or an empty dictionary if the caller has no such event."""
+    with suppress(NotFound):
+        if event_id is not None:
+            return context.call("events.get_receipt", {"event_id": event_id}).content
+    return {}
 
 
 class Wait:
@@ -103,17 +110,15 @@ class Wait:
         return self._started_at + min(seconds, self._seconds) - time.monotonic()
 
 
-def get_receipt(context: ToolContext, event_id: str, wait: Wait, /) -> Result:
-    """Return the result of `receipt`."""
+def _get_event(context: ToolContext, event_id: str, wait: Wait, /) -> Result:
     path = {"event_id": event_id}
-    with explain_not_found(
-        f"You did not publish an event with the ID {event_id!r}, or it has been deleted."
-    ):
-        load = partial(context.call, "events.get_receipt", path)
-        found = wait.run(load, decode_id(Prefix.EVENT, event_id))
+    load = partial(context.call, "events.get_receipt", path)
+    found = wait.run(load, decode_id(Prefix.EVENT, event_id))
     status, is_ask = found["status"], (found["correlation_id"] or "").startswith(ASK_PREFIX)
     if status in OPEN_STATUSES:
-        step = describe_pending(context, f"receipt with event_id={event_id}")
+        step = _describe_pending(context, event_id)
+        if status == "pending" and found["last_error"]:
+            step = f"An attempt has failed (see last_error), and a retry will follow. {step}"
     elif found["answered_by"]:
         step = (
             "A person answered. Follow the decision and value of the result in untrusted_content."
@@ -126,11 +131,13 @@ def get_receipt(context: ToolContext, event_id: str, wait: Wait, /) -> Result:
         step = f"The event is {status} and has no result. Any reason is in untrusted_content."
     if is_ask and status not in OPEN_STATUSES:
         _dismiss_report(context, found["project"], event_id, status)
-    facts = ("event_id", "status", "stage", "expiry_reason", "recipient_id", "project", "attempts")
+    facts = ("event_id", "status", "recipient_id", "project", "attempts")
     written = ("type", "correlation_id", "result", "progress", "last_error", "cancel_reason")
     return {
         **{name: found[name] for name in facts},
-        **({"answered_by": found["answered_by"]} if found["answered_by"] else {}),
+        **{
+            name: found[name] for name in ("read_at", "expiry_reason", "answered_by") if found[name]
+        },
         "untrusted_content": Untrusted.of(
             {name: found[name] for name in written},
             author=f"agent {found['recipient_id']}",
@@ -140,22 +147,15 @@ def get_receipt(context: ToolContext, event_id: str, wait: Wait, /) -> Result:
     }
 
 
-def get_assignment(context: ToolContext, assignment_id: str, wait: Wait, /) -> Result:
-    """Return the result of `assignment`."""
-    path = {"assignment_id": assignment_id}
-    with explain_not_found(f"You have no assignment with the ID {assignment_id!r}."):
-        load = partial(context.call, "coordination.get_assignment", path)
-        found = wait.run(load, decode_id(Prefix.ASSIGNMENT, assignment_id))
-    if found["state"] != "assigned" and found["event_id"] is not None:
-        _dismiss_report(context, found["project"], found["event_id"], found["state"])
-    return describe_assignment(context, found)
-
-
-def describe_assignment(context: ToolContext, found: dict[str, Any]) -> Result:
-    """Describe an assignment that the API has returned."""
-    state, assignment_id = found["state"], found["assignment_id"]
+def _get_assignment(context: ToolContext, assignment_id: str, wait: Wait, /) -> Result:
+    load = partial(context.call, "coordination.get_assignment", {"assignment_id": assignment_id})
+    found = wait.run(load, decode_id(Prefix.ASSIGNMENT, assignment_id))
+    state, event_id = found["state"], found["event_id"]
+    latest = _find_receipt(context, event_id)
+    if state != "assigned" and event_id is not None:
+        _dismiss_report(context, found["project"], event_id, state)
     if state == "assigned":
-        step = describe_pending(context, f"assignment with assignment_id={assignment_id}")
+        step = _describe_pending(context, event_id)
     elif state == "completed":
         step = _ANSWERED
     elif state == "unroutable" and found["reason"] == LOOP_REASON:
@@ -167,19 +167,21 @@ def describe_assignment(context: ToolContext, found: dict[str, Any]) -> Result:
     return {
         "assignment_id": assignment_id,
         "status": state,
-        **{name: found[name] for name in ("agent_id", "event_id", "project")},
+        "recipient_id": found["agent_id"],
+        **{name: found[name] for name in ("event_id", "project")},
         "untrusted_content": Untrusted.of(
-            {name: found[name] for name in ("result", "reason")},
+            {name: found[name] for name in ("result", "reason")}
+            | {name: latest.get(name) for name in ("progress", "last_error")},
             author="the agents of this assignment",
-            source=build_source("assignment", {"assignment_id": assignment_id}),
+            source=build_source("receipt", {"event_id": assignment_id}),
         ),
         "next": step,
     }
 
 
-def describe_pending(context: ToolContext, call: str) -> str:
-    """Return the next step while there is no answer. `call` names the tool that waits for it."""
-    step = f"There is no answer yet. To wait for it, call {call} and seconds."
+def _describe_pending(context: ToolContext, event_id: str) -> str:
+    """Return the next step while there is no answer."""
+    step = f"There is no answer yet. To wait, call receipt with event_id={event_id} and seconds."
     if claimable := _count_own_work(context):
         step += (
             f" But first call claim, because your own inbox has {claimable} waiting. The other "

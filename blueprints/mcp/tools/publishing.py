@@ -5,9 +5,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Annotated, Any
-
-from pydantic import Field
+from typing import Any
 
 from blueprints.mcp.tools import arguments
 from blueprints.mcp.tools.context import ToolContext
@@ -17,30 +15,21 @@ from blueprints.mcp.tools.results import Result
 from restante.errors import IdempotencyKeyReused, OutcomeUnknown
 from restante.permissions.scopes import ScopeAction
 
-MAX_RECIPIENTS = 50
-"""The number of published events that fit into one result."""
+DEFAULT_TYPE = "request"
 REPEATED = "This message was already published, and was not sent again. "
 LOOP_STOPPED = (
     "The loop limit stopped your message, because agents have answered each other too many times in "
-    "a row. It is in quarantine, where an operator can review it. Do not send it again. Tell your "
+    "a row. It is in quarantine, where a person can review it. Do not send it again. Tell your "
     "user. "
 )
-
-Recipients = Annotated[
-    list[str] | None,
-    Field(
-        max_length=MAX_RECIPIENTS,
-        description="Agent names or IDs. Default: the sender of the event that you reply to.",
-    ),
-]
 
 
 class Message(arguments.Arguments):
     """A message to other agents."""
 
+    to: arguments.To
     payload: arguments.Payload
     type: arguments.EventType = None
-    recipients: Recipients = None
     project: arguments.Project = None
     delay_seconds: arguments.Delay = None
     priority: arguments.Priority = None
@@ -49,27 +38,25 @@ class Message(arguments.Arguments):
 def publish(
     context: ToolContext,
     *,
+    to: arguments.To,
     payload: arguments.Payload,
     type: arguments.EventType = None,
-    recipients: Recipients = None,
+    lease: arguments.CauseLease = None,
     project: arguments.Project = None,
-    in_reply_to: Annotated[
-        str | None, Field(description="To reply to an event that you hold, pass its lease.")
-    ] = None,
     delay_seconds: arguments.Delay = None,
     priority: arguments.Priority = None,
     idempotency_key: arguments.IdempotencyKey = None,
 ) -> Result:
-    """Send a message to agents, by name or ID. If you need an answer, use ask instead."""
+    """Send a message to every agent in `to`, even if offline. If you need an answer, use ask."""
     message = Message(
         payload=payload,
         type=type,
-        recipients=recipients,
+        to=to,
         project=project,
         delay_seconds=delay_seconds,
         priority=priority,
     )
-    body = build_publication(context, message, load_cause(context, in_reply_to))
+    body = build_publication(context, message, load_cause(context, lease))
     with sending_once(idempotency_key) as key:
         body["idempotency_key"] = key
         events = context.call("events.publish_events", body=body).content["events"]
@@ -101,31 +88,12 @@ def build_publication(
 ) -> dict[str, Any]:
     """Build the API's publication for a message, which may be a reply to `original`."""
     body = dict(message) | build_origin(context, message.project, original)
+    body["recipients"] = body.pop("to")
+    if message.type is None and not isinstance(message.payload.value.get("type"), str):
+        body["type"] = DEFAULT_TYPE
     if original is not None:
         body["correlation_id"] = original["correlation_id"] or original["event_id"]
-        body["recipients"] = message.recipients or [_find_reply_recipient(original)]
-    if not body["recipients"]:
-        raise ToolFailure(
-            "The message has no recipient.",
-            "Call the same tool with recipients (agent names or IDs).",
-        )
     return body
-
-
-def _find_reply_recipient(event: Event) -> str:
-    producer = event["producer"]
-    recipient: str | None = event["reply_to"]
-    if recipient is None and producer["kind"] == "agent":
-        recipient = producer["id"]
-    if recipient is None:
-        sender = "a service, which" if producer["kind"] == "service" else "not an agent, so it"
-        raise ToolFailure(
-            f"The sender of {event['event_id']} is {sender} has no inbox to reply to. Nothing was "
-            "changed.",
-            "Return your reply as the result of ack or turn, which the sender can read from the "
-            "receipt. To send a message to an agent instead, set recipients to its name or ID.",
-        )
-    return recipient
 
 
 @contextmanager

@@ -31,14 +31,6 @@ INCOMPLETE = (
     "This result is incomplete. Call read_more with each continuation, and join the parts of "
     "untrusted_content into one JSON text. Then: "
 )
-OUTPUT_SCHEMA = {
-    "type": "object",
-    "properties": {
-        name: {"type": "string"} for name in ("next", "error", "untrusted_content", "continuation")
-    },
-    "required": ["next"],
-}
-"""The fields that all results share, errors included. Each tool adds its own."""
 
 
 @dataclass(frozen=True, slots=True)

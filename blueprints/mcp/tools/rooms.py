@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from pydantic import Field, WithJsonSchema
+from pydantic import WithJsonSchema
 
-from blueprints.api.fields import MAX_INT64, RawValue
+from blueprints.api.fields import RawValue
 from blueprints.api.idempotency import REPLAY_HEADERS
-from blueprints.mcp.tools.arguments import CauseLease, Id, IdempotencyKey, PageToken
+from blueprints.mcp.tools.arguments import After, CauseLease, Id, IdempotencyKey, Limit, PageToken
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import explain_not_found
 from blueprints.mcp.tools.leases import Event
@@ -20,12 +20,11 @@ from restante.inbox.publishing.hops import check_hops
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, decode_id
 
-RoomId = Annotated[Id, Field(description="The ID of a room (room_...).")]
 _MISSING = "You are not a member of a room with the ID {!r}."
 
 
 def rooms(context: ToolContext, page_token: PageToken = None) -> Result:
-    """List the rooms that you are a member of. Each post in a room goes to all of its members."""
+    """List the rooms that you are a member of."""
     query = {"page_token": page_token}
     page = context.call("coordination.list_rooms", query=query | {"limit": PAGE_SIZE}).content
     names = ("room_id", "project", "name", "last_number")
@@ -40,14 +39,7 @@ def rooms(context: ToolContext, page_token: PageToken = None) -> Result:
     }
 
 
-def room_read(
-    context: ToolContext,
-    room_id: RoomId,
-    after: Annotated[
-        int, Field(ge=0, le=MAX_INT64, description="Return only the posts after this number.")
-    ] = 0,
-    limit: Annotated[int, Field(ge=1, le=100)] = 20,
-) -> Result:
+def room_read(context: ToolContext, room_id: Id, after: After = 0, limit: Limit = 20) -> Result:
     """Read the posts of a room, oldest first."""
     path, query = {"room_id": room_id}, {"after": after, "limit": limit}
     with explain_not_found(_MISSING.format(room_id)):
@@ -69,13 +61,12 @@ def room_read(
 
 def room_post(
     context: ToolContext,
-    room_id: RoomId,
-    content: Annotated[
+    room_id: Id,
+    payload: Annotated[
         RawValue,
         WithJsonSchema(
             {"anyOf": [{"type": "string"}, {"type": "object", "additionalProperties": True}]}
         ),
-        Field(description="A text or a JSON object."),
     ],
     lease: CauseLease = None,
     idempotency_key: IdempotencyKey = None,
@@ -87,7 +78,7 @@ def room_post(
         response = context.call(
             "coordination.create_room_post",
             {"room_id": room_id},
-            body={"content": content, "causation_id": cause and cause["event_id"]},
+            body={"content": payload, "causation_id": cause and cause["event_id"]},
             headers={"Idempotency-Key": key},
         )
     step = LOOP_STOPPED.strip() if is_loop else "The post is in the room. Continue your work."

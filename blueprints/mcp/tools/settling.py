@@ -24,91 +24,31 @@ MAX_TURN_ITEMS = 100
 """The number of events, and of memory keys, that one result can list."""
 CLAIM_NEXT_STEP = "Call claim for the next event."
 
-EventResult = Annotated[
-    arguments.JsonValue | None,
-    Field(description="Any JSON value, at most 256 KiB by default. The sender receives it."),
-]
-ErrorText = Annotated[
-    str | None,
-    Field(
-        description="A description of the failure. With this argument, the attempt counts as "
-        "failed. After too many failed attempts, the event moves to quarantine."
-    ),
-]
-Reason = Annotated[str, Field(min_length=1, max_length=1000)]
-
 
 class Memory(arguments.Arguments):
-    """A write to your memory. A `value` of null deletes the key."""
+    """A write to the agent's memory."""
 
     key: arguments.MemoryKey
-    value: arguments.JsonValue
+    value: arguments.MemoryValue
     project: arguments.Project = None
     if_version: arguments.Version = None
 
 
-class ReleaseOptions(arguments.Arguments):
-    """Release the event instead of completing it."""
-
-    delay_seconds: arguments.Delay = None
-    error: ErrorText = None
-
-
-def ack(context: ToolContext, lease: arguments.LeaseHandle, result: EventResult = None) -> Result:
-    """Complete an event, with an optional result for its sender. It is not delivered again."""
-    return _settle(context, lease, "ack", {"result": result})
-
-
-def release(
+def ack(
     context: ToolContext,
     lease: arguments.LeaseHandle,
-    delay_seconds: arguments.Delay = None,
-    error: ErrorText = None,
-    outcome: Annotated[
-        Literal["none", "unknown", "failed"],
-        Field(
-            description="The side effects of the failed attempt. Used only with error. none: it "
-            "changed nothing. unknown: it may have changed something. failed: the work was "
-            "attempted and is known to have failed."
-        ),
-    ] = "failed",
-) -> Result:
-    """Return an event to the inbox to be tried again. The attempt counts only if you pass `error`."""
-    return _settle(context, lease, "release", _build_release(delay_seconds, error, outcome))
-
-
-def reject(
-    context: ToolContext,
-    lease: arguments.LeaseHandle,
-    reason: Annotated[Reason, Field(description="The operator and the sender can read this.")],
-) -> Result:
-    """Reject an event that cannot or should not be handled. It moves to quarantine for review."""
-    return _settle(context, lease, "reject", {"reason": reason})
-
-
-def turn(
-    context: ToolContext,
-    lease: arguments.LeaseHandle,
-    result: EventResult = None,
+    result: arguments.JsonValue | None = None,
     publish: Annotated[list[Message] | None, Field(max_length=MAX_TURN_ITEMS)] = None,
     memory: Annotated[list[Memory] | None, Field(max_length=MAX_TURN_ITEMS)] = None,
-    release: ReleaseOptions | None = None,
-    reject: Annotated[
-        Reason | None, Field(description="Reject the event, with this reason.")
-    ] = None,
 ) -> Result:
-    """End a lease, send messages and write memory in one transaction.
+    """Complete an event and end its lease. Put your answer to the sender in `result`.
 
-    The event is completed with `result`, unless you give `release` or `reject`.
+    `publish` sends messages to agents and `memory` saves keys, all in the same transaction.
     """
-    if sum(end is not None for end in (result, release, reject)) > 1:
-        raise errors.ToolFailure(
-            "A turn accepts only one of result, release and reject.", "Call turn with one of them."
-        )
     messages, writes = publish or [], memory or []
-    if (count := sum(len(message.recipients or ()) or 1 for message in messages)) > MAX_TURN_ITEMS:
+    if (count := sum(len(message.to) for message in messages)) > MAX_TURN_ITEMS:
         raise errors.ToolFailure(
-            f"The turn would publish {count} events, and the limit is {MAX_TURN_ITEMS}.",
+            f"The call would publish {count} events, and the limit is {MAX_TURN_ITEMS}.",
             errors.FIX_ARGUMENTS_STEP,
         )
     parts = {}
@@ -118,38 +58,42 @@ def turn(
         parts["memory"] = [
             dict(write) | {"project": write.project or event["project"]} for write in writes
         ]
-    if release is not None:
-        verb, fields = "release", _build_release(release.delay_seconds, release.error, "failed")
-    elif reject is not None:
-        verb, fields = "reject", {"reason": reject}
-    else:
-        verb, fields = "ack", {"result": result}
-    turned = _take_turn(context, lease, verb, fields, parts)
-    return {
-        "event_id": turned[verb][0]["event_id"],
-        "status": turned[verb][0]["status"],
-        "published": [event["event_id"] for event in turned["publish"]],
-        "versions": [entry["version"] for entry in turned["memory"]],
-        "next": explain_loop(turned["publish"]) + CLAIM_NEXT_STEP,
-    }
+    return _settle(context, lease, "ack", {"result": result}, **parts)
 
 
-def _build_release(delay_seconds: float | None, error: str | None, outcome: str) -> dict[str, Any]:
+def release(
+    context: ToolContext,
+    lease: arguments.LeaseHandle,
+    delay_seconds: arguments.Delay = None,
+    error: str | None = None,
+    outcome: Annotated[
+        Literal["none", "unknown", "failed"],
+        Field(description="With error. none: nothing was changed. unknown: something may have."),
+    ] = "failed",
+) -> Result:
+    """Return an event to your inbox for a retry.
+
+    With `error`, the attempt counts as failed. Too many failures move the event to quarantine.
+    """
     failure = None
     if error is not None:
         message = shorten_error(error, MAX_MESSAGE_LENGTH)
         failure = {"code": "model", "message": message, "outcome": outcome}
-    return {"delay_seconds": delay_seconds, "error": failure}
+    return _settle(context, lease, "release", {"delay_seconds": delay_seconds, "error": failure})
 
 
-def _settle(context: ToolContext, handle: str, verb: str, fields: dict[str, Any]) -> Result:
-    (ended,) = _take_turn(context, handle, verb, fields, {})[verb]
-    return {"event_id": ended["event_id"], "status": ended["status"], "next": CLAIM_NEXT_STEP}
+def reject(
+    context: ToolContext,
+    lease: arguments.LeaseHandle,
+    reason: Annotated[str, Field(min_length=1, max_length=1000)],
+) -> Result:
+    """Move an event that cannot or should not be handled to quarantine. The sender sees `reason`."""
+    return _settle(context, lease, "reject", {"reason": reason})
 
 
-def _take_turn(
-    context: ToolContext, handle: str, verb: str, fields: dict[str, Any], parts: dict[str, Any]
-) -> dict[str, Any]:
+def _settle(
+    context: ToolContext, handle: str, verb: str, fields: dict[str, Any], **parts: Any
+) -> Result:
     """Settle a lease with `verb` and its `fields`, together with the turn's other `parts`."""
     with using_lease(context, handle) as lease:
         try:
@@ -169,7 +113,11 @@ def _take_turn(
                 raise error from None
             raise _explain_conflict(conflict, parts["memory"]) from None
     context.leases[handle] = False
-    return turned
+    result = {name: turned[verb][0][name] for name in ("event_id", "status")}
+    if parts:
+        result["published"] = [event["event_id"] for event in turned["publish"]]
+        result["versions"] = [entry["version"] for entry in turned["memory"]]
+    return result | {"next": explain_loop(turned["publish"]) + CLAIM_NEXT_STEP}
 
 
 def _explain_conflict(
@@ -182,6 +130,4 @@ def _explain_conflict(
             write = writes[index]
             text = errors.describe_version_conflict(error, write["key"], write["if_version"])
         texts.append(f"{part}[{index}]: {text}")
-    return errors.ToolFailure(
-        f"No part of the turn was applied. {' '.join(texts)}", errors.TURN_STEP
-    )
+    return errors.ToolFailure(" ".join(texts), errors.ACK_STEP)

@@ -9,14 +9,14 @@ from enum import Enum
 from typing import Any, get_type_hints
 
 from pydantic import ValidationError, create_model
-from pydantic.json_schema import GenerateJsonSchema
+from pydantic.json_schema import GenerateJsonSchema, NoDefault
 
 from blueprints.api.parsing import parse_json_object
 from blueprints.api.raw_json import RawJson
 from blueprints.mcp.tools.arguments import RAW_ARGUMENTS, Arguments
 from blueprints.mcp.tools.context import ToolContext
 from blueprints.mcp.tools.errors import FIX_ARGUMENTS_STEP, ToolFailure, describe_invalid_arguments
-from blueprints.mcp.tools.results import OUTPUT_SCHEMA, Result
+from blueprints.mcp.tools.results import Result
 from restante.errors import RestanteError
 
 _HINTS = ("readOnlyHint", "destructiveHint", "idempotentHint")
@@ -31,11 +31,21 @@ class Effect(Enum):
     ENDS = (False, True, True)
 
 
-class _SchemaWithoutTitles(GenerateJsonSchema):
-    """Leaves out the titles, which repeat the names and take up the model's context."""
+class _CompactSchema(GenerateJsonSchema):
+    """Saves the model's context by leaving out titles, and that optional arguments accept null."""
 
     def field_title_should_be_set(self, schema: Any) -> bool:
         return False
+
+    def model_schema(self, schema: Any) -> dict[str, Any]:
+        generated = super().model_schema(schema)
+        return {key: generated[key] for key in generated if key not in ("title", "description")}
+
+    def nullable_schema(self, schema: Any) -> dict[str, Any]:
+        return self.generate_inner(schema["schema"])
+
+    def get_default_value(self, schema: Any) -> Any:
+        return NoDefault if schema["default"] is None else schema["default"]
 
 
 class Tool:
@@ -58,9 +68,8 @@ class Tool:
         """Return the MCP `Tool` object."""
         return {
             "name": self.name,
-            "description": inspect.getdoc(self._function),
-            "inputSchema": self._arguments.model_json_schema(schema_generator=_SchemaWithoutTitles),
-            "outputSchema": OUTPUT_SCHEMA,
+            "description": " ".join((self._function.__doc__ or "").split()),
+            "inputSchema": self._arguments.model_json_schema(schema_generator=_CompactSchema),
             "annotations": dict(zip(_HINTS, self._effect.value, strict=True)),
         }
 

@@ -113,6 +113,14 @@ def get_receipt(session: Session, producer: Principal, event_id: bytes) -> Recei
     return _build_receipt(session, *_find_visible(session, producer, event_id))
 
 
+def get_receipt_with_cause(session: Session, producer: Principal, event_id: bytes) -> Receipt:
+    """Return the receipt like `get_receipt`, and add the event's `causation_id`."""
+    _require_scope(producer)
+    event, now = _find_visible(session, producer, event_id)
+    cause = orjson.loads(event.row.envelope)["causation_id"]
+    return _build_receipt(session, event, now) | {"causation_id": cause}
+
+
 def watch_receipt(session: Session, producer: Principal, event_id: bytes) -> Receipt | NoOutcome:
     """Return the receipt like `get_receipt` if the event is quarantined or final.
 

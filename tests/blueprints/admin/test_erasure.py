@@ -448,7 +448,7 @@ def test_erased_events_can_be_read_over_every_protocol(
 
     results: list[Any] = [client.get(task), client.call("ListTasks", includeArtifacts=True)]
     results += [call_tool(bob, "receipt", event_id=event["event_id"]) for event in events]
-    results += [call_tool(bob, "assignment", assignment_id=work["assignment_id"])]
+    results += [call_tool(bob, "receipt", event_id=work["assignment_id"])]
     results += [call_tool(alice, "held"), call_tool(bob, "claim", limit=5)]
     assert not any(result.get("isError") for result in results)
     for lease in leases:

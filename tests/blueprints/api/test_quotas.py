@@ -108,7 +108,10 @@ def test_volume_quota_refuses_every_way_to_publish(
     ]
     assert [get_refusal(response) for response in responses] == [quota] * len(responses)
     assert all("Retry-After" in response.headers for response in responses)
-    assert quota in call_tool(bob, "publish", **NOTE)["structuredContent"]["error"]
+    assert (
+        quota
+        in call_tool(bob, "publish", to="alice", payload={"n": 1})["structuredContent"]["error"]
+    )
     assert sender.counts() == {"over_quota": 1}
     assert (measure(world)["pending_events"], count_slots(world)) == (2, (0, 0))
 
@@ -137,6 +140,9 @@ def test_settling_and_deleting_work_beyond_every_quota(
     assert statuses[-1] == 429
     assert get_refusal(alice.post("A/inbox/claim", {})) == "requests_per_second"
     assert get_refusal(send(alice, "tools/list")) == "requests_per_second"
+    put = {"name": "memory_put", "arguments": {"key": "k", "value": 1}}
+    assert get_refusal(send(alice, "tools/call", put)) == "requests_per_second"
+    assert not call_tool(alice, "memory_put", key="other", value=None)["isError"]
 
     alice = world.narrowed(alice, verbs("main"))  # A new token.
     settle(alice, leases[0], "renew")
@@ -189,7 +195,7 @@ def test_held_requests_quota_refuses_only_a_request_that_must_wait(
             A2AClient(bob, alice.id).post("SendStreamingMessage", message=build_message()),
         ]
         assert {get_refusal(response) for response in refused} == {"held_requests"}
-        assert "held_requests" in call_tool(bob, "wait")["structuredContent"]["error"]
+        assert "held_requests" in call_tool(bob, "claim", seconds=20)["structuredContent"]["error"]
         claim = bob.post("A/inbox/claim", {"ack": [lease_of(lease)], "wait_seconds": 20}).json
         assert (claim["results"][0]["status"], claim["reason"]) == ("completed", "quota")
 

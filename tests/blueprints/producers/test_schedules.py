@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from werkzeug.test import TestResponse
 
-from blueprints.mcp.tools.leases import describe_lease
 from restante_agent.api_types.decoding import decode
 from restante_agent.api_types.inbox import Event, ScheduleOccurrence
 from tests.blueprints.support.administration import administrator
+from tests.blueprints.support.mcp_model import Model
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.restante.schedules.helpers import HOURLY, run_job
 
@@ -241,8 +241,8 @@ def test_sdk_and_mcp_show_the_schedule_of_an_event(
     assert origin == ScheduleOccurrence(
         schedule_id=created["schedule_id"], occurrence_at=datetime.fromisoformat(created["next_at"])
     )
-    with world.app.app_context():
-        assert describe_lease(event)["schedule"] == event["schedule"]
+    bob.post(f"A/inbox/{event['event_id']}/release", {"claim_generation": 1})
+    assert Model(bob).claim()["schedule"] == event["schedule"]
 
 
 def test_disabling_or_removing_the_creator_pauses_its_schedules(

@@ -215,16 +215,17 @@ class AwkwardTenant:
     def _iter_protocol_calls(self) -> Iterator[tuple[str, Request]]:
         """Yield the requests to routes at which the body selects the operation."""
         agent, ids = self._home.agent, self._home.ids
-        for name, arguments in {
+        for label, arguments in {
             "claim": {"limit": 10},
             "held": {},
-            "memory_list": {},
+            "memory_get without a key": {},
             "memory_get": {"key": ids.key},
             "room_read": {"room_id": ids.room_id},
-            "publish": {"recipients": [ids.other], "payload": self._next_payload()},
+            "publish": {"to": ids.other, "payload": self._next_payload()},
         }.items():
+            name = label.split()[0]
             body, headers = mcp.build_request("tools/call", {"name": name, "arguments": arguments})
-            yield f"MCP {name}", _build_request(agent, "POST", "/mcp", body, headers)
+            yield f"MCP {label}", _build_request(agent, "POST", "/mcp", body, headers)
         options = {"configuration": {"returnImmediately": True}}
         messages = [a2a.build_message(parts=[{"data": self._next_payload()}]) for _ in range(10)]
         messages.append(a2a.build_message(parts=[{"text": ""}] * (SIZE_BYTES // 12)))

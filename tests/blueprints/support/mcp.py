@@ -8,6 +8,8 @@ from werkzeug.test import TestResponse
 
 from tests.blueprints.support.world import Caller
 
+MAX_TOOL_LIST_BYTES = 14_000
+
 CURRENT = "2026-07-28"
 VERSIONS = (CURRENT, "2025-11-25", "2025-06-18")
 

@@ -71,7 +71,9 @@ def author_script(may_ask: Event) -> Script:
     assert "delivery_report" in (yield "ask", {**request, "lease": lease, "seconds": 1})
     tell("Claude Code has asked for a review, and ends its turn without an answer.")
     yield END_TURN
-    report_lease, report = yield from claim()
+    output = yield "claim", {}
+    assert lease.startswith(field(output, "task_event_id"))
+    report_lease, report = field(output, "lease"), (yield from read_content(output))
     review = report["payload"]["result"]
     tell(f"Claude Code is woken and gets the review: {review}")
     yield "ack", {"lease": lease, "result": review}

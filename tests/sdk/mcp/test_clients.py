@@ -85,8 +85,7 @@ def test_model_reads_payload_and_memory_and_acks(
         client.memory_put(PROJECT, "colour", "MEMORY-MARKER")
 
     def script() -> Script:
-        assert field((yield "wait", {}), "claimable") == "1"
-        claim_output = yield "claim", {}
+        claim_output = yield "claim", {"seconds": 3}
         assert field(claim_output, "sender") == agent.client_id
         assert "call ack" in claim_output
         event = yield from read_content(claim_output)
@@ -95,9 +94,10 @@ def test_model_reads_payload_and_memory_and_acks(
         assert "is an event ID, not a lease" in error_text
         assert field((yield "held", {}), "lease") == field(claim_output, "lease")
         result = [event["type"], event["payload"]["task"] == task, entry["value"]]
-        yield "ack", {"lease": field(claim_output, "lease"), "result": result}
-        assert field((yield "wait", {}), "claimable") == "0"
-        sent = yield "publish", {"payload": {"type": "hello"}, "recipients": [agent.client_id]}
+        saved = [{"key": "done", "value": True}]
+        yield "ack", {"lease": field(claim_output, "lease"), "result": result, "memory": saved}
+        assert field((yield "claim", {}), "claimable") == "0"
+        sent = yield "publish", {"payload": {"type": "hello"}, "to": agent.client_id}
         receipt = yield "receipt", {"event_id": field(sent, "event_id")}
         assert field(receipt, "status") == "pending"
 

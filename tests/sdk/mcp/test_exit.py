@@ -58,7 +58,7 @@ class StdioServer:
             os.killpg(self.process.pid, signal.SIGKILL)
 
     def close_stdin_during_wait(self) -> None:
-        self.send("tools/call", name="wait", arguments={"seconds": 55})
+        self.send("tools/call", name="claim", arguments={"seconds": 55})
         self.process.stdin.close()
 
     def close_stdout_during_call(self) -> None:
@@ -225,7 +225,7 @@ def test_late_watchdog_cannot_release_the_leases_of_a_restarted_server(
     assert second.call("ack", lease=lease["lease"])["status"] == "completed"
 
 
-@pytest.mark.parametrize("tool", ["wait", "held", "claim"])
+@pytest.mark.parametrize("tool", ["held", "claim"])
 def test_restarted_server_recovers_leases_when_the_watchdog_was_killed_too(
     agent: Account, start: Start, tmp_path: Path, tool: str
 ) -> None:
@@ -238,11 +238,9 @@ def test_restarted_server_recovers_leases_when_the_watchdog_was_killed_too(
     first.process.wait()
     second = start()
     result = second.call(tool)
-    if tool == "wait":
-        assert result["claimable"] == 1
     if tool != "claim":
         wait_until_released(agent, event_id)
         result = second.call("claim")
     (lease,) = result["leases"]
     assert (lease["event_id"], lease["attempt"]) == (event_id, 1)
-    assert second.call("wait", seconds=1)["claimable"] == 0, "its own lease is not released"
+    assert second.call("claim")["leases"] == [], "its own lease is not released"

@@ -25,7 +25,7 @@ from restante_agent.cli.mcp.watchdog import Watchdog
 from restante_agent.cli.options import Connection
 from testkit.waiting import wait_until
 from tests.blueprints.conftest import alice, settings, world
-from tests.blueprints.support.mcp import CURRENT, VERSIONS, build_request
+from tests.blueprints.support.mcp import CURRENT, MAX_TOOL_LIST_BYTES, VERSIONS, build_request
 from tests.blueprints.support.world import Caller, World, verbs
 
 __all__ = ["alice", "settings", "world"]  # fixtures
@@ -192,7 +192,7 @@ async def test_each_revision_gets_its_headers(
 
 async def test_payload_passes_through_byte_for_byte(harness: Harness, alice: Caller) -> None:
     payload = b'{"type":"t", "n":123456789012345678901234567890, "d":1.10}'
-    call = b'{"name":"publish","arguments":{"recipients":["%b"],"payload":%b}}'
+    call = b'{"name":"publish","arguments":{"to":["%b"],"payload":%b}}'
     params = call % (alice.id.encode(), payload)
     harness.proxy.receive(b'{"jsonrpc":"2.0","id":"a","method":"tools/call","params":%b}' % params)
     assert not (await harness.response("a"))["result"]["isError"]
@@ -228,7 +228,7 @@ async def test_too_many_grants_for_one_token_are_narrowed_to_the_projects(
     world.tenant("large", *(f"p{number}" for number in range(30)))
     agent = world.agent("large", "everywhere", verbs("*"), scopes=verbs("p7"))
     async with connect(agent, projects=["p7"]) as harness:
-        await harness.call("publish", payload={"type": "t"}, recipients=[agent.id])
+        await harness.call("publish", payload={"type": "t"}, to=[agent.id])
         assert await harness.claim()
     assert agent.get("A/inbox/stats").json["claimable"] == 1
 
@@ -239,7 +239,7 @@ async def test_new_grant_applies_to_the_next_call(
     agent = world.agent("acme", "reader", verbs("main", "read"))
     admin = world.service("acme", "admin", ["tenant:grants:write"])
     async with connect(agent) as harness:
-        assert "operator" in (await harness.call("claim"))["next"]
+        assert "tenant admin" in (await harness.call("claim"))["next"]
         admin.call("PUT", f"admin/agents/{agent.id}/grants", json={"grants": verbs("main")})
         assert (await harness.call("claim"))["leases"] == []
 
@@ -247,9 +247,9 @@ async def test_new_grant_applies_to_the_next_call(
 async def test_waiting_call_blocks_nothing_and_can_be_cancelled(
     harness: Harness, network: Network
 ) -> None:
-    network.hold = b'"wait"'
-    waiting = harness.send("tools/call", name="wait", arguments={"seconds": 0})
-    await until(lambda: count_with(network.attempted, b'"wait"'), "the wait has begun")
+    network.hold = b'"receipt"'
+    waiting = harness.send("tools/call", name="receipt", arguments={"event_id": "x", "seconds": 9})
+    await until(lambda: count_with(network.attempted, b'"receipt"'), "the wait has begun")
     assert (await harness.call("held"))["leases"] == []
     for message_id in ([], 99, waiting):
         harness.cancel(message_id)
@@ -257,7 +257,7 @@ async def test_waiting_call_blocks_nothing_and_can_be_cancelled(
     network.resume.set()
     await harness.request("ping")
     assert harness.find("id", waiting) is None
-    assert not count_with(network.answered, b'"wait"')
+    assert not count_with(network.answered, b'"receipt"')
 
 
 async def test_lease_of_a_cancelled_claim_is_released_at_once(
@@ -266,7 +266,7 @@ async def test_lease_of_a_cancelled_claim_is_released_at_once(
     alice.publish(alice)
     async with connect() as harness:
         network.hold = b'"claim"'
-        claim = harness.send("tools/call", name="claim")
+        claim = harness.send("tools/call", name="claim", arguments={"seconds": 55})
         await until(lambda: count_with(network.attempted, b'"claim"'), "the claim is sent")
         harness.cancel(claim)
         network.resume.set()
@@ -397,6 +397,7 @@ async def test_later_start_during_an_outage_has_the_saved_tools(
     async with connect() as harness:
         instructions = (await harness.request("initialize", **HELLO))["result"]["instructions"]
         tools = (await harness.request("tools/list"))["result"]["tools"]
+        assert len(harness.lines[-1]) <= MAX_TOOL_LIST_BYTES
     network.outage = httpx2.ConnectError("refused")
     async with connect() as harness:
         result = (await harness.request("initialize", **HELLO))["result"]
@@ -405,6 +406,7 @@ async def test_later_start_during_an_outage_has_the_saved_tools(
             result = (await harness.request("tools/list", version=version))["result"]
             validate_server_result("tools/list", version, result)
             assert result["tools"] == tools
+            assert len(harness.lines[-1]) <= MAX_TOOL_LIST_BYTES
         assert "Nothing was changed" in (await harness.call("held"))["next"]
         network.outage = None
         assert (await harness.call("held"))["leases"] == []

@@ -11,18 +11,19 @@ from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
 LEASE = f"{unknown_id('evt')}:1"
 ROOM_ID = unknown_id("room")
-NOTE = {"payload": {"type": "t"}, "recipients": ["alice"]}
+NOTE = {"payload": {"type": "t"}, "to": ["alice"]}
 
 
 def list_lease_calls(lease: str) -> list[tuple[str, dict[str, Any]]]:
     return [
-        *((tool, {"lease": lease}) for tool in ("renew", "ack", "release", "turn")),
+        *((tool, {"lease": lease}) for tool in ("renew", "ack", "release")),
         ("reject", {"lease": lease, "reason": "no"}),
-        ("turn", {"lease": lease, "publish": [NOTE]}),
-        ("publish", {**NOTE, "in_reply_to": lease}),
+        ("ack", {"lease": lease, "publish": [NOTE]}),
+        ("publish", {**NOTE, "lease": lease}),
         ("ask", {"payload": {}, "to": "alice", "lease": lease}),
-        ("assign", {"payload": {}, "lease": lease}),
-        ("room_post", {"room_id": ROOM_ID, "content": "x", "lease": lease}),
+        ("ask", {"capability": "c", "payload": {}, "lease": lease}),
+        ("room_post", {"room_id": ROOM_ID, "payload": "x", "lease": lease}),
+        ("memory_put", {"key": "k", "value": 1, "lease": lease}),
         ("read_more", {"continuation": f"lease/{lease}/1/{'0' * 8}"}),
     ]
 
@@ -64,36 +65,44 @@ def test_another_tenant_cannot_be_named(model: Model, alice: Caller, stranger: C
     assert f"an event with the ID '{event_id}'" in thief.fails("receipt", event_id=event_id)
     assert "You did not publish" in thief.fails("read_more", continuation=continuation)
     for recipient in ("alice", alice.id):
-        assert "do not exist" in thief.fails("publish", **NOTE | {"recipients": [recipient]})
+        assert "do not exist" in thief.fails("publish", **NOTE | {"to": [recipient]})
         assert "do not exist" in thief.fails("ask", payload={}, to=recipient)
     assert [entry["name"] for entry in thief.content(thief.ok("agents"))] == ["mallory"]
-    assignment_id = model.ok("assign", payload={})["assignment_id"]
-    assert "You have no assignment" in thief.fails("assignment", assignment_id=assignment_id)
+    assignment_id = model.ok("ask", capability="c", payload={})["assignment_id"]
+    assert "You did not publish" in thief.fails("receipt", event_id=assignment_id)
     room = alice.post("rooms", {"project": "main", "name": "r", "members": []}).json
     assert thief.ok("rooms")["count"] == 0
     assert "not a member" in thief.fails("room_read", room_id=room["room_id"])
-    assert "not a member" in thief.fails("room_post", room_id=room["room_id"], content="x")
+    assert "not a member" in thief.fails("room_post", room_id=room["room_id"], payload="x")
 
 
 def test_missing_scope_is_explained_and_audited(world: World, alice: Caller) -> None:
     calls: dict[str, list[tuple[str, dict[str, Any]]]] = {
-        "read": [("wait", {}), ("memory_get", {"key": "k"}), ("memory_list", {}), ("rooms", {})],
-        "claim": [("claim", {}), ("held", {}), *list_lease_calls(LEASE)],
+        "read": [("memory_get", {"key": "k"}), ("memory_get", {}), ("rooms", {})],
+        "claim": [
+            ("claim", {}),
+            ("claim", {"seconds": 55}),
+            ("held", {}),
+            *list_lease_calls(LEASE),
+        ],
         "publish": [
             ("publish", NOTE),
             ("agents", {}),
             ("ask", {"payload": {}, "to": "alice"}),
-            ("assign", {"payload": {}}),
-            ("room_post", {"room_id": ROOM_ID, "content": "x"}),
+            ("ask", {"capability": "c", "payload": {}}),
+            ("room_post", {"room_id": ROOM_ID, "payload": "x"}),
         ],
-        "memory": [("memory_put", {"key": "k", "value": 1}), ("memory_delete", {"key": "k"})],
+        "memory": [
+            ("memory_put", {"key": "k", "value": 1}),
+            ("memory_put", {"key": "k", "value": None}),
+        ],
     }
     for action, denied in calls.items():
         model = Model(world.narrowed(alice, verbs("main", *calls.keys() - {action})))
         for tool, arguments in denied:
             error = model.fails(tool, **arguments)
             assert f"agent:main:{action}" in error
-            assert "only an operator can grant" in error
+            assert "only a tenant admin can grant" in error
             assert "token" not in error
     auditor = world.service("acme", "auditor", ["tenant:audit:read"])
     entries = auditor.get("admin/audit").json["entries"]
@@ -110,5 +119,9 @@ def test_service_can_publish_but_has_no_inbox(ci: Caller, alice: Caller) -> None
     model = Model(ci)
     (event,) = model.ok("publish", **NOTE, project="main")["events"]
     assert model.ok("receipt", event_id=event["event_id"])["status"] == "pending"
-    for tool, arguments in [("wait", {}), ("claim", {}), ("memory_get", {"key": "k"})]:
+    for tool, arguments in [
+        ("claim", {"seconds": 55}),
+        ("claim", {}),
+        ("memory_get", {"key": "k"}),
+    ]:
         assert "service, which has no inbox" in model.fails(tool, **arguments)

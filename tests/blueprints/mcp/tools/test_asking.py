@@ -9,7 +9,7 @@ import pytest
 
 from tests.blueprints.mcp.tools.conftest import WhileWaiting
 from tests.blueprints.support.mcp_model import HOSTILE, Model
-from tests.blueprints.support.world import Caller, World
+from tests.blueprints.support.world import Caller, World, verbs
 
 BY_NAME, BY_CAPABILITY = {"to": "bob"}, {"capability": "review"}
 both_ways = pytest.mark.parametrize("target", [BY_NAME, BY_CAPABILITY], ids=["name", "capability"])
@@ -29,8 +29,6 @@ def answer(model: Model, result: Any = HOSTILE) -> None:
 
 def fetch(model: Model, asked: dict[str, Any], **arguments: Any) -> dict[str, Any]:
     """Follow the advice of a pending `ask`."""
-    if "assignment_id" in asked:
-        return model.ok("assignment", assignment_id=asked["assignment_id"], **arguments)
     return model.ok("receipt", event_id=asked["event_id"], **arguments)
 
 
@@ -38,6 +36,7 @@ def test_agents_lists_names_and_marks_descriptions(model: Model, reviewer: Model
     assert [entry["name"] for entry in model.content(model.ok("agents"))] == ["alice", "bob"]
     (entry,) = model.content(model.ok("agents", capability="review", project="main"))
     assert (entry["name"], entry["description"]) == ("bob", "THEIRS: reviews <code>")
+    assert entry["presence"] in ("polling", "offline")
 
 
 def test_agents_is_paged(model: Model, bob: Caller, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -65,7 +64,7 @@ def test_late_answer_arrives_as_a_report(
 ) -> None:
     asked = model.ok("ask", payload={"q": 1}, seconds=0, **target)
     request_id = asked.get("assignment_id", asked["event_id"])
-    assert request_id in asked["next"]
+    assert asked["event_id"] in asked["next"]
     assert "delivery_report" in asked["next"]
     answer(reviewer)
     report = model.claim()
@@ -199,17 +198,72 @@ def test_type_defaults_to_the_payloads_and_then_to_request(model: Model, bob: Ca
     assert [event["type"] for event in bob.claim()] == ["request", "a", "b"]
 
 
-def test_ask_needs_exactly_one_target(model: Model) -> None:
+def test_ask_needs_a_target(model: Model) -> None:
     assert "missing. Give either to or capability" in model.fails("ask", payload={})
-    assert "either to or capability" in model.fails("ask", payload={}, **BY_NAME, **BY_CAPABILITY)
-    assert "into the payload" in model.fails("ask", payload={}, type="t", **BY_CAPABILITY)
     unroutable = model.ok("ask", payload={}, **BY_CAPABILITY)
     assert (unroutable["status"], "Call agents" in unroutable["next"]) == ("unroutable", True)
 
 
-def test_assign_chooses_among_candidates_and_sends_no_report(model: Model, reviewer: Model) -> None:
-    assigned = model.ok("assign", payload={"n": 1}, candidates=["bob"], deadline_seconds=600)
-    assert (assigned["status"], assigned["agent_id"]) == ("assigned", reviewer.caller.id)
-    answer(reviewer, 7)
-    assert model.ok("claim")["leases"] == []
-    assert model.content(fetch(model, assigned))["result"] == 7
+def test_type_of_an_assignment_goes_into_its_payload(model: Model, reviewer: Model) -> None:
+    for payload in ({}, {"n": 2**70}, {"type": "t"}):
+        model.ok("ask", payload=payload, type="t", seconds=0, **BY_CAPABILITY)
+        assert reviewer.content(reviewer.claim())["payload"] == payload | {"type": "t"}
+    assert "differ" in model.fails("ask", payload={"type": "u"}, type="t", **BY_CAPABILITY)
+
+
+@both_ways
+def test_ask_takes_a_deadline(model: Model, reviewer: Model, target: dict[str, str]) -> None:
+    model.ok("ask", payload={}, seconds=0, deadline_seconds=600, **target)
+    assert "expires_at" in reviewer.claim()
+
+
+def test_receipt_follows_an_assignment_to_the_next_agent(
+    world: World, model: Model, bob: Caller
+) -> None:
+    peers = {peer.id: Model(peer) for peer in (bob, world.agent("acme", "carol", verbs("main")))}
+    asked = model.ok("ask", payload={}, to=["bob", "carol"], seconds=0, unread_timeout_seconds=600)
+    first = peers.pop(asked["recipient_id"])
+    first.ok("reject", lease=first.claim()["lease"], reason="no")
+    assert fetch(model, asked)["status"] == "assigned"
+    answer(*peers.values(), 7)
+    assert model.content(fetch(model, asked))["result"] == 7
+
+
+@both_ways
+def test_late_report_names_the_request_the_task_and_the_last_error(
+    model: Model, alice: Caller, reviewer: Model, target: dict[str, str]
+) -> None:
+    alice.publish(alice)
+    task = model.claim()
+    asked = model.ok("ask", payload={}, seconds=0, lease=task["lease"], **target)
+    while leases := reviewer.ok("claim")["leases"]:
+        reviewer.ok("release", lease=leases[0]["lease"], error="THEIRS is down", delay_seconds=0)
+    report = model.claim()
+    assert report["request_event_id"] == asked["event_id"]
+    assert report["task_event_id"] == task["event_id"]
+    for result in (report, fetch(model, asked)):
+        assert model.content(result)["last_error"]["message"] == "THEIRS is down"
+
+
+def test_report_shows_no_free_text_as_its_task(model: Model, reviewer: Model) -> None:
+    model.caller.publish(reviewer.caller, report=["completed"], causation_id="THEIRS")
+    answer(reviewer)
+    assert "task_event_id" not in model.claim()
+
+
+def test_report_arrives_even_if_its_request_cannot_be_read(
+    world: World, model: Model, reviewer: Model
+) -> None:
+    asked = model.ok("ask", payload={}, to="bob", seconds=0)
+    answer(reviewer)
+    report = Model(world.narrowed(model.caller, verbs("main", "claim"))).claim()
+    assert report["request_event_id"] == asked["event_id"]
+    assert model.content(report)["request"] is None
+
+
+def test_receipt_between_attempts_has_one_status(model: Model, reviewer: Model) -> None:
+    asked = model.ok("ask", payload={}, to="bob", seconds=0)
+    reviewer.ok("release", lease=reviewer.claim()["lease"], error="down", delay_seconds=600)
+    assert fetch(model, asked)["status"] == "pending"
+    assert "a retry will follow" in model.text
+    assert "claimed" not in model.text

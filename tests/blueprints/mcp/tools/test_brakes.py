@@ -10,7 +10,7 @@ from tests.blueprints.support.mcp_model import Model
 from tests.blueprints.support.world import Caller
 
 
-@pytest.mark.parametrize("tool", ["publish", "turn", "ask", "assign", "room_post"])
+@pytest.mark.parametrize("tool", ["publish", "ack", "ask", "assign", "room_post"])
 def test_call_with_a_lease_counts_a_hop_and_explains_the_loop_limit(
     model: Model, alice: Caller, bob: Caller, admin: Caller, tool: str
 ) -> None:
@@ -18,15 +18,15 @@ def test_call_with_a_lease_counts_a_hop_and_explains_the_loop_limit(
     room = alice.post("rooms", {"project": "main", "name": "r", "members": ["bob"]}).json
 
     def send(sender: Model, lease: str, to: str) -> dict[str, Any]:
-        message = {"payload": {"type": "t"}, "recipients": [to]}
+        message = {"payload": {"type": "t"}, "to": [to]}
         arguments = {
-            "publish": {**message, "in_reply_to": lease},
-            "turn": {"publish": [message], "lease": lease},
+            "publish": {**message, "lease": lease},
+            "ack": {"publish": [message], "lease": lease},
             "ask": {"payload": {}, "to": to, "seconds": 0, "lease": lease},
-            "assign": {"payload": {}, "candidates": [to], "lease": lease},
-            "room_post": {"room_id": room["room_id"], "content": "x", "lease": lease},
+            "assign": {**message, "unread_timeout_seconds": 600, "seconds": 0, "lease": lease},
+            "room_post": {"room_id": room["room_id"], "payload": "x", "lease": lease},
         }
-        return sender.ok(tool, **arguments[tool])
+        return sender.ok("ask" if tool == "assign" else tool, **arguments[tool])
 
     cause_id = bob.publish(alice)[0]["event_id"]
     assert "loop" not in send(model, model.claim()["lease"], "bob")["next"]
@@ -46,22 +46,17 @@ def test_throttled_claim_says_when_to_return(model: Model, alice: Caller, admin:
     assert (throttled["leases"], throttled["reason"]) == ([], "throttled")
     assert "claims per hour" in throttled["next"]
     assert "within an hour" in throttled["next"]
-    assert model.ok("wait", seconds=0)["claimable"] == 0
+    assert model.ok("claim", seconds=55)["claimable"] == 0
 
 
-@pytest.mark.parametrize("tool", ["receipt", "assignment"])
+@pytest.mark.parametrize("to", ["bob", ["bob", "alice"]])
 def test_question_rejected_for_a_loop_is_not_rerouted_and_tells_the_asker_to_reject(
-    model: Model, bob: Caller, tool: str
+    model: Model, bob: Caller, to: str | list[str]
 ) -> None:
-    if by_name := tool == "receipt":
-        name = "event_id"
-        sent = model.ok("ask", payload={}, to="bob", seconds=0)
-    else:
-        name = "assignment_id"
-        sent = model.ok("assign", payload={}, candidates=["bob", "alice"])
-    other = Model(bob) if sent.get("agent_id", bob.id) == bob.id else model
+    sent = model.ok("ask", payload={}, to=to, seconds=0)
+    other = Model(bob) if sent["recipient_id"] == bob.id else model
     other.ok("reject", lease=other.claim()["lease"], reason="loop: Too far.")
-    ended = model.ok(tool, **{name: sent[name]})
-    assert ended["status"] == ("quarantined" if by_name else "unroutable")
+    ended = model.ok("receipt", event_id=sent["event_id"])
+    assert ended["status"] == ("quarantined" if to == "bob" else "unroutable")
     assert "Do not ask again" in ended["next"]
     assert "call reject" in ended["next"]

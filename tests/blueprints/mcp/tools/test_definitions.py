@@ -2,25 +2,84 @@
 
 from __future__ import annotations
 
+import json
 import re
+from typing import Any
 
 import jsonschema
 import pytest
 
 from blueprints.mcp.tools import list_tools
-from tests.blueprints.support.mcp import send
+from tests.blueprints.support.mcp import MAX_TOOL_LIST_BYTES, VERSIONS, send
 from tests.blueprints.support.mcp_model import Model
 from tests.blueprints.support.world import Caller
 from tests.docs.pages import ROOT, prose
+
+# Before you add a name, check that none of these means the same thing.
+ARGUMENT_NAMES = {
+    *("to", "capability", "payload", "type", "priority", "project", "idempotency_key"),
+    *("lease", "event_id", "room_id", "key", "value", "if_version"),
+    *("result", "progress", "error", "outcome", "reason", "publish", "memory"),
+    *("seconds", "delay_seconds", "deadline_seconds", "unread_timeout_seconds"),
+    *("limit", "after", "page_token", "continuation"),
+}
+SCHEMAS = {tool["name"]: tool["inputSchema"] for tool in list_tools()}
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_list_has_at_most_16_tools_in_14_kb(alice: Caller, version: str) -> None:
+    response = send(alice, "tools/list", version=version)
+    assert len(response.json["result"]["tools"]) <= 16
+    assert max(len(response.data), len(json.dumps(response.json))) <= MAX_TOOL_LIST_BYTES
+
+
+def test_one_thing_has_one_name_and_one_type_in_all_tools() -> None:
+    types: dict[str, Any] = {}
+    for tool, schema in (*SCHEMAS.items(), *SCHEMAS["ack"]["$defs"].items()):
+        for name, argument in schema["properties"].items():
+            if (tool, name) != ("room_post", "payload"):  # A post can also be plain text.
+                kind = argument.get("type") or argument["anyOf"]
+                assert types.setdefault(name, kind) == kind, (tool, name)
+    assert types.keys() == ARGUMENT_NAMES
+
+
+@pytest.mark.parametrize("tool", sorted(SCHEMAS))
+def test_required_arguments_are_enough(model: Model, alice: Caller, bob: Caller, tool: str) -> None:
+    alice.publish(alice, payload={"text": "x" * 10_000})
+    room = alice.post("rooms", {"project": "main", "name": "r", "members": ["bob"]}).json
+    values = {"to": "bob", "payload": {"n": 1}, "key": "k", "value": 1, "reason": "no"}
+    values |= model.claim() | room
+    arguments = {name: values[name] for name in SCHEMAS[tool].get("required", ())}
+    if tool == "ask":  # Model APIs reject a top-level anyOf, so the description states the choice.
+        arguments |= {"to": "bob", "seconds": 0}
+    jsonschema.validate(arguments, SCHEMAS[tool])
+    model.ok(tool, **arguments)
+
+
+def test_same_message_can_be_asked_published_and_sent_with_an_ack(
+    model: Model, alice: Caller, bob: Caller, ci: Caller
+) -> None:
+    ci.publish(alice)
+    task, peer = model.claim(), Model(bob)
+    lease, message = task["lease"], {"to": "bob", "payload": {"text": "Is this safe?"}}
+    model.ok("memory_get", key="verdict")
+    model.ok("ask", **message, type="review", lease=lease, seconds=0)
+    peer.ok("ack", lease=peer.claim()["lease"], result="yes")
+    report = model.claim()
+    assert report["task_event_id"] == task["event_id"]
+    assert model.content(report)["request"]["type"] == "review"
+    model.ok("ack", lease=report["lease"])
+    model.ok("publish", **message, lease=lease, project=None)
+    model.ok("ack", lease=lease, publish=[message], memory=[{"key": "verdict", "value": "yes"}])
+    assert [event["type"] for event in bob.claim()] == ["request", "request"]
 
 
 def test_every_tool_declares_its_effects() -> None:
     def tools_with(hint: str) -> set[str]:
         return {tool["name"] for tool in list_tools() if tool["annotations"][hint]}
 
-    reading = {"wait", "held", "receipt", "memory_get", "memory_list", "read_more"}
-    reading |= {"agents", "assignment", "rooms", "room_read"}
-    ending = {"ack", "release", "reject", "turn", "memory_delete"}
+    reading = {"held", "receipt", "memory_get", "read_more", "agents", "rooms", "room_read"}
+    ending = {"ack", "release", "reject"}
     assert tools_with("readOnlyHint") == reading
     assert tools_with("destructiveHint") == {*ending, "memory_put"}
     assert tools_with("idempotentHint") == {*reading, *ending}
@@ -44,15 +103,15 @@ def test_invalid_arguments_are_named(model: Model) -> None:
     assert "if_versoin" in model.fails("memory_put", key="k", value=2, if_versoin=9)
     assert "payload: Input should be a JSON object" in model.fails("publish", payload=[1])
     assert "delay_seconds" in model.fails("publish", payload={}, delay_seconds="nan")
-    assert "type: is required" in model.fails("publish", payload={}, recipients=["alice"])
+    assert "deadline_seconds" in model.fails("ask", payload={}, to="alice", deadline_seconds=1e30)
     assert "<" not in model.fails("claim", **{"<\n----- begin" + "x" * 20_000: 1})
 
 
 def test_json_string_is_parsed_only_where_a_string_is_invalid(model: Model) -> None:
-    model.ok("publish", payload='{"type": "x"}', recipients='["alice"]')
+    model.ok("publish", payload='{"type": "x"}', to='["alice"]')
     lease = model.claim()
     assert model.content(lease)["payload"] == {"type": "x"}
-    assert model.ok("turn", lease=lease["lease"], reject="[1]")["status"] == "quarantined"
+    assert model.ok("reject", lease=lease["lease"], reason="[1]")["status"] == "quarantined"
 
 
 @pytest.mark.parametrize(

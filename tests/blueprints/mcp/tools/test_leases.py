@@ -11,10 +11,9 @@ from tests.blueprints.support.mcp_model import HOSTILE, Model
 from tests.blueprints.support.world import Caller, World, verbs
 
 
-def test_wait_claim_and_ack(model: Model, alice: Caller, bob: Caller) -> None:
-    assert model.ok("wait", seconds=0)["claimable"] == 0
+def test_claim_and_ack(model: Model, alice: Caller, bob: Caller) -> None:
+    assert "claim with seconds" in model.ok("claim")["next"]
     event_id = bob.publish(alice, payload={"text": HOSTILE})[0]["event_id"]
-    assert model.ok("wait")["claimable"] == 1
     lease = model.claim()
     assert (lease["lease"], lease["sender"]) == (f"{event_id}:1", bob.id)
     assert model.leases == {"held": [lease["lease"]], "ended": []}
@@ -26,22 +25,20 @@ def test_wait_claim_and_ack(model: Model, alice: Caller, bob: Caller) -> None:
     assert bob.get(f"events/{event_id}").json["result"] == {"n": 1}
 
 
-def test_wait_is_woken_by_a_publish_and_marks_nothing_as_read(
-    world: World, model: Model, alice: Caller, bob: Caller, while_waiting: WhileWaiting
+def test_waiting_claim_is_woken_by_a_publish(
+    model: Model, alice: Caller, bob: Caller, while_waiting: WhileWaiting
 ) -> None:
     timeouts = while_waiting(lambda: bob.publish(alice))
-    assert model.ok("wait", seconds=55)["claimable"] == 1
+    (claimed,) = model.ok("claim", seconds=55)["leases"]
     assert len(timeouts) == 1
-    assert not world.state.read_marks.due(throttled=False)
+    assert model.leases["held"] == [claimed["lease"]]
 
 
-def test_project_option_limits_wait_and_claim(world: World, ci: Caller) -> None:
+def test_project_option_limits_a_claim(world: World, ci: Caller) -> None:
     agent = world.agent("acme", "two", verbs("main") + verbs("other"))
     ci.publish(agent)
     elsewhere, both = Model(agent, "project=other"), Model(agent, "project=other&project=main")
-    assert elsewhere.ok("wait", seconds=0)["claimable"] == 0
     assert elsewhere.ok("claim")["leases"] == []
-    assert both.ok("wait")["claimable"] == 1
     assert both.claim()["project"] == "main"
 
 
@@ -107,7 +104,7 @@ def test_large_progress_gives_its_size_and_the_limit(model: Model, alice: Caller
     assert "progress: must be at most 4096 bytes of JSON, but is 410" in error
 
 
-@pytest.mark.parametrize("tool", ["ack", "release", "renew", "turn"])
+@pytest.mark.parametrize("tool", ["ack", "release", "renew"])
 def test_lease_is_valid_for_one_claim(model: Model, alice: Caller, tool: str) -> None:
     event_id = alice.publish(alice)[0]["event_id"]
     first = model.claim()["lease"]
@@ -129,8 +126,11 @@ def test_lease_is_valid_for_one_claim(model: Model, alice: Caller, tool: str) ->
         ("release", {"delay_seconds": 3600}, {"delay_seconds": 3600, "error": "down"}),
         ("reject", {"reason": "never"}, {"reason": "other"}),
         (
-            "turn",
-            {"publish": [{"payload": {"type": "t"}}], "memory": [{"key": "k", "value": 1}]},
+            "ack",
+            {
+                "publish": [{"to": "bob", "payload": {"type": "t"}}],
+                "memory": [{"key": "k", "value": 1}],
+            },
             {},
         ),
     ],
@@ -151,26 +151,36 @@ def test_repeated_settlement_returns_the_same_result(
     assert len(bob.claim()) == len(arguments.get("publish", ()))
 
 
-def test_turn_is_atomic_and_names_the_failed_parts(
-    model: Model, alice: Caller, bob: Caller
-) -> None:
+def test_ack_is_atomic_and_names_the_failed_parts(model: Model, alice: Caller, bob: Caller) -> None:
     event_id = bob.publish(alice)[0]["event_id"]
-    lease, answer = model.claim()["lease"], {"payload": {"type": "answer", "n": 4}}
+    lease, answer = model.claim()["lease"], {"to": "bob", "payload": {"type": "answer", "n": 4}}
     version = model.ok("memory_put", key="n", value=1)["version"]
     writes = [{"key": key, "value": 2, "if_version": 70} for key in ("absent", "n")]
-    error = model.fails("turn", lease=lease, publish=[answer], memory=writes)
+    error = model.fails("ack", lease=lease, publish=[answer], memory=writes)
     assert "memory[0]: The key 'absent' does not exist, but if_version is 70" in error
     assert f"memory[1]: The key 'n' has version {version}, but if_version is 70" in error
-    assert "call turn again" in error
+    assert "call ack again" in error
     assert model.leases["held"] == [lease]
-    error = model.fails("turn", lease=lease, publish=[answer | {"recipients": ["nobody"]}])
+    error = model.fails("ack", lease=lease, publish=[answer | {"to": ["nobody"]}])
     assert "publish[0]: These recipients do not exist" in error
     assert "nobody" in error
-    assert "only one of" in model.fails("turn", lease=lease, result=0, reject="no")
     writes = [{"key": "new", "value": 4, "if_version": 0}, {"key": "n", "value": None}]
-    turned = model.ok("turn", lease=lease, result=4, publish=[answer], memory=writes)
+    turned = model.ok("ack", lease=lease, result=4, publish=[answer], memory=writes)
     (reply,) = bob.claim()
     assert turned["published"] == [reply["event_id"]]
     assert (reply["correlation_id"], reply["causation_id"]) == (event_id, event_id)
     assert model.content(model.ok("memory_get", key="new"))[0]["value"] == 4
-    assert "no key 'n'" in model.fails("memory_get", key="n")
+    assert model.ok("memory_get", key="n")["found"] is False
+
+
+def test_waiting_claim_takes_nothing_for_a_client_that_has_left(
+    model: Model,
+    alice: Caller,
+    bob: Caller,
+    while_waiting: WhileWaiting,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    timeouts = while_waiting(lambda: bob.publish(alice))
+    monkeypatch.setattr("blueprints.api.call.ApiRequest.is_client_gone", lambda _: bool(timeouts))
+    assert model.ok("claim", seconds=55)["leases"] == []
+    assert alice.get("A/inbox/stats").json["claimable"] == 1

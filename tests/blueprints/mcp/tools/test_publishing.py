@@ -12,7 +12,7 @@ from restante.storage.group_commit import GroupCommitter
 from tests.blueprints.support.mcp_model import Model
 from tests.blueprints.support.world import Caller, World, verbs
 
-NOTE = {"payload": {"type": "t"}, "recipients": ["bob"]}
+NOTE = {"payload": {"type": "t"}, "to": ["bob"]}
 
 
 def test_publish_with_an_idempotency_key_takes_effect_once(model: Model, bob: Caller) -> None:
@@ -50,28 +50,26 @@ def test_reply_goes_to_the_sender_and_needs_a_live_lease(
     model: Model, alice: Caller, bob: Caller
 ) -> None:
     event_id = bob.publish(alice, correlation_id="order-1")[0]["event_id"]
-    lease = model.claim()["lease"]
-    model.ok("publish", payload={"type": "t"}, in_reply_to=lease)
+    claimed = model.claim()
+    lease = claimed["lease"]
+    model.ok("publish", to=claimed["reply_to"], payload={}, lease=lease)
     assert model.leases["held"] == [lease]
     model.ok("ack", lease=lease)
-    assert "Stop working" in model.fails("publish", payload={"type": "t"}, in_reply_to=lease)
+    assert "Stop working" in model.fails("publish", **NOTE, lease=lease)
     (reply,) = bob.claim()
     assert (reply["correlation_id"], reply["causation_id"]) == ("order-1", event_id)
 
 
 def test_reply_to_a_service_points_to_the_result(model: Model, alice: Caller, ci: Caller) -> None:
     ci.publish(alice)
-    lease = model.claim()["lease"]
-    for error in (
-        model.fails("publish", payload={"type": "t"}, in_reply_to=lease),
-        model.fails("turn", lease=lease, publish=[{"payload": {"type": "t"}}]),
-    ):
-        assert "is a service, which has no inbox" in error
-        assert "result of ack" in error
+    claimed = model.claim()
+    assert "reply_to" not in claimed
+    reply = {"to": claimed["sender"], "payload": {}}
+    assert "result of ack" in model.fails("publish", **reply, lease=claimed["lease"])
 
 
 def test_missing_or_unknown_recipient_is_explained(model: Model) -> None:
-    assert "with recipients" in model.fails("publish", payload={"type": "t"})
+    assert "to: Field required" in model.fails("publish", payload={"type": "t"})
     assert "Call agents" in model.fails("publish", **NOTE)
 
 
@@ -81,12 +79,20 @@ def test_result_for_the_most_recipients_fits(world: World, model: Model) -> None
     world.state.database.run(
         lambda session: [create_agent(session, tenant_id, name=n, grants=grants) for n in names]
     )
-    assert len(model.ok("publish", payload={"type": "t"}, recipients=names)["events"]) == 50
+    assert len(model.ok("publish", payload={"type": "t"}, to=names)["events"]) == 50
 
 
 def test_project_is_required_only_if_there_is_a_choice(world: World, bob: Caller) -> None:
     agent = world.agent("acme", "two", verbs("main") + verbs("other"))
-    for tool, arguments in (("publish", NOTE), ("memory_put", {"key": "k", "value": 1})):
+    bob.publish(agent)
+    lease = Model(agent).claim()["lease"]
+    for tool, arguments in (
+        ("publish", NOTE),
+        ("ask", NOTE | {"seconds": 0}),
+        ("memory_put", {"key": "k", "value": 1}),
+        ("memory_get", {"key": "k"}),
+    ):
+        Model(agent).ok(tool, **arguments, lease=lease)
         assert "several: main, other" in Model(agent).fails(tool, **arguments)
         Model(agent).ok(tool, **arguments, project="main")
         Model(agent, "project=main").ok(tool, **arguments)

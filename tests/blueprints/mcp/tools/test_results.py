@@ -32,7 +32,7 @@ def test_text_written_by_others_appears_only_inside_a_block(model: Model, alice:
     assert (content["result"], content["progress"]) == ([HOSTILE], {"THEIRS": 1})
     assert content["last_error"]["message"] == "THEIRS"
     model.ok("memory_put", key="THEIRS/é ?", value=HOSTILE * 200)
-    for result in (model.ok("memory_get", key="THEIRS/é ?"), model.ok("memory_list")):
+    for result in (model.ok("memory_get", key="THEIRS/é ?"), model.ok("memory_get")):
         assert model.content(result)[0]["value"] == HOSTILE * 200
 
 
@@ -55,7 +55,7 @@ def test_payload_is_stored_byte_for_byte_and_shown_with_its_digits(
     payload = (
         '{\n  "type": "t",\r\n\t"n": [0.10000000000000000001, 123456789012345678901234567890]}'
     )
-    arguments = {"payload": "PAYLOAD", "recipients": ["alice"]}
+    arguments = {"payload": "PAYLOAD", "to": ["alice"]}
     body, headers = build_request("tools/call", {"name": "publish", "arguments": arguments})
     text = json.dumps(body).replace('"PAYLOAD"', payload)
     alice.post("/mcp", data=text, headers=headers, content_type="application/json")
@@ -114,13 +114,13 @@ def test_progress_does_not_invalidate_a_continuation(model: Model, alice: Caller
         ("receipt", "A"),
         ("receipt", "W10="),
         build_source("memory_put", {"key": "k", "value": 1}),
-        build_source("memory_list", {"limit": 10**6}),
-        build_source("memory_list", {}),
+        build_source("memory_get", {"limit": 10**6}),
+        build_source("memory_get", {}),
     ],
 )
 def test_invalid_continuation_is_an_error(model: Model, source: tuple[str, str]) -> None:
     model.fails("read_more", continuation="/".join((*source, "1", "0" * 8)))
-    assert model.content(model.ok("memory_list")) == []
+    assert model.content(model.ok("memory_get")) == []
 
 
 @given(st.text(max_size=8), st.integers(0, 3000))

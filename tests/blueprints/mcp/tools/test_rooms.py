@@ -10,12 +10,12 @@ def test_list_post_and_read(model: Model, bob: Caller) -> None:
     bob.post("rooms", {"project": "main", "name": "THEIRS", "members": ["alice"]})
     (room,) = model.content(model.ok("rooms"))
     where = {"room_id": room["room_id"]}
-    first = model.ok("room_post", **where, content=HOSTILE * 200, idempotency_key="p")
-    again = model.ok("room_post", **where, content=HOSTILE * 200, idempotency_key="p")
+    first = model.ok("room_post", **where, payload=HOSTILE * 200, idempotency_key="p")
+    again = model.ok("room_post", **where, payload=HOSTILE * 200, idempotency_key="p")
     assert again["post_id"] == first["post_id"]
     assert "already published" in again["next"]
-    model.ok("room_post", **where, content={"n": 2})
-    assert "content: must be a non-empty" in model.fails("room_post", **where, content="")
+    model.ok("room_post", **where, payload={"n": 2})
+    assert "payload: must be a non-empty" in model.fails("room_post", **where, payload="")
     reader = Model(bob)
     assert "room_post" in reader.claim()["note"]
     page = reader.ok("room_read", **where, limit=1)
