@@ -34,7 +34,7 @@ from blueprints.api.responses import ResponseModel, UtcTimestamp
 from blueprints.api.schemas import Problem, Status
 from restante.context import PROGRESS_BYTES
 from restante.errors import NotFound, PayloadTooLarge, RestanteError, StaleClaim, ValidationFailed
-from restante.inbox.failures import Failure, FailureOutcome
+from restante.inbox.failures import MAX_TRACE_BYTES, Failure, FailureOutcome
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.exchange import ExchangeRequest, ExchangeResult, settle_and_claim
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlement, SettleOutcome
@@ -63,6 +63,16 @@ def _max_bytes(limit: int) -> AfterValidator:
     return AfterValidator(check)
 
 
+def _check_trace_size(trace: str) -> str:
+    if (size := len(trace.encode())) > MAX_TRACE_BYTES:
+        raise PydanticCustomError(
+            "too_long",
+            f"must be at most {MAX_TRACE_BYTES} bytes of UTF-8, but is {size} bytes. Shorten it.",
+        )
+    return trace
+
+
+Trace = Annotated[str, Field(max_length=MAX_TRACE_BYTES), AfterValidator(_check_trace_size)]
 Result = Annotated[
     api_fields.RawValue,
     WithJsonSchema({"description": "Any JSON value, which is stored byte for byte."}),
@@ -83,8 +93,13 @@ class AttemptError(api_fields.RequestModel):
         description="Your code for this kind of error, such as `upstream_down`."
     )
     message: Annotated[str, Field(max_length=8000)] = Field(
-        description="A description of the error, or a stack trace. The server stores up to 2,000 "
-        "characters: the start, the lines around the exception, and the end."
+        description="A description of the error, which the sender can read. The server stores up "
+        "to 2,000 characters: the start, the lines around an exception, and the end."
+    )
+    trace: Trace | None = Field(
+        default=None,
+        description="The stack trace, up to 16 KiB of UTF-8. The console shows it, and the sender "
+        "never receives it.",
     )
     outcome: Literal["none", "unknown", "failed"] = Field(
         default="unknown",
@@ -129,7 +144,7 @@ class ReleaseRequest(api_fields.RequestModel):
         failure = (
             None
             if error is None
-            else Failure(error.code, error.message, FailureOutcome(error.outcome))
+            else Failure(error.code, error.message, FailureOutcome(error.outcome), error.trace)
         )
         return Release(event_id, self.claim_generation, self.delay_seconds, failure)
 
@@ -375,6 +390,7 @@ def ack_event(call: ApiRequest, event_id: str, body: AckRequest) -> ApiResponse[
 @router.post(
     "/inbox/<event_id>/release",
     access=own_agent(ScopeAction.CLAIM),
+    body_limit=BodyLimit.PAYLOAD,  # JSON escapes can make a trace six times as long.
     summary="Release an event",
     description="Returns a claimed event to the inbox (nack). If you send an `error`, the "
     "attempt counts as failed and the event is retried after a delay. After `max_attempts` "

@@ -21,6 +21,7 @@ from restante.session import Session
 FORM_KEY_FIELD = "form_key"
 _MAX_FORM_KEY_LENGTH = 64
 MAX_REASON_LENGTH = 2_000
+NO_REASON = "No reason given"
 INVALID_CHOICE = "This value is not one of the available options"
 INVALID_DATETIME = "Enter a date (2031-05-01) or a date and time in UTC (2031-05-01T09:30)"
 
@@ -137,9 +138,14 @@ def _form_key() -> str:
     return request.form.get(FORM_KEY_FIELD, "")[:_MAX_FORM_KEY_LENGTH]
 
 
-def read_reason() -> str:
-    """Return the reason that the operator entered for the audit log."""
+def read_typed_reason() -> str:
+    """Return the text of the reason field, which may be empty."""
     return request.form.get("why", "").strip()
+
+
+def read_reason() -> str:
+    """Return the reason for the audit log. A tenant's only member does not have to enter one."""
+    return read_typed_reason() or (NO_REASON if current_user.is_only_member else "")
 
 
 def check_reason(max_length: int = MAX_REASON_LENGTH) -> str | None:

@@ -23,7 +23,13 @@ from restante.reporting.alerts import is_offline
 from restante.reporting.inboxes import InboxOverview
 from restante.reporting.stats import series as time_series
 from restante.reporting.stats.counters import ActivityCounts
-from restante.reporting.stats.drain import WINDOW, DrainEstimate, Trend, estimate_drain
+from restante.reporting.stats.drain import (
+    WINDOW,
+    DrainEstimate,
+    Trend,
+    count_recently_quarantined,
+    estimate_drain,
+)
 from restante.reporting.stats.slots import MINUTE
 from restante.reporting.stats.tenant_history import MAX_SAMPLE_AGE
 from restante.session import Session
@@ -95,6 +101,7 @@ class ChartSet:
     points: Sequence[time_series.ChartPoint]
     charts: Mapping[str, Chart]
     drain: DrainEstimate
+    recently_quarantined: int
     obstacle: str
 
     ranges = time_series.RANGES
@@ -147,6 +154,7 @@ def load_charts(
     elif inbox is not None and (slug is None or drain.trend is not Trend.EMPTY):
         drain = DrainEstimate(Trend.UNKNOWN) if drain.trend is Trend.EMPTY else drain
         obstacle = find_obstacle(inbox, now)
+    quarantined = inbox.counts[Status.QUARANTINED] if inbox and slug is None else None
     return ChartSet(
         scope=scope,
         query=query,
@@ -155,6 +163,7 @@ def load_charts(
         points=points,
         charts=build_charts(points),
         drain=drain,
+        recently_quarantined=count_recently_quarantined(recent, quarantined),
         obstacle=obstacle,
     )
 

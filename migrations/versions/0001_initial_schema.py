@@ -740,6 +740,7 @@ def create_quarantine_tables() -> None:
         sa.Column("quarantined_at", INSTANT),
         sa.Column("quarantine_reason", ascii_text(32)),
         sa.Column("superseded_by", ID),
+        sa.Column("trace", sa.Text),
         sa.Index(
             "ix_restante_event_failure_by_inbox",
             "tenant_id",

@@ -178,7 +178,9 @@ def _erase_from_notice(session: Session, notice: rows.LocatedEvent) -> None:
     session.execute(
         update(event_failure)
         .filter_by(event_id=notice.event_id)
-        .values(code=ERASED, message=_ERASED_FAILURE.message, failure_signature=signature)
+        .values(
+            code=ERASED, message=_ERASED_FAILURE.message, failure_signature=signature, trace=None
+        )
     )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 from typing import Any, NamedTuple
@@ -28,6 +28,7 @@ from restante.storage.tables.quarantine import event_failure
 
 MAX_MESSAGE_LENGTH = 2_000
 MAX_CODE_LENGTH = 128
+MAX_TRACE_BYTES = 16 * 1024
 _COMPARED_LENGTH = 300
 
 
@@ -41,11 +42,12 @@ class FailureOutcome(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """Why an attempt failed."""
+    """Why an attempt failed. The event's sender can read everything except `trace`."""
 
     code: str
     message: str
     outcome: FailureOutcome = FailureOutcome.UNKNOWN
+    trace: str | None = field(default=None, repr=False)
 
 
 LEASE_EXPIRED = Failure("lease_expired", "The lease expired before the event was settled.")
@@ -88,8 +90,10 @@ def _normalize(text: str) -> str:
 
 
 def compute_signature(event_type: str, failure: Failure) -> str:
-    """Hash the event type, error code and normalised message to 32 hex digits."""
+    """Hash the event type, error code, normalized message and place in the code to 32 hex digits."""
     kind = "\0".join((event_type, failure.code, normalize_message(failure.message)))
+    if failure.trace and (origin := parse_error(failure.trace).origin):
+        kind += "\0" + _VARIABLE.sub("#", origin)
     return hashlib.sha256(kind.encode()).hexdigest()[:32]
 
 
@@ -119,6 +123,7 @@ def save_failures(session: Session, failed: Sequence[FailedEvent], now: datetime
             "code": failure.code[:MAX_CODE_LENGTH],
             "message": shorten_error(failure.message, MAX_MESSAGE_LENGTH),
             "outcome": failure.outcome,
+            "trace": failure.trace or None,
             "failed_at": now,
             "attempt": attempt,
             "failure_signature": compute_signature(orjson.loads(event.envelope)["type"], failure),
@@ -178,7 +183,7 @@ class LastFailure:
 
 def load_last_failure(session: Session, event_id: bytes) -> LastFailure:
     """Load an event's last failure. All fields are None if it never failed."""
-    row = session.execute(select(event_failure).where(event_failure.c.event_id == event_id)).first()
+    row = session.execute(_LAST_FAILURE, {"event": event_id}).first()
     if row is None:
         return LastFailure()
     error = {
@@ -195,6 +200,10 @@ def load_last_failure(session: Session, event_id: bytes) -> LastFailure:
     return LastFailure(error, row.failure_signature, replacement_id)
 
 
+_LAST_FAILURE = select(
+    *event_failure.c["code", "message", "outcome", "failed_at", "attempt"],
+    *event_failure.c["quarantine_reason", "failure_signature", "superseded_by"],
+).where(event_failure.c.event_id == bindparam("event"))
 _FIND_FAILURES = select(event_failure.c.event_id).where(
     event_failure.c.event_id.in_(bindparam("events", expanding=True))
 )

@@ -98,7 +98,7 @@ def list_groups(
         cached = CAUSE_COUNT_CACHE.setdefault(session, {})
         cached.update((row.failure_signature, row.events) for row in top_rows)
     ids = [row.sample_id for row in top_rows]
-    samples = {row.event_id: row for row in session.execute(_SAMPLES, {"events": ids})}
+    samples = {row.event_id: row for row in session.execute(SAMPLE_EVENTS, {"events": ids})}
     # A missing sample event has left the quarantine since it was counted.
     return [
         FailureCause(
@@ -208,7 +208,7 @@ _SIGNATURE_SUMMARY = select(
     _first_for_signature(event_failure.c.event_id, *_LATEST_FIRST).label("sample_id"),
     _NEXT_SIGNATURE.scalar_subquery().label("next_signature"),
 )
-_SAMPLES = (
+SAMPLE_EVENTS = (
     select(
         event_failure.c.event_id,
         event_failure.c.code,

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+import orjson
 from sqlalchemy import func, select
 
 from restante.accounts.operators import Administrator
 from restante.permissions.roles import Permission
+from restante.quarantine.causes import SAMPLE_EVENTS
 from restante.quarantine.jobs import JOBS, QUARANTINE_ACTIONS, TriageJob
 from restante.quarantine.selection import FailureFilter
 from restante.session import Session
@@ -25,6 +27,7 @@ class RemainingEvents:
     """The number of events of one cause that a job has yet to process."""
 
     failure_signature: str
+    type: str
     code: str
     message: str
     count: int
@@ -108,17 +111,12 @@ def _load_progress(
     elif target is not None:
         query = query.where(event_failure.c.event_id.in_([item for item in target if item]))
     count_rows = session.execute(query).all()
-    samples = {
-        row.event_id: row
-        for row in session.execute(
-            select(event_failure.c.event_id, event_failure.c.code, event_failure.c.message).where(
-                event_failure.c.event_id.in_([row.sample_id for row in count_rows])
-            )
-        )
-    }
+    ids = [row.sample_id for row in count_rows]
+    samples = {row.event_id: row for row in session.execute(SAMPLE_EVENTS, {"events": ids})}
     remaining = [
         RemainingEvents(
             failure_signature=row.failure_signature,
+            type=orjson.loads(samples[row.sample_id].envelope)["type"],
             code=samples[row.sample_id].code,
             message=samples[row.sample_id].message,
             count=row.events,

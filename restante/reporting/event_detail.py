@@ -6,11 +6,12 @@ Content is read separately from metadata, because reading it is audited.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 from typing import Any
 
 import orjson
+from sqlalchemy import select
 
 from restante.accounts.operators import Administrator
 from restante.accounts.redaction import RedactedJson
@@ -27,6 +28,7 @@ from restante.quarantine.amend import patch_payload
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.tables.quarantine import event_failure
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,6 +77,7 @@ class EventDetail(EventSummary):
     result_bytes: int | None
     progress_bytes: int | None
     last_error: Mapping[str, Any] | None
+    has_trace: bool
     failure_signature: str | None
     superseded_by: str | None
     assigned: bool
@@ -119,6 +122,7 @@ def inspect_event(
         result_bytes=None if (result := getattr(row, "result", None)) is None else len(result),
         progress_bytes=None if progress is None else len(progress),
         last_error=failure.error,
+        has_trace=bool(failure.error and _load_trace(session, found)),
         failure_signature=failure.signature,
         superseded_by=failure.superseded_by,
         assigned=bool(getattr(row, "claim_only", False)),
@@ -134,12 +138,14 @@ class EventContent:
     Attributes:
         payload: None if the payload was dropped when the event completed.
         rules: The redaction rules that apply to the reader.
+        trace: The stack trace of the last error. Only `read_content` sets it.
     """
 
     payload: RedactedJson | None
     result: bytes | None
     progress: bytes | None
     rules: tuple[str, ...] = ()
+    trace: str | None = None
 
 
 def read_content(
@@ -147,7 +153,7 @@ def read_content(
 ) -> EventContent:
     """Return the content that the administrator may see, and audit the read if there is any.
 
-    Redaction rules describe payloads, so the result and progress are withheld if any rule applies.
+    Redaction rules describe payloads, so any rule withholds the result, progress and stack trace.
 
     Raises:
         NotFound: The tenant has no such event.
@@ -155,9 +161,10 @@ def read_content(
     administrator.require(Permission.EVENTS_READ)
     found = rows.find_tenant_event(session, administrator.tenant_id, event_id)
     content = load_content(session, found, load_redacted_paths(session, administrator))
-    stored = (getattr(found.row, name, None) for name in ("result", "progress"))
+    trace = _load_trace(session, found)
+    stored = (trace, *(getattr(found.row, name, None) for name in ("result", "progress")))
     _audit_read(session, administrator, found, content.payload or next(filter(None, stored), None))
-    return content
+    return content if content.rules else replace(content, trace=trace)
 
 
 def load_content(
@@ -215,6 +222,12 @@ def _load_payload(session: Session, found: rows.LocatedEvent) -> bytes | None:
     # A scheduled event's row must have a payload, so erasing leaves a JSON null.
     payload: bytes | None = None if found.row.payload == b"null" else found.row.payload
     return payload
+
+
+def _load_trace(session: Session, found: rows.LocatedEvent) -> str | None:
+    query = select(event_failure.c.trace).filter_by(event_id=found.event_id)
+    trace: str | None = session.execute(query).scalar()
+    return trace
 
 
 def extend_rules(envelope: bytes, rules: tuple[str, ...]) -> tuple[str, ...]:

@@ -54,7 +54,7 @@ def add_conversation(world: World, tenant: str) -> str:
 
 
 def _failure() -> dict[str, Any]:
-    return {"delay_seconds": 3_600, "error": {"code": "exit_1", "message": TRACE}}
+    return {"delay_seconds": 3_600, "error": {"code": "exit_1", "message": TRACE, "trace": TRACE}}
 
 
 def add_chat(room_id: str, first: Caller, second: Caller) -> None:

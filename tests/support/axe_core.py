@@ -14,7 +14,8 @@ VERSION = "4.14.1"
 OF_COLOUR = ("color-contrast", "link-in-text-block")
 """What another theme may break: the rest goes by what is on a page and where."""
 RUN = """async (rules) => (await axe.run(document, {
-        resultTypes: ["violations"], preload: false, ...(rules && {runOnly: rules})})).violations
+        resultTypes: ["violations"], preload: false,
+        ...(rules ? {runOnly: rules} : {rules: {"target-size": {enabled: true}}})})).violations
     .map((one) => `${one.id}: ${one.nodes.map((n) => n.html.slice(0, 160)).slice(0, 3).join(" | ")}`)"""
 
 

@@ -145,7 +145,7 @@ def _render_callback(
         next_pending_id=_next_pending_id(session, callback),
         max_reason_length=MAX_REASON_LENGTH,
         secret=secret,
-        reason=forms.read_reason()[:_MAX_ECHOED_LENGTH],
+        reason=forms.read_typed_reason()[:_MAX_ECHOED_LENGTH],
     )
 
 

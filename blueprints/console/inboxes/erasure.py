@@ -7,7 +7,7 @@ from typing import Any
 from flask import Response, request, url_for
 
 from blueprints.api.call import Affects
-from blueprints.console.forms import FormError, check_reason, read_reason
+from blueprints.console.forms import FormError, check_reason, read_reason, read_typed_reason
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.quarantine.jobs import redirect_to_job
@@ -85,7 +85,7 @@ def _render_agent_form(session: Session, agent: Client, error: FormError | None 
 
 
 def _render_form(template: str, session: Session, **context: Any) -> Response:
-    reason = read_reason()[:MAX_REASON_LENGTH]
+    reason = read_typed_reason()[:MAX_REASON_LENGTH]
     return render_page(
         template, session, reason=reason, max_reason_length=MAX_REASON_LENGTH, **context
     )

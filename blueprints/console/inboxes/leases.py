@@ -42,7 +42,7 @@ def confirm(session: Session, agent_id: str) -> Response:
 )
 def release(session: Session, agent_id: str) -> Response:
     """Release the leases in the form. A claim that was made since then is never released."""
-    agent, reason = load_inbox(session, agent_id).agent, forms.read_reason()
+    agent, reason = load_inbox(session, agent_id).agent, forms.read_typed_reason()
     generations = _parse_leases(agent, request.form)
     if not generations:
         raise _invalid(agent, "Select at least one lease.")

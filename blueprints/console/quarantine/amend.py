@@ -55,7 +55,6 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
     event = inspect_event(session, admin, raw_id)
     step, edited = request.form.get("step"), request.form.get("payload", "")
     edited = edited.replace("\r\n", "\n")
-    reason = forms.read_reason()
     if step == "go" and (job_id := forms.previous_result(session)) is not None:
         return redirect_to_job(job_id)
     quarantined = event.status is Status.QUARANTINED and event.superseded_by is None
@@ -68,7 +67,7 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
     order = TriageRequest(
         action=TriageAction.AMEND,
         chosen=[raw_id],
-        reason=reason,
+        reason=forms.read_reason(),
         force=request.form.get("force") == "yes",
         amended_payload=edited.encode("utf-8", "surrogatepass"),
     )
@@ -93,7 +92,7 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
         session,
         event=event,
         json_text=edited,
-        reason=reason,
+        reason=forms.read_typed_reason(),
         error=forms.FormError(error) if error else None,
         needs_force=needs_force,
         force=order.force,

@@ -15,7 +15,7 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Any, Self
 
-from sqlalchemy import bindparam, delete, insert, select, update
+from sqlalchemy import bindparam, delete, exists, insert, select, update
 
 from restante.accounts.operators import OPERATORS, Operator, OperatorStatus, select_operators
 from restante.audit.chain import record, record_refusal
@@ -36,6 +36,12 @@ TOUCH_INTERVAL = timedelta(minutes=1)
 
 _SESSION_PREFIX = "rsts_"  # The prefix lets secret scanners recognise a session token.
 _MAX_USER_AGENT_LENGTH = 512
+_COLLEAGUE = operator.alias("colleague")
+_HAS_COLLEAGUES = exists().where(
+    _COLLEAGUE.c.tenant_id.is_not_distinct_from(operator.c.tenant_id),
+    _COLLEAGUE.c.operator_id != operator.c.operator_id,
+    _COLLEAGUE.c.status != OperatorStatus.DISABLED.value,
+)
 
 
 class LoginMethod(StrEnum):
@@ -54,6 +60,7 @@ class SignedIn:
     Attributes:
         sudo_at: When the operator last authenticated.
         in_sudo_mode: Whether that was recent enough for sensitive actions.
+        is_only_member: Whether the tenant has no other active or invited member.
     """
 
     session_id: bytes
@@ -62,6 +69,7 @@ class SignedIn:
     created_at: datetime
     sudo_at: datetime | None
     in_sudo_mode: bool
+    is_only_member: bool
 
 
 _SESSIONS = RowLoader(SignedIn, operator_session)
@@ -161,7 +169,12 @@ def resume_session(session: Session, token: str | None, *, extend: bool = True) 
         )
     sudo_after = now - context(session).session_timeouts.sudo
     in_sudo_mode = row.sudo_at is not None and row.sudo_at > sudo_after
-    return _SESSIONS.build(row, operator=OPERATORS.build(row), in_sudo_mode=in_sudo_mode)
+    return _SESSIONS.build(
+        row,
+        operator=OPERATORS.build(row),
+        in_sudo_mode=in_sudo_mode,
+        is_only_member=not row.has_colleagues,
+    )
 
 
 def find_timed_out_operator(session: Session, token: str) -> Operator | None:
@@ -249,7 +262,12 @@ def _find_session(session: Session, token: str | None) -> Any:
         return None
     columns = operator_session.c
     query = (
-        select_operators(*_SESSIONS.columns, columns.seen_at, columns.expires_at)
+        select_operators(
+            _HAS_COLLEAGUES.label("has_colleagues"),
+            *_SESSIONS.columns,
+            columns.seen_at,
+            columns.expires_at,
+        )
         .join(operator_session, columns.operator_id == operator.c.operator_id)
         .where(columns.token_hash == hash_secret(token))
     )

@@ -268,7 +268,7 @@ POLICIES: Mapping[Table, Policy] = {
     quarantine.event_failure: Policy(
         _TENANT,
         Job.RETENTION,
-        Counted(output=_sizes(quarantine.event_failure, "message"), with_event=True),
+        Counted(output=_sizes(quarantine.event_failure, "message", "trace"), with_event=True),
         exported=True,
     ),
     quarantine.event_history: Policy(

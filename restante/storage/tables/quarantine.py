@@ -40,6 +40,8 @@ event_failure = Table(
     Column("quarantine_reason", types.ascii_text(32), nullable=True),
     # The event that took over the work. A superseded event cannot be redriven.
     Column("superseded_by", types.Id, nullable=True),
+    # The stack trace. The sender must never see it, so only `reporting.event_detail` reads it.
+    Column("trace", Text, nullable=True),
     # Each index lists the quarantine in order of arrival: unfiltered, by cause, inbox, project or
     # reason.
     Index("ix_restante_event_failure_by_time", "tenant_id", "quarantined_at", "failure_signature"),

@@ -10,6 +10,7 @@ import { randomId } from "./encoding.js";
 import * as errors from "./errors.js";
 import { escapeControls } from "./escape.js";
 import { Delivery, LeaseRenewer } from "./leases.js";
+import { OutageLog } from "./outage.js";
 import { platform } from "./platform.js";
 import { MAX_WAIT_SECONDS, PrefetchSize, releaseUnstarted } from "./prefetch.js";
 import { Ack, outcomeOfError, outcomeOfResult, outcomeOfStop, Settler } from "./settle.js";
@@ -48,9 +49,9 @@ export class Agent {
     this.client = client;
     this.handler = handler;
     this.log = options.log ?? CONSOLE_LOG;
-    const { projects, consumer, recovery } = options;
+    const { projects, consumer, recovery, sendTraces = true } = options;
     const limits = { concurrency, maxWaiting, leaseSeconds, drainSeconds };
-    this.#options = { ...limits, stream, prefetch, projects, consumer, recovery };
+    this.#options = { ...limits, stream, prefetch, projects, consumer, recovery, sendTraces };
   }
 
   /** Handle events until stopped, or until the inbox is empty. Resolves to the number of events by outcome. */
@@ -146,6 +147,7 @@ export class Worker {
     Object.assign(this, { client, handler, options, log, clock, random });
     this.schedule = new PollSchedule({ random, now: clock.now() });
     this.#prefetch = new PrefetchSize(options);
+    this.outage = new OutageLog(log, clock);
     this.fetcher = new Fetcher(this);
     this.leases = new LeaseRenewer(this);
     this.settler = new Settler(this);
@@ -441,6 +443,13 @@ function describeDenial(error) {
   return error instanceof errors.ApiError ? error.problem.detail || error.slug : error.message;
 }
 
+/** Explain why the agent cannot continue from its saved position. */
+function describeCursorGone({ reason, lost }) {
+  if (reason === "epoch") return "The server was restored from a backup, so recent events may be missing or repeated";
+  const counts = lost?.count === undefined ? "" : ` (${lost.count} in total, ${lost.unsettled ?? 0} unfinished)`;
+  return `Events reached the end of the retention period while this agent was away${counts}`;
+}
+
 /** Sends a worker's claim requests. It does not retry: it reports each result to the schedule, which sets the delay. */
 class Fetcher {
   #worker;
@@ -521,6 +530,7 @@ class Fetcher {
     }
     this.#pendingClaimId = null;
     this.#cursorGoneCount = 0;
+    worker.outage.recordSuccess();
     if (!this.#deniedUntilByProject.size) worker.logAccessRestored("claiming");
     worker.hasAuthenticated = worker.hasClaimed = true;
     worker.schedule.claimSucceeded(claim, { limit, now: worker.clock.now() });
@@ -544,14 +554,14 @@ class Fetcher {
   #handleError(error) {
     const { log, schedule, clock } = this.#worker;
     if (error instanceof errors.CursorGone) {
-      log.warn(`The cursor is no longer valid reason=${error.reason} lost=${error.lost?.count}`);
+      log.warn(`${describeCursorGone(error)}. Continuing from the server's current state.`);
       this.#cursorGone = error;
       this.#position = this.#pendingClaimId = null;
       this.#cursorGoneCount += 1;
       if (this.#cursorGoneCount === 1) schedule.pollNow();
       else this.#backOff(error); // The cursor from the last recovery is gone too.
     } else if (errors.isTransientError(error)) {
-      log.warn(`Claim failed: ${error.message}`);
+      if (!this.#worker.outage.recordFailure(error)) log.warn(`Claim failed: ${error.message}`);
       this.#backOff(error);
     } else if (this.#worker.shouldWaitForAccess(error)) {
       this.#worker.logAccessDenied("claiming", error);

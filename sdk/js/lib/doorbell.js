@@ -120,7 +120,7 @@ export class Doorbell {
       if (frame.kind === "reconnect") return this.#backoff.afterReconnectFrame(frame);
       if (frame.kind === "revoked") {
         // Perhaps only this token was revoked, so reconnect with a new one.
-        this.worker.log.warn("stream-revoked");
+        this.worker.log.warn("The server revoked the stream. Reconnecting with a new token.");
         this.#client.forgetTokens();
         return this.#backoff.afterDisconnect();
       }
@@ -143,7 +143,9 @@ export class Doorbell {
       worker.fail(error);
       return null;
     }
-    if (error instanceof errors.IntermediaryError) worker.log.warn(`Stream lost: ${error.message}`);
+    // A proxy may block only the stream, so the next claim decides whether this is an outage.
+    const isNews = error instanceof errors.IntermediaryError && !worker.outage.isOngoing;
+    if (isNews) worker.log.warn(`Stream lost: ${error.message}`);
     return this.#backoff.afterDisconnect({ error });
   }
 
@@ -155,6 +157,7 @@ export class Doorbell {
       if (frame.heartbeat_seconds > 0) this.silenceSeconds = frame.heartbeat_seconds * MISSED_HEARTBEATS;
       this.#epoch = frame.epoch ?? "";
       worker.logAccessRestored(ACTIVITY);
+      worker.outage.recordSuccess();
       worker.hasAuthenticated = worker.schedule.hasStream = true;
       this.#updateHead(frame.head, frame.claimable);
     } else if (frame.kind === "inbox_updated") {

@@ -22,6 +22,8 @@ const MAX_RETRY_SECONDS = 5;
 const MAX_REASON_LENGTH = 2_000;
 const MAX_CODE_LENGTH = 100;
 const MAX_MESSAGE_LENGTH = 2_000;
+const MAX_TRACE_BYTES = 16 * 1024;
+const MAX_TRACE_ERRORS = 10;
 const UNPRINTABLE = "The value cannot be converted to a string.";
 
 /** Completes the event, with an optional JSON result. */
@@ -128,6 +130,7 @@ export class Settler {
    * and an outcome with unsent progress get their own request at once.
    */
   settle(delivery, outcome) {
+    if (!this.#worker.options.sendTraces) delete leaseOutcome(outcome).error?.trace;
     if (outcome instanceof Turn || delivery.unsentProgress !== null) return this.#sendAlone(delivery, outcome);
     const item = settlementItem(delivery.event, outcome);
     const bytes = jsonSize(item) + 1;
@@ -187,11 +190,12 @@ export class Settler {
     for (let failures = 0; batch.length; failures += 1) {
       try {
         const results = await this.#client.settle(await this.#prepare(batch));
+        this.#worker.outage.recordSuccess();
         return this.#applyResults(batch, results, { isRetry: failures > 0 || claimError !== null });
       } catch (error) {
         // One outcome may have failed the whole request, or a proxy may limit its size.
         if (!isTemporary(error) || [413, 500].includes(error.status)) return this.#applyResults(batch, []);
-        if (failures === 0) this.#warn("Settling failed and will be retried", batch[0].delivery, error);
+        this.#logRetry(batch[0].delivery, error, failures);
         await this.#backOff(error, failures, allMustStop);
         for (const { delivery, resolve } of batch) if (this.#mustStop(delivery)) resolve("unsettled");
         batch = batch.filter(({ delivery }) => !this.#mustStop(delivery));
@@ -221,7 +225,7 @@ export class Settler {
         return await this.#attempt(delivery, outcome);
       } catch (error) {
         if (!isTemporary(error)) return this.#giveUp(delivery, error);
-        if (failures === 0) this.#warn("Settling failed and will be retried", delivery, error);
+        this.#logRetry(delivery, error, failures);
         await this.#backOff(error, failures, () => this.#mustStop(delivery));
         if (this.#mustStop(delivery)) return "unsettled";
       }
@@ -244,6 +248,7 @@ export class Settler {
     if (delivery.unsentProgress !== null) await leases.renew(delivery);
     try {
       await sendOutcome(client, delivery.event, outcome);
+      this.#worker.outage.recordSuccess();
       return summaryKey(outcome);
     } catch (error) {
       if (error instanceof errors.QuotaExceeded && !error.retryable) {
@@ -305,6 +310,11 @@ export class Settler {
       : error.message;
     await sendOutcome(client, event, rejectForResult(event, code, cause, this.#worker.log));
     await this.#worker.state.forget(event.event_id); // A redrive must run the handler again.
+  }
+
+  #logRetry(delivery, error, failures) {
+    if (this.#worker.outage.recordFailure(error) || failures) return;
+    this.#warn("Settling failed and will be retried", delivery, error);
   }
 
   #warn(summary, delivery, error) {
@@ -385,7 +395,8 @@ export function outcomeOfResult(delivery, result, log) {
   }
   if (result instanceof Release) {
     const { delay_seconds, error } = result;
-    return new Release({ delay_seconds, error: error && buildFailure(error.code, error.message, error.outcome) });
+    const failure = error && buildFailure(error.code, error.message, error.outcome);
+    return new Release({ delay_seconds, error: failure && withTrace(failure, error.trace) });
   }
   try {
     return new Ack(toJsonValue(result instanceof Ack ? result.result : result, "result"));
@@ -401,6 +412,7 @@ export function outcomeOfError(delivery, error, log) {
   try {
     outcome = classifyThrown(delivery, error);
     stack = error?.stack;
+    if (outcome?.error) outcome.error = withTrace(outcome.error, formatTrace(error));
   } catch {
     // Inspecting the value threw, as it does for a revoked Proxy. The attempt still fails.
   }
@@ -478,6 +490,28 @@ function buildFailure(code, message, outcome) {
     message: shorten(message, MAX_MESSAGE_LENGTH),
     outcome: safeString(outcome ?? "failed"),
   };
+}
+
+/** Return the stack of a thrown value, followed by those of its causes. A value without a stack gives "". */
+function formatTrace(error) {
+  const found = new Set([error]);
+  const stacks = [];
+  for (const item of found) {
+    if (typeof item?.stack !== "string" || stacks.length === MAX_TRACE_ERRORS) continue;
+    stacks.push(item.stack);
+    found.add(item.cause);
+    if (item instanceof AggregateError) item.errors.forEach((member) => found.add(member));
+  }
+  return stacks.join("\nCaused by: ");
+}
+
+/** Return `failure` with a stack trace, which is shortened until its JSON text fits into the server's limit. */
+function withTrace(failure, text) {
+  if (!text) return failure;
+  for (let limit = MAX_TRACE_BYTES; ; limit = Math.floor(limit * 0.75)) {
+    const trace = shorten(text, limit);
+    if (jsonSize(trace) <= MAX_TRACE_BYTES) return { ...failure, trace };
+  }
 }
 
 function truncateEnd(value, limit) {

@@ -119,6 +119,8 @@ export interface AgentOptions {
    * is released. With false, the agent claims only as many events as it can start. Default: true.
    */
   prefetch?: boolean;
+  /** Whether to send the stack trace of a failed attempt. The event's sender never gets it. Default: true. */
+  sendTraces?: boolean;
   /**
    * The lease (visibility timeout) in seconds, from 1 to 43,200. Default: 60. It is renewed in the
    * background, so it needs to cover only outages, not the handler's run time.

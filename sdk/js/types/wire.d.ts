@@ -118,6 +118,8 @@ export interface Failure {
   message: string;
   /** The attempt's side effects: it had none, they are unknown, or it ran and failed (the default). */
   outcome?: "none" | "unknown" | "failed";
+  /** A stack trace of up to 16 KiB. The console shows it, and the API never returns it. */
+  trace?: string;
 }
 
 export interface Publication {

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from restante.inbox.error_text import summarize_error
-from restante_agent.worker.error_text import shorten_error
+from restante_agent.worker.error_text import shorten_error, split_trace
 from restante_agent.worker.settle import MAX_MESSAGE_LENGTH
 from tests.support.stack_traces import TRACES, VARIANTS, without_group
 
@@ -41,3 +41,16 @@ def test_javascript_sdk_keeps_the_exception() -> None:
         input=json.dumps([text for text, _ in CASES]).encode(),
     )
     check_shortened(json.loads(output))
+
+
+@pytest.mark.parametrize("name", TRACES)
+def test_frames_of_a_command_stay_out_of_its_message(name: str) -> None:
+    output, _ = TRACES[name]
+    message, trace = split_trace(output)
+    assert trace == output
+    assert message
+    assert not any(frame in message for frame in ('File "', "  at ", "\tat ", "goroutine "))
+
+
+def test_output_without_frames_is_the_message() -> None:
+    assert split_trace("Starting\nError: no disk") == ("Starting\nError: no disk", None)

@@ -336,7 +336,9 @@ def test_reasons_and_failures_are_converted_to_valid_text() -> None:
     assert (len(released.error.code), released.delay_seconds) == (100, 5)
     assert released.error.message == str(not_text)
     surrogate = action_for_error(make_delivery(), ValueError("half of \ud83d"))
-    assert surrogate == Release(error=Failure("ValueError", "half of ?"))
+    assert surrogate == Release(
+        error=Failure("ValueError", "half of ?", trace="ValueError: half of ?\n")
+    )
     assert action_for_result(make_delivery(), Reject("half of \ud83d")) == Reject("half of ?")
 
 

@@ -277,7 +277,7 @@ test("the results in a 410 response settle their events", async () => {
   const fixture = createBacklog(3);
   await fixture.state.reset({ cursor: 0, epoch: "ep_1" });
   const { summary, log } = await runUntilEmpty(fixture, () => void (fixture.inbox.epoch = "ep_2"));
-  assert.match(log.warnings[0], /cursor is no longer valid/);
+  assert.match(log.warnings[0], /Continuing from the server's current state/);
   assert.deepEqual([summary.acked, settlements(fixture.inbox, "ack").length], [3, 3]);
 });
 

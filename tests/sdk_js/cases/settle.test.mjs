@@ -64,7 +64,9 @@ test("the handler's return value or error decides how the event is settled", asy
   const [, acked, rejected, , failed, later, , large] = ids.map((id) => fixture.inbox.row(id));
   assert.deepEqual(acked.result, { n: 1 });
   assert.deepEqual([rejected.status, rejected.reason], ["quarantined", "never"]);
-  assert.deepEqual(failed.error, { code: "no_stock", message: "none left", outcome: "none" });
+  const { trace, ...failure } = failed.error;
+  assert.match(trace, /^AttemptFailed: no_stock/);
+  assert.deepEqual(failure, { code: "no_stock", message: "none left", outcome: "none" });
   assert.equal(later.status, "pending");
   assert.equal(large.result.text.length, 9000);
   const codes = settlements(fixture.inbox, "release")
@@ -176,4 +178,30 @@ test("any thrown value and any invalid option fails the attempt", async () => {
   assert.doesNotMatch(failure.message, /\p{Surrogate}/u);
   const loneSurrogate = await handleOnce(throwing(new AttemptFailed("odd", "half of \uD83D")));
   assert.equal(loneSurrogate.failure.message, "half of \uFFFD");
+});
+
+test("a thrown error's stack is sent with its causes, and fits into 16 KiB", async () => {
+  for (const message of ["short", "🎈".repeat(20_000), "line\n".repeat(20_000)]) {
+    const { failure } = await handleOnce(throwing(new RangeError(message, { cause: new TypeError("inner") })));
+    assert.match(failure.trace, /^RangeError: .*settle\.test\.mjs.*Caused by: TypeError: inner/s);
+    assert.ok(Buffer.byteLength(failure.trace) <= 16_384);
+  }
+});
+
+test("no trace is sent with sendTraces: false", async () => {
+  const { client, inbox } = createFixture();
+  inbox.publish();
+  const handler = ({ generation }) => (generation > 1 ? null : Promise.reject(new Error("no")));
+  const agent = new Agent(client, handler, { stream: false, sendTraces: false, log: recordingLog() });
+  await agent.run({ untilEmpty: true, handleSignals: false });
+  assert.deepEqual(settlements(inbox, "release")[0].error, { code: "Error", message: "no", outcome: "failed" });
+});
+
+test("an outage is logged once, and so is its end", async () => {
+  let failures = 0;
+  const { warnings } = await handleOnce(
+    () => void (failures = 5),
+    () => (failures-- > 0 ? networkFailure() : null),
+  );
+  assert.match(warnings, /^The server became unavailable at \S+Z\..*\nThe server is available again at \S+Z, after \d+ s\.$/);
 });

@@ -75,11 +75,15 @@ class FailureOutcome(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """The cause of a failed attempt. It becomes the event's `last_error`."""
+    """The cause of a failed attempt. It becomes the event's `last_error`.
+
+    `trace` is a stack trace of up to 16 KiB. The console shows it, and the sender never gets it.
+    """
 
     code: str
     message: str
     outcome: FailureOutcome = FailureOutcome.FAILED
+    trace: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

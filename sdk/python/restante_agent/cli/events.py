@@ -30,6 +30,7 @@ from restante_agent.cli.output import PRESENCE_LABELS, preview, print_json, prin
 from restante_agent.client import BlockingAdapter, run_blocking
 from restante_agent.errors import TRANSIENT_ERRORS, ConfigurationError, CursorGone, RestanteError
 from restante_agent.worker.backoff import describe_throttle
+from restante_agent.worker.error_text import shorten_trace
 from restante_agent.worker.settle import ack_or_reject
 
 FOLLOW_WAIT_SECONDS = 30
@@ -145,6 +146,7 @@ def ack(connection: Connection, event_id: str, generation: int, result: Any) -> 
     "a failed attempt.",
 )
 @click.option("--error-message", default="", help="Description of the failure.")
+@click.option("--error-trace", help="Stack trace for the console. The sender does not see it.")
 @option_with_default(
     "--outcome",
     type=click.Choice([outcome.value for outcome in FailureOutcome]),
@@ -154,15 +156,20 @@ def ack(connection: Connection, event_id: str, generation: int, result: Any) -> 
 )
 def release(
     connection: Connection,
+    *,
     event_id: str,
     generation: int,
     delay_seconds: float | None,
     error_code: str | None,
     error_message: str,
+    error_trace: str | None,
     outcome: str,
 ) -> None:
     """Return an event to the inbox to be tried again (nack)."""
-    error = Failure(error_code, error_message, FailureOutcome(outcome)) if error_code else None
+    trace = error_trace and shorten_trace(error_trace)
+    error = (
+        Failure(error_code, error_message, FailureOutcome(outcome), trace) if error_code else None
+    )
     with connection.client() as client:
         released = client.release(event_id, generation, delay_seconds=delay_seconds, error=error)
     connection.print_result(released.raw, f"{event_id} {released.status}")

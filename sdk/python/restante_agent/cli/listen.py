@@ -42,7 +42,7 @@ from restante_agent.jsontext import parse_result
 from restante_agent.untrusted import encode_word, escape_markup, render_untrusted
 from restante_agent.worker.agent import Agent
 from restante_agent.worker.delivery import Delivery
-from restante_agent.worker.error_text import find_exception, remove_colors
+from restante_agent.worker.error_text import find_exception, remove_colors, split_trace
 from restante_agent.worker.loop import GIVE_UP_SECONDS, MAX_WAITING
 from restante_agent.worker.settle import Action, make_failure, reject_result
 
@@ -132,6 +132,11 @@ PIPE_CLOSE_SECONDS = 1.0
     "in batches.",
 )
 @click.option(
+    "--no-traces",
+    is_flag=True,
+    help="Do not send the stack trace of a failed command. By default, the console shows it.",
+)
+@click.option(
     "--pass-credentials",
     is_flag=True,
     help="Let the command inherit RESTANTE_CLIENT_SECRET and RESTANTE_AGENT_KEY.",
@@ -155,6 +160,7 @@ def listen(
     give_up_seconds: float,
     no_stream: bool,
     no_prefetch: bool,
+    no_traces: bool,
     pass_credentials: bool,
     fenced: bool,
     quiet: bool,
@@ -169,8 +175,8 @@ def listen(
     Exit code 0 acknowledges the event, and stdout becomes the result. Output that is not JSON is
     stored as a string. Exit code 75 releases the event, which is delivered again after --delay
     seconds. Any other code records a failed attempt, and the end of stderr (or else of stdout)
-    becomes the error message. If the loop limit has stopped the command's `ask`, the event is
-    rejected instead.
+    becomes the error message. Of a stack trace, the sender sees only the exception. If the loop
+    limit has stopped the command's `ask`, the event is rejected instead.
 
     After SIGTERM or Ctrl-C, running commands get --drain seconds to finish. A second signal stops
     them.
@@ -190,6 +196,7 @@ def listen(
         environ = os.environ if pass_credentials else remove_secrets(os.environ)
         handler = CommandHandler(argv, environ, delay_seconds, timeout_seconds, fenced, wait_socket)
     options |= {"projects": projects or None, "stream": not no_stream, "prefetch": not no_prefetch}
+    options["send_traces"] = not no_traces
     with connection.client() as client, wait_socket.listening() if command else nullcontext():
         agent = Agent(client, handler, state_dir=connection.state_dir, **options)
         counts = asdict(agent.run(until_empty=until_empty, give_up_seconds=give_up_seconds))
@@ -242,15 +249,17 @@ class CommandHandler:
         delivery.on_stop(lambda _: child.terminate())
         code = child.wait(self.timeout_seconds)
         if code is None:
-            message = f"The command timed out after {self.timeout_seconds:g} s.\n{child.error_text}"
-            return Release(error=make_failure("timeout", message, FailureOutcome.UNKNOWN))
+            output, trace = split_trace(child.error_text)
+            message = f"The command timed out after {self.timeout_seconds:g} s.\n{output}"
+            return Release(error=make_failure("timeout", message, FailureOutcome.UNKNOWN, trace))
         if code == 0:
             return child.read_result(event.event_id)
         delivery.raise_if_stopped()
         if code == EX_TEMPFAIL:
             return Release(delay_seconds=self.delay_seconds)
         name = f"signal_{-code}" if code < 0 else f"exit_{code}"
-        return Release(error=make_failure(name, child.error_text or _describe_exit(code)))
+        message, trace = split_trace(child.error_text)
+        return Release(error=make_failure(name, message or _describe_exit(code), trace=trace))
 
 
 class ChildProcess:

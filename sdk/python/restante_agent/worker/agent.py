@@ -162,6 +162,8 @@ class Agent(_BaseAgent):
         stream: Listen to the doorbell stream. If false, the agent only polls.
         prefetch: While the handler is fast, claim up to 100 events at once. An event that has not
             started after 0.1 seconds is released. If false, claim only for free handlers.
+        send_traces: Send the stack trace of a failed attempt. The console shows it, and the
+            event's sender never gets it.
         clock: Replaces the clock in tests.
         random: Replaces the source of jitter in tests.
 
@@ -186,6 +188,7 @@ class Agent(_BaseAgent):
         recovery: Recovery | None = None,
         stream: bool = True,
         prefetch: bool = True,
+        send_traces: bool = True,
         clock: Clock | None = None,
         random: Random | None = None,
     ) -> None:
@@ -200,6 +203,7 @@ class Agent(_BaseAgent):
             recovery=recovery,
             stream=stream,
             prefetch=prefetch,
+            send_traces=send_traces,
         )
         super().__init__(
             BlockingAdapter(client), handler, config, consumer, state_dir, clock, random=random
@@ -263,6 +267,7 @@ class AsyncAgent(_BaseAgent):
         recovery: Recovery | None = None,
         stream: bool = True,
         prefetch: bool = True,
+        send_traces: bool = True,
         random: Random | None = None,
     ) -> None:
         check_async_handler(handler)
@@ -276,6 +281,7 @@ class AsyncAgent(_BaseAgent):
             recovery=recovery,
             stream=stream,
             prefetch=prefetch,
+            send_traces=send_traces,
         )
         isolated = partial(_call_in_new_context, handler)
         super().__init__(client, isolated, config, consumer, state_dir, None, random=random)

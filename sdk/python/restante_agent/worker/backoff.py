@@ -1,19 +1,25 @@
-"""When to poll and when to reconnect, and the log of denied access. This module does no I/O."""
+"""When to poll and when to reconnect, and the logs of outages and denied access."""
 
 from __future__ import annotations
 
 import logging
 import math
-from datetime import datetime
+from collections.abc import Callable
+from datetime import UTC, datetime
 from random import Random
+from threading import Lock
 
 from restante_agent.api_types.leases import Claim
 from restante_agent.api_types.stream import Reconnect
 from restante_agent.errors import (
     ApiError,
+    CursorGone,
     InsufficientScope,
+    IntermediaryError,
+    LoginBusy,
     OAuthError,
     RestanteError,
+    Unreachable,
     get_retry_after,
 )
 
@@ -140,6 +146,50 @@ class ReconnectBackoff:
         return delay
 
 
+class OutageLog:
+    """Logs one line when the server becomes unavailable, and one when it responds again.
+
+    The lines include the time, because Python's default log format has none.
+    """
+
+    def __init__(self, monotonic: Callable[[], float]) -> None:
+        self._monotonic = monotonic
+        self._lock = Lock()
+        self._since: float | None = None
+
+    @property
+    def is_ongoing(self) -> bool:
+        return self._since is not None
+
+    def record_failure(self, error: RestanteError) -> bool:
+        """Return whether `error` is part of an outage. The caller logs any other error."""
+        if not _is_outage(error):
+            return False
+        with self._lock:
+            if self._since is None:
+                self._since = self._monotonic()
+                message = "The server became unavailable at %s. Retrying. Cause: %s"
+                log.warning(message, _format_now(), error)
+        return True
+
+    def record_success(self) -> None:
+        with self._lock:
+            if self._since is not None:
+                seconds, self._since = self._monotonic() - self._since, None
+                message = "The server is available again at %s, after %.0f s."
+                log.warning(message, _format_now(), seconds)
+
+
+def _is_outage(error: RestanteError) -> bool:
+    if isinstance(error, ApiError | IntermediaryError):
+        return error.status in (502, 503, 504)
+    return isinstance(error, Unreachable) and not isinstance(error, LoginBusy)
+
+
+def _format_now() -> str:
+    return f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
+
+
 class AccessLog:
     """Logs when an activity loses or regains access, once for each change and not at every retry."""
 
@@ -167,6 +217,17 @@ def _describe_denial(error: RestanteError) -> str:
     if isinstance(error, OAuthError):
         return error.description or error.error
     return (error.problem.detail or error.slug) if isinstance(error, ApiError) else str(error)
+
+
+def describe_cursor_gone(error: CursorGone) -> str:
+    """Explain why the agent cannot continue from its saved position."""
+    if error.reason == "epoch":
+        cause = "The server was restored from a backup, so recent events may be missing or repeated"
+    else:
+        cause = "Events reached the end of the retention period while this agent was away"
+        if (lost := error.lost) and "count" in lost:
+            cause += f" ({lost['count']} in total, {lost.get('unsettled', 0)} unfinished)"
+    return f"{cause}. Continuing from the server's current state."
 
 
 def describe_throttle(until: datetime) -> str:

@@ -36,7 +36,7 @@ class AttemptFailed(RestanteError):
 
     Args:
         code: A short identifier of at most 100 characters.
-        message: A description or a stack trace. It is shortened to 2,000 characters.
+        message: A description, which the sender can read. It is shortened to 2,000 characters.
         outcome: Whether the attempt had side effects.
         delay_seconds: The wait before the next attempt. It overrides the server's backoff.
 

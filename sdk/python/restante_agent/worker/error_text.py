@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import re
 
+from restante_agent import jsontext
+
 TRUNCATED = "[truncated]"
+MAX_TRACE_BYTES = 16 * 1024
 
 _COLOR = re.compile(r"\x1b\[[0-9;]{0,40}m")
 # Python prints the exception after its last frame. Node.js, Java, Go and Rust print it first.
@@ -15,6 +18,16 @@ _EXCEPTION = re.compile(
     r"|[\w.$]{0,200}(?:Error|Exception)(?: \[\w+\])?(?::|\r?$))",
     re.MULTILINE,
 )
+_ANY_FRAME = re.compile(r'^[ \t|]{1,40}(?:File "|at \S)|^goroutine \d', re.MULTILINE)
+_END_OF_EXCEPTION = re.compile(r"\n(?:\s|stack backtrace:)")
+
+
+def split_trace(output: str) -> tuple[str, str | None]:
+    """Return a program's exception and its whole stack trace, or else its output and None."""
+    at = find_exception(output)
+    if at is None or not _ANY_FRAME.search(output):
+        return output, None
+    return _END_OF_EXCEPTION.split(output[at:], maxsplit=1)[0].strip(" |\r\n"), output
 
 
 def find_exception(text: str) -> int | None:
@@ -44,6 +57,14 @@ def shorten_error(text: str, limit: int) -> str:
         return before + text[at:]
     kept = before + _first_lines(text[at:], 2 * share) + gap
     return kept + _last_lines(text, limit - len(kept))
+
+
+def shorten_trace(trace: str) -> str:
+    """Shorten a stack trace like a message, until its JSON text fits into `MAX_TRACE_BYTES`."""
+    limit = MAX_TRACE_BYTES
+    while len(jsontext.dumps(text := shorten_error(trace, limit))) > MAX_TRACE_BYTES:
+        limit = limit * 3 // 4
+    return text
 
 
 def _first_lines(text: str, limit: int) -> str:

@@ -54,7 +54,7 @@ from restante_agent.process_state import identify_process
 from restante_agent.protocol.calls.requests import generate_key
 from restante_agent.storage import Journal, Position
 from restante_agent.tracing import trace_handler
-from restante_agent.worker.backoff import AccessLog, describe_throttle
+from restante_agent.worker.backoff import AccessLog, describe_cursor_gone, describe_throttle
 from restante_agent.worker.delivery import Delivery, Stopped, StopReason
 from restante_agent.worker.doorbell import DoorbellListener
 from restante_agent.worker.prefetch import Prefetcher, make_untried_release
@@ -66,6 +66,7 @@ from restante_agent.worker.settle import (
     action_for_result,
     action_for_stop,
     make_failure,
+    remove_trace,
 )
 from restante_agent.worker.settler import Settler, is_refused_batch
 from restante_agent.worker.state import Outcome, Summary, WorkerState
@@ -99,6 +100,7 @@ class WorkerConfig:
     recovery: Recovery | None = None
     stream: bool = True
     prefetch: bool = True
+    send_traces: bool = True
     until_empty: bool = False
     give_up_seconds: float | None = None
 
@@ -203,6 +205,7 @@ class Worker:
         if completed := delivery.completed:
             await self._settler.settle(delivery, Ack(completed.result), known=True)
         elif action := await self._run_handler(delivery):
+            action = action if self._config.send_traces else remove_trace(action)
             await self._settler.settle(delivery, action)
         else:
             with self._state.changed:
@@ -477,7 +480,8 @@ class Fetcher:
         except CursorGone as error:
             self._on_cursor_gone(error)
         except TRANSIENT_ERRORS as error:
-            log.warning("Claim failed: %s", error)
+            if not self._state.outage.record_failure(error):
+                log.warning("Claim failed: %s", error)
             self._back_off(error)
         except ACCESS_ERRORS as error:
             self._on_access_denied(error)
@@ -508,6 +512,7 @@ class Fetcher:
             with state.changed:
                 state.schedule.wake()
             return None
+        state.outage.record_success()
         self._settler.on_results(batch, claim.results)
         self._pending_claim_id, self._cursor_errors_in_a_row = None, 0
         if not self._denied_until:
@@ -597,14 +602,7 @@ class Fetcher:
             self._state.head = Position(stats.head, stats.epoch)
 
     def _on_cursor_gone(self, error: CursorGone) -> None:
-        lost = error.lost or {}
-        count, unsettled = lost.get("count"), lost.get("unsettled")
-        log.warning(
-            "The cursor is no longer valid reason=%s lost=%s unsettled=%s",
-            error.reason,
-            count,
-            unsettled,
-        )
+        log.warning("%s", describe_cursor_gone(error))
         self._cursor_error, self._position, self._pending_claim_id = error, None, None
         self._cursor_errors_in_a_row += 1
         if self._cursor_errors_in_a_row > 1:

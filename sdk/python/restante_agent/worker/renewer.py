@@ -81,10 +81,8 @@ class LeaseRenewer:
                 "The server rejected the progress report event_id=%s error=%s", event_id, error
             )
             delivery.unsent_progress = None
-        except ACCESS_ERRORS as error:
-            self._access.denied(error)
         except RestanteError as error:
-            log.warning("Renewal failed event_id=%s error=%s", event_id, error)
+            self._on_failure(error, f"event_id={event_id}")
         else:
             if delivery.unsent_progress is progress:
                 delivery.unsent_progress = None
@@ -117,10 +115,8 @@ class LeaseRenewer:
         except CONTENT_ERRORS:  # Some event's progress is invalid. Renew singly to find it.
             for delivery in batch:
                 await self.renew(delivery)
-        except ACCESS_ERRORS as error:
-            self._access.denied(error)
         except RestanteError as error:
-            log.warning("Renewal failed count=%d error=%s", len(batch), error)
+            self._on_failure(error, f"count={len(batch)}")
         else:
             for delivery in batch:
                 if (result := results.get(delivery.event.event_id)) is None:
@@ -134,8 +130,15 @@ class LeaseRenewer:
                 if result.raw.get("cancel_requested"):
                     delivery.stop(StopReason.CANCEL_REQUESTED)
 
+    def _on_failure(self, error: RestanteError, log_fields: str) -> None:
+        if isinstance(error, ACCESS_ERRORS):
+            self._access.denied(error)
+        elif not self._state.outage.record_failure(error):
+            log.warning("Renewal failed %s error=%s", log_fields, error)
+
     def _on_renewed(self, delivery: Delivery, since: float, remaining_ms: float) -> None:
         self._access.granted()
+        self._state.outage.record_success()
         with self._state.changed:
             self._state.leases.extend(delivery, since=since, remaining_seconds=remaining_ms / 1000)
 

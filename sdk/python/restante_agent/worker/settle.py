@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import traceback
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -40,7 +41,7 @@ from restante_agent.errors import (
 from restante_agent.jsontext import to_json_value
 from restante_agent.protocol.calls.publishing import fill_in_cause, fill_in_project
 from restante_agent.worker.delivery import AttemptFailed, Delivery, Stopped, StopReason
-from restante_agent.worker.error_text import TRUNCATED, shorten_error
+from restante_agent.worker.error_text import TRUNCATED, shorten_error, shorten_trace
 from restante_agent.worker.state import Outcome
 
 log = logging.getLogger("restante_agent")
@@ -171,9 +172,22 @@ def action_for_error(delivery: Delivery, error: BaseException) -> Action | None:
         return action_for_stop(delivery)
     if reject := reject_for_loop(error):
         return reject
+    trace = None
+    with suppress(Exception):  # Formatting reads attributes that the handler's code may define.
+        trace = "".join(traceback.format_exception(error))
     if isinstance(error, AttemptFailed):
-        return _make_release(error.delay_seconds, error)
-    return Release(error=make_failure(type(error).__name__, _to_text(error)))
+        failure = Failure(error.code, error.message, error.outcome, trace)
+        return _make_release(error.delay_seconds, failure)
+    return Release(error=make_failure(type(error).__name__, _to_text(error), trace=trace))
+
+
+def remove_trace(action: Action) -> Action:
+    """Return `action` without the stack trace of its error."""
+    ending = _get_ending(action)
+    if not isinstance(ending, Release) or ending.error is None:
+        return action
+    release = replace(ending, error=replace(ending.error, trace=None))
+    return replace(action, release=release) if isinstance(action, Turn) else release
 
 
 def reject_for_loop(error: BaseException) -> Reject | None:
@@ -202,11 +216,16 @@ def action_for_stop(delivery: Delivery) -> Action | None:
 
 
 def make_failure(
-    code: str, message: str, outcome: FailureOutcome = FailureOutcome.FAILED
+    code: str,
+    message: str,
+    outcome: FailureOutcome = FailureOutcome.FAILED,
+    trace: str | None = None,
 ) -> Failure:
     """Return a Failure within the server's length limits. A stack trace keeps its exception."""
     code = _truncate(_to_text(code), MAX_CODE_LENGTH)
-    return Failure(code or "error", shorten_error(_to_text(message), MAX_MESSAGE_LENGTH), outcome)
+    message = shorten_error(_to_text(message), MAX_MESSAGE_LENGTH)
+    trace = shorten_trace(_to_text(trace)) if trace else None
+    return Failure(code or "error", message, outcome, trace)
 
 
 def reject_result(event_id: str, code: str, cause: object) -> Reject:
@@ -232,8 +251,10 @@ def _make_release(delay_seconds: float | None, error: Failure | AttemptFailed | 
         jsontext.dumps(delay_seconds)  # The server validates the range.
     except (TypeError, ValueError):
         return _fail_invalid_action("delay_seconds must be a number.")
-    failure = None if error is None else make_failure(error.code, error.message, error.outcome)
-    return Release(delay_seconds, failure)
+    if error is None:
+        return Release(delay_seconds)
+    trace = getattr(error, "trace", None)
+    return Release(delay_seconds, make_failure(error.code, error.message, error.outcome, trace))
 
 
 def _fail_invalid_action(message: str) -> Release:

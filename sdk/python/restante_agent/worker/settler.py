@@ -228,6 +228,7 @@ class Settler:
         except RestanteError as error:
             self.on_error(batch, error)
         else:
+            self._state.outage.record_success()
             self.on_results(batch, results)
 
     async def _send_alone(self, item: Finished) -> None:
@@ -248,6 +249,7 @@ class Settler:
         except RestanteError as error:
             log.warning("Settling failed event_id=%s error=%s", delivery.event.event_id, error)
             outcome = Outcome.UNSETTLED
+        self._state.outage.record_success()
         if isinstance(item.action, Ack) and outcome is Outcome.REJECTED:
             # The server refused the result, so a redrive must run the handler again.
             await self._write_journal(partial(self._journal.forget, delivery.event.event_id))
@@ -257,7 +259,7 @@ class Settler:
     def _record_failure(self, batch: Sequence[Finished], error: RestanteError) -> float:
         """Count a failed request, and return the seconds to wait before the next."""
         failures, random = max(item.failures for item in batch), self._state.random
-        if not failures:
+        if not self._state.outage.record_failure(error) and not failures:
             message = "Settling failed and will be retried event_id=%s count=%d error=%s"
             log.warning(message, batch[0].delivery.event.event_id, len(batch), error)
         for item in batch:
@@ -326,5 +328,5 @@ def _measure(action: Action) -> int:
     elif isinstance(action, Reject):
         content = action.reason
     elif isinstance(action, Release) and action.error is not None:
-        content = action.error.code + action.error.message
+        content = action.error.code + action.error.message + (action.error.trace or "")
     return ITEM_OVERHEAD_BYTES + (0 if content is None else len(jsontext.dumps(content)))

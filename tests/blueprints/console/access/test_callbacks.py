@@ -13,7 +13,13 @@ from restante.permissions.roles import Role
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.webhooks import callback, callback_attempt, callback_secret
-from tests.blueprints.console.support.browser import Browser, actions, audit_entries, signed_in
+from tests.blueprints.console.support.browser import (
+    Browser,
+    actions,
+    add_colleague,
+    audit_entries,
+    signed_in,
+)
 from tests.blueprints.console.support.callbacks import CallbackSetup, make_callback_setup
 from tests.blueprints.support.callbacks import SECRET, call_out_to, register, registered
 from tests.blueprints.support.world import World, unknown_id
@@ -135,6 +141,7 @@ def test_overview_reports_pending_and_suspended_callbacks(setup: CallbackSetup) 
 
 @pytest.mark.parametrize("why", ["", "   ", "x" * 501])
 def test_decision_without_valid_reason_returns_422(setup: CallbackSetup, why: str) -> None:
+    add_colleague(setup.world)
     callback_id = registered(setup.agent)
     response = setup.does(callback_id, "approve", why=why)
     assert response.status_code == 422

@@ -8,7 +8,12 @@ from restante.accounts.grants import replace_grants
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
 from restante.permissions.roles import Role
-from tests.blueprints.console.support.browser import actions, audit_entries, signed_in
+from tests.blueprints.console.support.browser import (
+    actions,
+    add_colleague,
+    audit_entries,
+    signed_in,
+)
 from tests.blueprints.console.support.operators import APPLY, PREVIEW, ScopeSetup
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
@@ -74,6 +79,7 @@ def test_stale_changes_return_409_and_apply_nothing(setup: ScopeSetup) -> None:
 
 @pytest.mark.parametrize("why", ["", "  ", "x" * 481])
 def test_changes_without_valid_reason_return_422(setup: ScopeSetup, why: str) -> None:
+    add_colleague(setup.world)
     response = setup.sends(APPLY, setup.change("-", "agent:main:claim"), why=why)
     assert response.status_code == 422
     assert "Enter a reason" in setup.admin.page.text

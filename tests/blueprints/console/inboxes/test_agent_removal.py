@@ -6,7 +6,12 @@ from restante.permissions.roles import Role
 from testkit.waiting import wait_until
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.quarantine.test_list import read_totals
-from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
+from tests.blueprints.console.support.browser import (
+    Browser,
+    add_colleague,
+    audit_entries,
+    signed_in,
+)
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.assignments import assign
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
@@ -64,6 +69,7 @@ def test_name_with_double_space_is_confirmed_as_displayed(world: World, admin: B
 def test_removal_needs_reason_and_name_and_blocks_publishing(
     world: World, alice: Caller, bob: Caller, admin: Browser
 ) -> None:
+    add_colleague(world)
     (event,) = bob.publish(alice)
     path = f"/inboxes/{alice.id}/remove"
     admin.get(path)

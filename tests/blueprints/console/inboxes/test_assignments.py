@@ -7,7 +7,12 @@ import pytest
 from restante.notifications.presence import write_presence
 from restante.permissions.roles import Role
 from restante.storage.ids import Prefix, decode_id
-from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
+from tests.blueprints.console.support.browser import (
+    Browser,
+    add_colleague,
+    audit_entries,
+    signed_in,
+)
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.assignments import assign, read, settle
 from tests.blueprints.support.world import Caller, World, unknown_id
@@ -104,6 +109,7 @@ def test_unassigned_work_links_to_reassign(world: World, alice: Caller, bob: Cal
 
 
 def test_cancel_requires_a_reason_and_is_audited(world: World, alice: Caller, bob: Caller) -> None:
+    add_colleague(world)
     assignment = assign(bob, alice)
     path = f"/assignments/{assignment['assignment_id']}"
     browser = signed_in(world)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from restante.permissions.roles import Role
 from tests.blueprints.admin.test_erasure import MARKER, fill_every_column
 from tests.blueprints.admin.test_quarantine import run_triage_jobs
-from tests.blueprints.console.support.browser import actions, signed_in
+from tests.blueprints.console.support.browser import actions, add_colleague, signed_in
 from tests.blueprints.support.a2a import settle
 from tests.blueprints.support.administration import administrator, step
 from tests.blueprints.support.resources import expire_by_retention
@@ -67,6 +67,7 @@ def test_erased_agent_leaves_pages_that_render_without_its_data(world: World) ->
 def test_bulk_cancel_shows_a_preview_and_starts_one_job(
     world: World, alice: Caller, bob: Caller
 ) -> None:
+    add_colleague(world)
     bob.publish(alice, bob)
     bob.publish(alice, delay_seconds=60)
     operator = signed_in(world)

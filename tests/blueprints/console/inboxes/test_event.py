@@ -11,7 +11,12 @@ from blueprints.console.json_viewer import MAX_TREE_BYTES
 from blueprints.console.quarantine.amend import validate_json
 from restante.permissions.roles import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events, run_triage_jobs
-from tests.blueprints.console.support.browser import actions, audit_entries, signed_in
+from tests.blueprints.console.support.browser import (
+    actions,
+    add_colleague,
+    audit_entries,
+    signed_in,
+)
 from tests.blueprints.console.support.html import parse
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.console.test_escaping import ATTACKS, skeleton
@@ -100,6 +105,7 @@ def test_a_completed_event_has_no_payload(world: World, alice: Caller, bob: Call
 def test_amend_validates_previews_and_creates_a_correction(
     world: World, alice: Caller, bob: Caller
 ) -> None:
+    add_colleague(world)
     (event,) = quarantine_events(alice, bob, "x")
     browser = signed_in(world)
     path = f"/events/{event}/amend"
@@ -256,6 +262,7 @@ def test_amend_marks_coarse_diff_and_skips_invalid_json(
 def test_event_that_expired_through_retention_is_republished_once(
     world: World, alice: Caller, bob: Caller
 ) -> None:
+    add_colleague(world)
     path = f"/events/{bob.publish(alice)[0]['event_id']}"
     browser = signed_in(world)
     browser.get(path)

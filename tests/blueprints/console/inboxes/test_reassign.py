@@ -5,7 +5,12 @@ from __future__ import annotations
 import pytest
 
 from restante.permissions.roles import Role
-from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
+from tests.blueprints.console.support.browser import (
+    Browser,
+    add_colleague,
+    audit_entries,
+    signed_in,
+)
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.producers.test_routing import set_agent
 from tests.blueprints.support.assignments import assign, read, settle
@@ -33,6 +38,7 @@ def can_submit(browser: Browser) -> bool:
 def test_reassign_by_policy_needs_a_reason_and_runs_once(
     world: World, alice: Caller, bob: Caller, carol: Caller
 ) -> None:
+    add_colleague(world)
     assignment = assign(bob, alice, carol)
     path = f"/assignments/{assignment['assignment_id']}"
     browser = signed_in(world)

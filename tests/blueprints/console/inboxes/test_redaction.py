@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from restante.permissions.roles import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events
-from tests.blueprints.console.support.browser import Browser, actions, signed_in
+from tests.blueprints.console.support.browser import Browser, actions, add_colleague, signed_in
 from tests.blueprints.support.assignments import settle
 from tests.blueprints.support.world import Caller, World, unknown_id
 
@@ -117,6 +117,7 @@ def test_payload_line_named_by_the_error_is_highlighted(
 
 
 def test_an_event_is_cancelled_with_a_reason(world: World, alice: Caller, bob: Caller) -> None:
+    add_colleague(world)
     browser = signed_in(world)
     (waits,), (later,) = bob.publish(alice), bob.publish(alice, delay_seconds=600)
     for item in (waits, later):

@@ -10,7 +10,13 @@ from restante.accounts.operators import Operator
 from restante.context import SessionTimeouts
 from restante.permissions.roles import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events
-from tests.blueprints.console.support.browser import Browser, actions, make_operator, signed_in
+from tests.blueprints.console.support.browser import (
+    Browser,
+    actions,
+    add_colleague,
+    make_operator,
+    signed_in,
+)
 from tests.blueprints.support.world import Caller, World, verbs
 
 BROWSER = {"Accept": "text/html,application/xhtml+xml,*/*;q=0.8"}
@@ -125,6 +131,7 @@ def test_get_on_post_only_url_links_to_its_page(browser: Browser, headers: dict[
 def test_completed_form_cannot_be_reused_with_other_values(
     world: World, alice: Caller, bob: Caller, browser: Browser
 ) -> None:
+    add_colleague(world)
     path = "/quarantine/redrive"
     quarantine_events(alice, bob, "x", "y")
     browser.get(f"{path}?all=yes")

@@ -7,7 +7,13 @@ import pytest
 from restante.permissions.roles import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events, rejected_work, run_triage_jobs
 from tests.blueprints.console.quarantine.test_list import read_totals
-from tests.blueprints.console.support.browser import Browser, actions, audit_entries, signed_in
+from tests.blueprints.console.support.browser import (
+    Browser,
+    actions,
+    add_colleague,
+    audit_entries,
+    signed_in,
+)
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.support.assignments import settle
 from tests.blueprints.support.world import Caller, World
@@ -31,6 +37,7 @@ def changes(browser: Browser) -> list[str]:
 def test_all_events_of_a_cause_are_amended_after_preview(
     world: World, alice: Caller, bob: Caller
 ) -> None:
+    add_colleague(world)
     ids = quarantine_events(alice, bob, "no field 'a' in 17", "no field 'b' in 23", "else")
     browser = signed_in(world)
     browser.get("/quarantine")

@@ -7,7 +7,12 @@ import pytest
 from blueprints.console.quarantine import redrive
 from restante.permissions.roles import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events, run_triage_jobs
-from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
+from tests.blueprints.console.support.browser import (
+    Browser,
+    add_colleague,
+    audit_entries,
+    signed_in,
+)
 from tests.blueprints.support.world import Caller, World, verbs
 
 REDRIVE, DISCARD = "/quarantine/redrive", "/quarantine/discard"
@@ -38,6 +43,7 @@ def test_empty_quarantine_shows_an_explanation(world: World) -> None:
 
 
 def test_cause_is_counted_redriven_and_tracked(world: World, alice: Caller, bob: Caller) -> None:
+    add_colleague(world)
     ids = quarantine_events(alice, bob, "no field 'a' in 17", "no field 'b' in 23", "else")
     browser = signed_in(world)
     browser.get("/quarantine")

@@ -10,7 +10,12 @@ from restante.accounts.operators import Operator
 from restante.context import SessionTimeouts
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.quarantine.test_amend import PATCH, preview_patch
-from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
+from tests.blueprints.console.support.browser import (
+    Browser,
+    add_colleague,
+    make_operator,
+    signed_in,
+)
 from tests.blueprints.support.world import Caller, World
 
 REDRIVE, AMEND, DISCARD = (f"/quarantine/{what}" for what in ("redrive", "amend", "discard"))
@@ -62,6 +67,7 @@ def test_url_without_selection_returns_422(browser: Browser, action: str, query:
 
 @pytest.mark.parametrize("action", ACTIONS)
 def test_form_without_selection_returns_422(browser: Browser, action: str) -> None:
+    add_colleague(browser.world)
     form = {"csrf": browser.token(), "why": "w", "total": "3", "matched": "3", "typed": "3"}
     for more in ({}, {"step": "check"}, {"why": ""}, {"to": "discard"}):
         assert browser.post(action, {**form, **more}).status_code == 422
@@ -72,6 +78,7 @@ def test_form_without_selection_returns_422(browser: Browser, action: str) -> No
 def test_rejected_form_keeps_the_selection(
     browser: Browser, ids: list[str], action: str, typed: dict[str, str]
 ) -> None:
+    add_colleague(browser.world)
     browser.get(f"{action}?event={ids[0]}")
     browser.send(action, **{"why": "kept", **typed})
     location = browser.answer.headers["Location"]

@@ -112,6 +112,11 @@ def signed_in(world: World, who: Operator | None = None, **kwargs: Any) -> Brows
     return browser
 
 
+def add_colleague(world: World) -> None:
+    """Give the tenant a second member, so that forms require a reason."""
+    make_operator(world, email="colleague@example.com")
+
+
 def device(world: World, client: str = ANY_AGENT, **overrides: Any) -> DeviceAuthorization:
     """Start a device login."""
     fields = {

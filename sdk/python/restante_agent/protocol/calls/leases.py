@@ -280,6 +280,7 @@ def _encode_action(generation: int, action: Ack | Release | Reject | Renew) -> d
             if error := action.error:
                 outcome = str(error.outcome)
                 fields["error"] = {"code": error.code, "message": error.message, "outcome": outcome}
+                fields["error"] |= build_body(trace=error.trace)
         case Reject():
             fields = build_body(reason=action.reason)
         case Renew():

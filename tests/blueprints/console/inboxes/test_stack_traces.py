@@ -1,0 +1,115 @@
+"""An error's stack trace reaches the console, and never the sender."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from restante.inbox.failures import MAX_TRACE_BYTES
+from restante.permissions.roles import Role
+from tests.blueprints.console.inboxes.test_redaction import open_payload, set_redacted_paths
+from tests.blueprints.console.support.browser import actions, signed_in
+from tests.blueprints.support.world import Caller, World
+from tests.support.markers import find_marker
+
+ROOT = Path(__file__).parents[4]
+FUNCTION = "private_function"
+TRACE = f"""Traceback (most recent call last):
+  File "<script>", line 7, in {FUNCTION}
+KeyError: 'text'"""
+
+
+def fail_next(agent: Caller, route: str = "release", **error: str) -> Any:
+    """Claim the agent's only event, and release it with an error through `route`."""
+    (event,) = agent.claim()
+    error = {"code": "KeyError", "message": "'text'", "trace": TRACE} | error
+    body = {"claim_generation": event["claim_generation"], "error": error, "delay_seconds": 0}
+    if route == "release":
+        return agent.post(f"A/inbox/{event['event_id']}/release", body)
+    batch = {"release": [body | {"event_id": event["event_id"]}]}
+    return agent.call("POST", f"A/inbox/{route}", json=batch, headers={"Idempotency-Key": "k"})
+
+
+@pytest.mark.parametrize("route", ["release", "settle", "claim", "turn"])
+def test_trace_is_stored_once_and_shown_only_by_an_audited_read(
+    world: World, alice: Caller, bob: Caller, route: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    event_id = alice.publish(bob, max_attempts=1, report=["quarantined"])[0]["event_id"]
+    assert fail_next(bob, route).status_code == 200
+    assert len(find_marker(world.state.database, FUNCTION)) == 1
+    browser = signed_in(world)
+    for response in (
+        alice.get(f"events/{event_id}"),
+        bob.get(f"A/inbox/{event_id}"),
+        browser.get(f"/events/{event_id}"),
+    ):
+        assert ("KeyError" in response.text, FUNCTION in response.text) == (True, False)
+    assert FUNCTION not in str(alice.claim()) + caplog.text
+    browser.submit(f"/events/{event_id}/payload#trace")
+    assert f'"<script>", line 7, in {FUNCTION}' in browser.page.one("div", id="trace").text
+    assert actions(world)[-1] == ("payload.read", "done")
+
+
+def test_trace_is_used_only_to_store_it_and_for_the_audited_read() -> None:
+    reads = re.compile(r'(?<!telemetry)(?<!sdk)\.trace\b|"trace"|select\(\s*event_failure[,)]')
+    folders = ("restante", "restante_server", "blueprints")
+    paths = [path for folder in folders for path in (ROOT / folder).rglob("*.py")]
+    assert {
+        path.relative_to(ROOT).as_posix() for path in paths if reads.search(path.read_text())
+    } == {
+        "blueprints/agents/settle.py",
+        "restante/inbox/failures.py",
+        "restante/storage/tables/quarantine.py",
+        "restante/storage/tables/policies.py",
+        "restante/reporting/event_detail.py",
+    }
+
+
+def test_redaction_withholds_the_trace_from_operators(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    set_redacted_paths(world, "/n")
+    event_id = alice.publish(bob)[0]["event_id"]
+    fail_next(bob)
+    assert FUNCTION not in open_payload(signed_in(world), event_id).answer.text
+    admin = signed_in(world, role=Role.TENANT_ADMIN, email="admin@example.com")
+    assert FUNCTION in open_payload(admin, event_id).answer.text
+
+
+def test_next_failure_replaces_the_trace(world: World, alice: Caller, bob: Caller) -> None:
+    alice.publish(bob)
+    fail_next(bob)
+    fail_next(bob, trace="")
+    assert not find_marker(world.state.database, FUNCTION)
+
+
+@pytest.mark.parametrize("character", ["x", "🎈", "\x01"])
+def test_trace_is_limited_in_bytes(alice: Caller, bob: Caller, character: str) -> None:
+    alice.publish(bob)
+    trace = character * (MAX_TRACE_BYTES // len(character.encode()))
+    assert fail_next(bob, trace=trace).status_code == 200
+    refused = fail_next(bob, trace=trace + "x")
+    assert (refused.status_code, refused.json["errors"][0]["pointer"]) == (422, "/error/trace")
+
+
+@pytest.mark.parametrize(
+    ("event_type", "error", "label"),
+    [
+        ("refund", {}, "KeyError in refund"),
+        ("order", {"message": "no price"}, "KeyError (no price)"),
+        ("order", {"trace": TRACE.replace(FUNCTION, "other")}, "KeyError, stack trace "),
+    ],
+)
+def test_overview_names_what_distinguishes_two_causes(
+    world: World, alice: Caller, bob: Caller, event_type: str, error: dict[str, str], label: str
+) -> None:
+    alice.publish(bob, type="order", max_attempts=1)
+    fail_next(bob)
+    alice.publish(bob, type=event_type, max_attempts=1)
+    fail_next(bob, **error)
+    browser = signed_in(world)
+    browser.get("/overview")
+    assert label in browser.page.text
