@@ -14,10 +14,12 @@ from playwright.sync_api import Browser, Page, expect
 
 from restante.permissions.roles import Role
 from restante_agent import Agent, Delivery
+from testkit.unavailable import had
 from tests.blueprints.support.world import Caller, verbs
 from tests.browser.seeded_server import TENANT, SeededServer, seeded_server
 from tests.sdk.agents import running
 from tests.sdk.real_server import Account
+from tests.support.axe_core import found_by, script
 from tests.support.chromium import STEP_MILLISECONDS
 from tests.support.databases import create_empty
 
@@ -156,3 +158,15 @@ def test_chat_stays_at_the_newest_message(page: Page, server: SeededServer) -> N
         client.post(room["room_id"], "Stopping.")
     expect(page.get_by_text("Stopping.")).to_be_in_viewport()
     expect(page.get_by_label("Your message")).to_have_value("A draft")
+
+
+def test_links_in_event_rows_are_large_enough_targets(page: Page, server: SeededServer) -> None:
+    caller, _ = create_agent(server, "an-agent-whose-name-is-wider-than-its-column")
+    for text in ("a", "long" * 30):
+        caller.publish(caller, project="support", type=text, ordering_key=text, correlation_id=text)
+    page.add_init_script(had(script))
+    for path in ("/events", f"/inboxes/{caller.id}"):
+        page.goto(path)
+        for width in (390, 1440):
+            page.set_viewport_size({"width": width, "height": 900})
+            assert found_by(page, ["target-size"]) == [], (path, width)

@@ -67,7 +67,9 @@ def test_restore_is_logged_in_plain_words(
     run = make_fetcher()
     run.once()
     inbox.before = lambda _, path, __: (
-        problem(410, "cursor-gone", reason="epoch") if path.endswith("/claim") else None
+        problem(410, "cursor-gone", reason="epoch", head=0, oldest_cursor=0, epoch="new")
+        if path.endswith("/claim")
+        else None
     )
     run.once()
     assert "The server was restored from a backup" in caplog.text

@@ -37,7 +37,7 @@ class ScopeSetup:
 
     @property
     def admin_service(self) -> Caller:
-        if not hasattr(self, "_boss"):
+        if not hasattr(self, "_admin_service"):
             self._admin_service = self.world.service("acme", "boss", ["tenant:agents:read"])
         return self._admin_service
 
