@@ -27,7 +27,6 @@ async def fetch_token(http):
 
 
 async def main(agent_url, text):
-    # A send can take 30 seconds, and the default timeout of httpx is 5.
     async with httpx.AsyncClient(timeout=60) as http:
         client = await create_client(agent_url, ClientConfig(httpx_client=http, streaming=False))
         task_id = None

@@ -133,6 +133,8 @@ class EngineContext:
         on_notify: Called after a commit with the notifications that it wrote.
         followers: Called with the `inbox.transitions.Change`s of the events of assignments and
             A2A tasks, in the transaction that makes them.
+        on_removal: Ends a batch of a removed agent's A2A tasks once it has no events left. It takes
+            the ids of the tenant and the agent and a limit, and returns whether it found any.
         on_metrics: Called after a commit with the measurements that it recorded.
         clock_offset: Added to the database's clock, so that tests can advance time.
 
@@ -149,6 +151,7 @@ class EngineContext:
     audit_repeats: AuditRepeats | None = None
     on_notify: Callable[[Sequence[Any]], None] | None = None
     followers: Sequence[Callable[[Session, Sequence[Any]], None]] = ()
+    on_removal: Callable[[Session, bytes, bytes, int], bool] | None = None
     on_metrics: Callable[[Sequence[Any]], None] | None = None
     clock_offset: timedelta = timedelta(0)
 

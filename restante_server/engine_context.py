@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import Any
 
-from restante.a2a.progress import update_tasks
+from restante.a2a.progress import cancel_idle_tasks, update_tasks
 from restante.auth.oauth.device_approval import UserCodes
 from restante.cache import LRUCache
 from restante.context import EngineContext, KeySchedule, Limits
@@ -49,6 +49,7 @@ def build_engine_context(
         pending_counts=LRUCache(MAX_CACHED_COUNTS),
         on_notify=on_notify,
         followers=FOLLOWERS,
+        on_removal=cancel_idle_tasks,
         on_metrics=on_metrics,
     )
 

@@ -1,4 +1,4 @@
-"""An authenticated A2A request, and the form of its errors."""
+"""An authenticated A2A request, and the form of its responses."""
 
 from __future__ import annotations
 
@@ -6,10 +6,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+import orjson
 from flask import Response
 
-from blueprints.api.call import ApiRequest
-from blueprints.api.json_rpc import Message, respond
+from blueprints.a2a import legacy
+from blueprints.api.call import ApiRequest, ApiResponse
+from blueprints.api.json_rpc import Message
 from restante.a2a.agents import Channel, open_channel
 from restante.a2a.errors import A2AError
 from restante.auth.authenticator import Caller
@@ -22,6 +24,27 @@ Work = Callable[[Session, Channel], T]
 
 
 @dataclass(frozen=True, slots=True)
+class ResponseEncoder:
+    """The encoder of one request's JSON-RPC responses. With `is_legacy`, it writes A2A 0.3."""
+
+    request_id: int | str | None
+    is_legacy: bool = False
+
+    def encode_result(self, result: dict[str, Any], *, is_final: bool = False) -> bytes:
+        """Encode a result that is in its 1.0 form. `is_final` says that a stream ends with it."""
+        if self.is_legacy:
+            result = legacy.downgrade_result(result, is_final=is_final)
+        return orjson.dumps({"jsonrpc": "2.0", "id": self.request_id, "result": result})
+
+    def encode_error(self, error: A2AError) -> bytes:
+        """Encode an error."""
+        fields = serialize_error(error)
+        if self.is_legacy:
+            fields = legacy.downgrade_error(fields)
+        return orjson.dumps({"jsonrpc": "2.0", "id": self.request_id, "error": fields})
+
+
+@dataclass(frozen=True, slots=True)
 class A2ACall:
     """A JSON-RPC request to the agent with the public id `agent_id`."""
 
@@ -29,6 +52,7 @@ class A2ACall:
     request: ApiRequest
     agent_id: str
     message: Message
+    encoder: ResponseEncoder
 
     def run(self, work: Work[T]) -> T:
         """Call `run_authorized` for this request."""
@@ -36,7 +60,7 @@ class A2ACall:
 
     def respond(self, result: dict[str, Any]) -> Response:
         """Build the response that carries a result."""
-        return respond(self.message.id, 200, result=result)
+        return ApiResponse(self.encoder.encode_result(result)).to_flask()
 
 
 def run_authorized(state: AppState, caller: Caller, agent_id: str, work: Work[T]) -> T:
@@ -61,5 +85,6 @@ def serialize_error(error: A2AError) -> dict[str, Any]:
         "@type": "type.googleapis.com/google.rpc.ErrorInfo",
         "reason": error.reason,
         "domain": "a2a-protocol.org",
+        **({"metadata": error.metadata} if error.metadata else {}),
     }
     return {"code": error.code, "message": str(error), "data": [info]}

@@ -7,7 +7,8 @@ from typing import Any
 import orjson
 from flask import Blueprint, Response, request
 
-from blueprints.a2a.endpoint import VERSION
+from blueprints.a2a import legacy
+from blueprints.a2a.endpoint import VERSION, VERSION_PARAMETER, read_version
 from blueprints.api.auth import public, requires
 from blueprints.oauth.authorization_code import PATH as AUTHORIZATION_PATH
 from blueprints.oauth.server import TOKEN_PATH
@@ -24,6 +25,9 @@ CACHE_SECONDS = 60
 MEDIA_TYPES = ["text/plain", "application/json"]
 
 
+# Some clients use the file name of A2A 0.2, or expect the card at the URL that they were given.
+@blueprint.get("/a2a/<agent_id>/", strict_slashes=False)
+@blueprint.get("/a2a/<agent_id>/.well-known/agent.json")
 @blueprint.get("/a2a/<agent_id>/.well-known/agent-card.json")
 @requires(public("A2A clients learn here how to authenticate, and each agent opts in"))
 def get_agent_card(agent_id: str) -> Response:
@@ -33,8 +37,12 @@ def get_agent_card(agent_id: str) -> Response:
     if AgentProtocol.A2A not in agent.protocols:
         raise ProtocolDisabled
     card = build_card(agent, state.settings.public_url)
+    # The JavaScript client of 1.0 names its version, and misreads a card that has fields of 0.3.
+    if read_version() != VERSION:
+        _add_legacy_fields(card)
     response = Response(orjson.dumps(card), mimetype="application/json")
     response.headers["Cache-Control"] = f"public, max-age={CACHE_SECONDS}"
+    response.vary.add(VERSION_PARAMETER)
     response.add_etag()
     if request.if_none_match.contains_weak(response.get_etag()[0] or ""):
         response.status_code = 304
@@ -54,8 +62,9 @@ def build_card(agent: A2AAgent, public_url: str) -> dict[str, Any]:
             {
                 "url": f"{resource}/{encode_id(Prefix.AGENT, agent.id)}",
                 "protocolBinding": "JSONRPC",
-                "protocolVersion": VERSION,
+                "protocolVersion": version,
             }
+            for version in (VERSION, legacy.VERSION)
         ],
         "capabilities": {"streaming": True, "pushNotifications": False, "extendedAgentCard": False},
         "securitySchemes": schemes,
@@ -68,6 +77,15 @@ def build_card(agent: A2AAgent, public_url: str) -> dict[str, Any]:
             for name in agent.capabilities or ["general"]
         ],
     }
+
+
+def _add_legacy_fields(card: dict[str, Any]) -> None:
+    """Make a card valid for A2A 0.3 too. Each version ignores the other's fields."""
+    card["url"] = card["supportedInterfaces"][0]["url"]
+    card["protocolVersion"], card["preferredTransport"] = f"{legacy.VERSION}.0", "JSONRPC"
+    card["security"] = [{name: []} for name in card["securitySchemes"]]
+    for scheme in card["securitySchemes"].values():
+        scheme.update(scheme["oauth2SecurityScheme"], type="oauth2")
 
 
 def _build_security_schemes(public_url: str, resource: str) -> dict[str, Any]:

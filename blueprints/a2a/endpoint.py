@@ -13,11 +13,14 @@ from typing import Any
 
 from flask import Blueprint, Response, request
 
-from blueprints.a2a.call import A2ACall, serialize_error
+from blueprints.a2a import legacy
+from blueprints.a2a.call import A2ACall, ResponseEncoder, serialize_error
 from blueprints.a2a.methods import METHODS
+from blueprints.a2a.stream import build_frame
+from blueprints.agents.stream import HEADERS, MEDIA_TYPE
 from blueprints.api import json_rpc
 from blueprints.api.auth import PUBLISH_ACCESS, requires
-from blueprints.api.call import LATENCY_START_KEY
+from blueprints.api.call import LATENCY_START_KEY, ApiResponse
 from blueprints.api.problems import UnsupportedMediaType
 from blueprints.api.protocol_auth import authenticate
 from blueprints.api.quotas import count_request
@@ -30,7 +33,6 @@ blueprint = Blueprint("a2a", __name__)
 
 VERSION = "1.0"
 VERSION_PARAMETER = "A2A-Version"
-_SUPPORTED_VERSION = re.compile(re.escape(VERSION) + r"(\.[0-9]+)?")
 _RAW_FIELDS = frozenset({"message", "metadata"})
 
 
@@ -42,6 +44,7 @@ def serve_a2a(agent_id: str) -> Response:
     request.environ[LATENCY_START_KEY] = perf_counter()
     state = app_state()
     body: dict[str, Any] = {}
+    is_legacy = False
     try:
         json_rpc.check_origin(request)
         if "Authorization" not in request.headers:
@@ -56,32 +59,48 @@ def serve_a2a(agent_id: str) -> Response:
             raise json_rpc.InvalidRequest(
                 "The request has no id. A2A has no notifications, so add one."
             )
-        _check_version()
-        if message.method not in METHODS:
-            raise json_rpc.MethodNotFound(
-                f"The method {message.method[:100]!r} does not exist in A2A {VERSION}. To start a "
-                "task, use SendMessage."
-            )
+        if _check_method(message.method) == legacy.VERSION:
+            is_legacy = True
+            message = legacy.upgrade_request(message)
         if message.method != "CancelTask":
             count_request(call.caller)
-        return METHODS[message.method](A2ACall(state, call, agent_id, message))
+        encoder = ResponseEncoder(message.id, is_legacy)
+        return METHODS[message.method](A2ACall(state, call, agent_id, message, encoder))
     except UnsupportedMediaType as error:
         return json_rpc.respond(
             None, 415, error=serialize_error(ContentTypeNotSupported(error.detail))
         )
     except A2AError as error:
-        return json_rpc.respond(json_rpc.get_id(body), 200, error=serialize_error(error))
+        encoded = ResponseEncoder(json_rpc.get_id(body), is_legacy).encode_error(error)
+        if is_legacy and request.headers.get("Accept") == MEDIA_TYPE:
+            # A 0.3 client that asks for a stream does not read a JSON body.
+            return Response(build_frame(encoded), content_type=MEDIA_TYPE, headers=HEADERS)
+        return ApiResponse(encoded).to_flask()
     except json_rpc.RpcError as error:
         status = error.status if isinstance(error, json_rpc.ForeignOrigin) else 200
         return json_rpc.respond(json_rpc.get_id(body), status, error=error.serialize())
 
 
-def _check_version() -> None:
-    """Raise VersionNotSupported unless the client speaks A2A 1.0 (section 3.6)."""
+def read_version() -> str:
+    """Return the client's A2A version without its patch number. The default is 0.3 (section 3.6)."""
     version = request.headers.get(VERSION_PARAMETER) or request.args.get(VERSION_PARAMETER)
-    if not version or not _SUPPORTED_VERSION.fullmatch(version):
-        sent = f"is {version[:20]!r}" if version else "is missing, which means 0.3"
+    return re.sub(r"^([0-9]\.[0-9])\.[0-9]+$", r"\1", version or legacy.VERSION)
+
+
+def _check_method(method: str) -> str:
+    """Return the client's version if it has the method. Raises VersionNotSupported or MethodNotFound."""
+    version = read_version()
+    if version not in (VERSION, legacy.VERSION):
         raise VersionNotSupported(
-            f"The {VERSION_PARAMETER} header {sent}. This agent supports only A2A {VERSION}. "
-            f"Send {VERSION_PARAMETER}: {VERSION}."
+            f"The {VERSION_PARAMETER} header is {version[:20]!r}. Send {VERSION} or {legacy.VERSION}."
         )
+    methods = list(METHODS if version == VERSION else legacy.METHODS)
+    if method in methods:
+        return version
+    if method in METHODS:
+        raise VersionNotSupported(
+            f"To call {method}, send the header {VERSION_PARAMETER}: {VERSION}."
+        )
+    raise json_rpc.MethodNotFound(
+        f"The method {method[:100]!r} does not exist in A2A {version}. To start a task, use {methods[0]}."
+    )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from functools import partial
 
 from flask import Response
 
@@ -15,20 +15,16 @@ from blueprints.a2a.params import (
     TaskParams,
     read_params,
 )
-from blueprints.a2a.stream import stream_task
-from blueprints.api.call import Affects, ApiResponse
-from blueprints.api.long_polling import wait_for_outcome
+from blueprints.a2a.stream import BlockingResponse, TaskFrames, follow_task
+from blueprints.api.call import Affects
 from blueprints.api.parsing import traceparent
-from blueprints.api.quotas import hold_request
 from restante.a2a import listing, progress, send
 from restante.a2a.agents import Channel
 from restante.a2a.errors import PushNotSupported, UnsupportedOperation
 from restante.a2a.tasks import Task
 from restante.a2a.views import Json, read_task, serialize_task, serialize_tasks
+from restante.accounts.quotas.limits import Quota
 from restante.session import Session
-
-MAX_WAIT_SECONDS = 29.5
-"""How long SendMessage blocks, so that it responds within 30 seconds. An agent can be offline."""
 
 
 def send_message(call: A2ACall) -> Response:
@@ -36,17 +32,14 @@ def send_message(call: A2ACall) -> Response:
     params = _read_send_params(call)
     if params.configuration.return_immediately:
         return call.respond({"task": _send(call, params)[1]})
-    with hold_request(call.request):  # Before sending, so that a refused request changes nothing.
-        task, snapshot = _send(call, params)
-        if task.is_active:
-            snapshot = _wait_for_agent(call, task, params.configuration.history_length)
-    return call.respond({"task": snapshot})
+    body = partial(BlockingResponse, history_length=params.configuration.history_length)
+    return follow_task(call, lambda: _send(call, params), body, [Quota.HELD_REQUESTS])
 
 
 def send_streaming_message(call: A2ACall) -> Response:
     """Send a message, and stream the task until it ends or needs input."""
     params = _read_send_params(call)
-    return stream_task(call, lambda: _send(call, params), ends_at_input=True)
+    return follow_task(call, lambda: _send(call, params), TaskFrames)
 
 
 def get_task(call: A2ACall) -> Response:
@@ -99,7 +92,7 @@ def cancel_task(call: A2ACall) -> Response:
 
 
 def subscribe_to_task(call: A2ACall) -> Response:
-    """Stream a task until it ends."""
+    """Stream a task until it ends. In A2A 0.3, a request for input ends the stream too."""
     params = read_params(TaskParams, call.message.params)
 
     def load(session: Session, channel: Channel) -> tuple[Task, Json]:
@@ -109,7 +102,8 @@ def subscribe_to_task(call: A2ACall) -> Response:
     task, snapshot = call.run(load)
     if task.is_terminal:
         raise UnsupportedOperation(f"The task has ended in {task.state}. Use GetTask to read it.")
-    return stream_task(call, lambda: (task, snapshot), ends_at_input=False)
+    body = partial(TaskFrames, ends_at_input=call.encoder.is_legacy)
+    return follow_task(call, lambda: (task, snapshot), body)
 
 
 def _reject_push_config(call: A2ACall) -> Response:
@@ -138,22 +132,6 @@ def _send(call: A2ACall, params: SendParams) -> tuple[Task, Json]:
     sent = call.run(write)
     call.state.console_changes.record(call.request.principal.tenant_id, Affects.EVENTS)
     return sent
-
-
-def _wait_for_agent(call: A2ACall, sent: Task, history_length: int | None) -> Json:
-    """Return a task once it ends or needs input, or as it stands when the time is up."""
-
-    def check(session: Session, channel: Channel) -> ApiResponse[Any]:
-        task, recheck_seconds = read_task(session, channel, sent.public_id)
-        if task.is_active and call.request.may_wait:
-            return ApiResponse.no_outcome(recheck_seconds)
-        return ApiResponse(serialize_task(session, task, history_length))
-
-    response = wait_for_outcome(
-        call.request, lambda: call.run(check), MAX_WAIT_SECONDS, sent.task_id
-    )
-    snapshot: Json = response.content
-    return snapshot
 
 
 METHODS: dict[str, Callable[[A2ACall], Response]] = {

@@ -37,7 +37,8 @@ def _read_timestamp(value: Any) -> datetime:
     raise ValueError("Input should be an RFC 3339 timestamp, such as 2030-01-31T12:00:00Z")
 
 
-def _read_exactly(value: Any) -> Any:
+def read_exactly(value: Any) -> Any:
+    """Parse a value that is still JSON text, and keep all the digits of its numbers."""
     return parse_exactly(value.text) if isinstance(value, RawJson) else value
 
 
@@ -55,7 +56,7 @@ class SendConfiguration(models.ProtoModel):
 class SendParams(models.ProtoModel):
     """The parameters of SendMessage and SendStreamingMessage."""
 
-    message: Annotated[models.CallerMessage, BeforeValidator(_read_exactly)]
+    message: Annotated[models.CallerMessage, BeforeValidator(read_exactly)]
     configuration: SendConfiguration = SendConfiguration()
 
 

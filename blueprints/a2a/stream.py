@@ -1,4 +1,4 @@
-"""Stream a task's updates as server-sent events (SSE), one JSON-RPC response in each frame.
+"""Follow a task: stream its updates as server-sent events (SSE), or wait for its outcome.
 
 A stream remembers the number of the last entry that it sent. A notification or a heartbeat makes it
 authorize its caller again and read the later entries. In between it holds no database connection,
@@ -7,12 +7,11 @@ and the request context has ended.
 
 from __future__ import annotations
 
+import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from typing import Any
 
-import orjson
 from flask import Response
 
 from blueprints.a2a.call import A2ACall, run_authorized
@@ -21,9 +20,9 @@ from blueprints.api.call import LATENCY_START_KEY
 from blueprints.api.quotas import attach_slots, take_slot
 from blueprints.api.stream_socket import StreamSocket
 from restante.a2a.agents import Channel
-from restante.a2a.errors import A2AError
+from restante.a2a.errors import A2AError, WaitEnded
 from restante.a2a.tasks import Task
-from restante.a2a.views import Json, list_updates, read_task
+from restante.a2a.views import Json, list_updates, read_task, serialize_task
 from restante.accounts.quotas.limits import Quota
 from restante.auth.access_tokens import Claims
 from restante.errors import OutcomeUnknown, Overloaded, RateLimited, RestanteError
@@ -31,22 +30,24 @@ from restante.notifications.notify import OUTCOME
 from restante.notifications.streams import MAX_STREAMS_PER_AGENT, EndReason, Stream
 from restante.session import Session
 
-INTERNAL_ERROR = -32603
+MAX_WAIT_SECONDS = 600
+"""How long a blocking send waits. An agent can be offline for days."""
+KEEP_ALIVE_SECONDS = 3.0
+"""The longest silence. Python clients use httpx, whose default read timeout is 5 seconds."""
 MAX_FAILED_READS = 3
 RETRY_SECONDS = 1.0
 CALLER_SHARE = 0.1
 """The part of a process's streams that one caller can hold."""
 
-_KEEP_ALIVE = b": keep-alive\n\n"
 # JSON strings may contain these characters, but some clients take them for the end of a line.
 _LINE_BREAKS = {character.encode(): b"\\u%04x" % ord(character) for character in "\x85\u2028\u2029"}
 _END_CAUSES = {
     EndReason.SHUTDOWN: "The server is shutting down.",
     EndReason.TOKEN_EXPIRED: "The access token is about to expire. Get a new one.",
     EndReason.REPLACED: "The task has too many streams.",
-    EndReason.LIFETIME: "The stream has reached its maximum age.",
+    EndReason.LIFETIME: "The request has reached its time limit.",
 }
-_NO_ROOM = "This server is shutting down or has too many open streams. Retry later, or use GetTask."
+_NO_ROOM = "This server is shutting down or has too many open streams."
 
 
 def check_stream_limits(call: A2ACall) -> None:
@@ -58,68 +59,76 @@ def check_stream_limits(call: A2ACall) -> None:
     """
     streams, caller_id = call.state.streams, call.request.principal.id
     if not streams.has_room(call.request.principal.tenant_id):
-        raise Overloaded(_NO_ROOM)
+        raise Overloaded(f"{_NO_ROOM} Retry later.")
     limit = max(MAX_STREAMS_PER_AGENT, int(streams.limit * CALLER_SHARE))
     if sum(stream.subscriber.principal_id == caller_id for stream in streams.all()) >= limit:
         raise RateLimited(
-            f"You have {limit:,} open streams, which is the limit for one caller. Close one, or "
-            "use SendMessage and GetTask.",
+            f"You have {limit:,} open streams and blocking sends, which is the limit for one caller. "
+            "Close one, or send without waiting and poll the task.",
             retry_after_seconds=1,
         )
 
 
-def stream_task(
-    call: A2ACall, start: Callable[[], tuple[Task, Json]], *, ends_at_input: bool
+def follow_task(
+    call: A2ACall,
+    start: Callable[[], tuple[Task, Json]],
+    build_body: Callable[[A2ACall, Stream[Claims], Task, Json], TaskFrames],
+    quotas: Sequence[Quota] = (Quota.STREAMS, Quota.HELD_REQUESTS),
 ) -> Response:
-    """Return the stream that starts with a task's snapshot and continues with its updates.
+    """Return a response that stays open and follows a task.
 
     Args:
         call: The request.
         start: Returns the task as a row and as JSON. It runs only if the limits allow a stream.
-        ends_at_input: End the stream when the task needs input, and not only when it has ended.
+        build_body: Creates the body from the request, its stream and the result of `start`.
+        quotas: The quotas in which the response takes a place.
 
     Raises:
         Overloaded: This process cannot open another stream.
         RateLimited: The caller has too many streams.
         QuotaExceeded: The tenant has too many streams or held requests.
+        WaitEnded: The last free place was taken while `start` ran.
     """
     check_stream_limits(call)
     state, claims, environ = call.state, call.request.claims, call.request.http_request.environ
     with ExitStack() as on_error:
-        slots = [
-            on_error.enter_context(take_slot(call.request.caller, quota))
-            for quota in (Quota.STREAMS, Quota.HELD_REQUESTS)
-        ]
+        slots = [on_error.enter_context(take_slot(call.request.caller, quota)) for quota in quotas]
         task, snapshot = start()
-        check_stream_limits(call)  # Other streams may have opened in the meantime.
+        try:
+            check_stream_limits(call)  # Other streams may have opened in the meantime.
+        except (Overloaded, RateLimited):
+            raise WaitEnded(task.ids, _NO_ROOM) from None
         stream = state.streams.open(
             task.task_id, [OUTCOME], tenant_id=call.request.principal.tenant_id, subscriber=claims
         )
         if stream is None:
-            raise Overloaded(_NO_ROOM)
+            raise WaitEnded(task.ids, _NO_ROOM)
         attach_slots(stream, *slots)
         on_error.pop_all()
-    frames = TaskFrames(call, stream, task, snapshot, ends_at_input=ends_at_input)
+    frames = build_body(call, stream, task, snapshot)
     state.streams.limit_to_token(stream, claims.expires_at - state.authenticator.estimate_time())
     if (connection := environ.get("gunicorn.socket")) is not None:
         stream.connection = StreamSocket(connection)
     del environ[LATENCY_START_KEY]
     # Without direct_passthrough, Werkzeug would wrap the iterator and keep the request alive.
-    return Response(frames, content_type=MEDIA_TYPE, headers=HEADERS, direct_passthrough=True)
+    return Response(
+        frames, content_type=frames.media_type, headers=HEADERS, direct_passthrough=True
+    )
 
 
 class TaskFrames(FrameIterator[Claims]):
-    """The frames of one task's stream."""
+    """The frames of a task's stream. With `ends_at_input`, it also ends when the task needs input."""
 
     __slots__ = (
         "_agent_id",
         "_caller",
+        "_encoder",
         "_ends_at_input",
         "_read_at",
-        "_request_id",
         "_state",
         "_task",
     )
+    media_type, keep_alive = MEDIA_TYPE, b": keep-alive\n\n"
 
     def __init__(
         self,
@@ -128,37 +137,41 @@ class TaskFrames(FrameIterator[Claims]):
         task: Task,
         snapshot: Json,
         *,
-        ends_at_input: bool,
+        ends_at_input: bool = True,
     ) -> None:
         self._state, self._caller, self._agent_id = call.state, call.request.caller, call.agent_id
-        self._request_id, self._task, self._ends_at_input = call.message.id, task, ends_at_input
+        self._encoder, self._task, self._ends_at_input = call.encoder, task, ends_at_input
         # Read once at the start, because the task may have changed before the subscription.
-        self._read_at: float | None = time.monotonic()
-        super().__init__(call.state.streams, stream, self._frame(result={"task": snapshot}))
+        self._read_at = time.monotonic()
+        super().__init__(call.state.streams, stream, self._encode([{"task": snapshot}]))
 
     def wait(self) -> bytes | None:
         """Block until a frame is due and return it. Return None when the stream has ended."""
         if self._first is not None:
             first, self._first = self._first, None
-            return first
+            return first or self.keep_alive
+        keep_alive_at = time.monotonic() + KEEP_ALIVE_SECONDS
         while (stream := self._stream) is not None:
-            if self._task.is_terminal or (self._ends_at_input and not self._task.is_active):
+            now = time.monotonic()
+            if self._is_finished():
                 self.close()
             elif stream.ending is not None:
                 return self._abort(_END_CAUSES[stream.ending.reason])
-            elif stream.consume() or stream.heartbeat_pending or self._seconds_to_read() == 0:
+            elif stream.consume() or stream.heartbeat_pending or self._read_at <= now:
                 if frames := self._take_due_frames(stream):
                     return frames
+            elif keep_alive_at <= now:
+                return self.keep_alive
             else:
-                stream.sleep(self._seconds_to_read())
+                stream.sleep(min(self._read_at, keep_alive_at) - now)
         return None
 
-    def _seconds_to_read(self) -> float | None:
-        return None if self._read_at is None else max(0, self._read_at - time.monotonic())
+    def _is_finished(self) -> bool:
+        return self._task.is_terminal or (self._ends_at_input and not self._task.is_active)
 
     def _take_due_frames(self, stream: Stream[Claims]) -> bytes:
         """Return the frames of the task's new entries, or else a keep-alive if one is due."""
-        keep_alive = _KEEP_ALIVE if stream.heartbeat_pending else b""
+        keep_alive = self.keep_alive if stream.heartbeat_pending else b""
         stream.heartbeat_pending = self._caller.confirmed = False
         try:
             self._task, updates, seconds = run_authorized(
@@ -173,26 +186,68 @@ class TaskFrames(FrameIterator[Claims]):
         except (RestanteError, A2AError) as error:
             return self._abort(str(error))
         stream.failed_checks = 0
-        self._read_at = None if seconds is None else time.monotonic() + seconds
-        return b"".join(self._frame(result=update) for update in updates) or keep_alive
+        self._read_at = math.inf if seconds is None else time.monotonic() + seconds
+        return self._encode(updates) or keep_alive
 
     def _read_updates(
         self, session: Session, channel: Channel
     ) -> tuple[Task, list[Json], float | None]:
         task, recheck_seconds = read_task(session, channel, self._task.public_id)
-        return task, list_updates(session, task, self._task.last_number), recheck_seconds
+        return task, self._list_results(session, task), recheck_seconds
+
+    def _list_results(self, session: Session, task: Task) -> list[Json]:
+        return list_updates(session, task, self._task.last_number)
+
+    def _encode(self, results: list[Json]) -> bytes:
+        last = results[-1] if results and self._is_finished() else None
+        encoded = (self._encoder.encode_result(item, is_final=item is last) for item in results)
+        return b"".join(map(self._frame, encoded))
 
     def _abort(self, cause: str) -> bytes:
         """Close the stream with an error, so that the client does not think that the task is over."""
         self.close()
-        text = (
-            f"The stream has ended before its task. {cause} To follow {self._task.public_id} "
-            "again, use SubscribeToTask or GetTask."
-        )
-        return self._frame(error={"code": INTERNAL_ERROR, "message": text})
+        return self._frame(self._encoder.encode_error(WaitEnded(self._task.ids, cause)))
 
-    def _frame(self, **outcome: Any) -> bytes:
-        data = orjson.dumps({"jsonrpc": "2.0", "id": self._request_id, **outcome})
-        for character, escape in _LINE_BREAKS.items():
-            data = data.replace(character, escape)
-        return b"data: %b\n\n" % data
+    def _frame(self, data: bytes) -> bytes:
+        return build_frame(data)
+
+
+class BlockingResponse(TaskFrames):
+    """The body of a blocking send: one JSON-RPC response, once the task ends or needs input.
+
+    Until then it sends whitespace, which JSON allows before a value (RFC 8259, section 2).
+    """
+
+    __slots__ = ("_history_length",)
+    media_type, keep_alive = "application/json", b" "
+
+    def __init__(
+        self,
+        call: A2ACall,
+        stream: Stream[Claims],
+        task: Task,
+        snapshot: Json,
+        *,
+        history_length: int | None,
+    ) -> None:
+        self._history_length = history_length
+        stream.ends_at = stream.opened_at + MAX_WAIT_SECONDS
+        super().__init__(call, stream, task, snapshot)
+
+    def _list_results(self, session: Session, task: Task) -> list[Json]:
+        if task.is_active:
+            return []
+        return [{"task": serialize_task(session, task, self._history_length)}]
+
+    def _encode(self, results: list[Json]) -> bytes:
+        return b"" if self._task.is_active else super()._encode(results)
+
+    def _frame(self, data: bytes) -> bytes:
+        return data
+
+
+def build_frame(data: bytes) -> bytes:
+    """Return the server-sent event that carries an encoded response."""
+    for character, escape in _LINE_BREAKS.items():
+        data = data.replace(character, escape)
+    return b"data: %b\n\n" % data

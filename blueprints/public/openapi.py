@@ -477,9 +477,16 @@ def _load_static_paths() -> dict[str, Any]:
             *SERVER_ERRORS,
         ),
     )
-    paths["/a2a/{agent_id}/.well-known/agent-card.json"]["get"]["responses"] |= problem_responses(
+    card = paths["/a2a/{agent_id}/.well-known/agent-card.json"]["get"]
+    card["responses"] |= problem_responses(
         (ProtocolDisabled,), common_errors=(errors.NotFound, *SERVER_ERRORS)
     )
+    for name, path in (("base", ""), ("legacy", ".well-known/agent.json")):
+        names = {
+            "operationId": f"get_{name}_agent_card",
+            "summary": f"Get a card at its {name} URL",
+        }
+        paths[f"/a2a/{{agent_id}}/{path}"] = {"get": card | names}
     _add_rpc_problems(paths["/mcp"], (BodyTooLarge, UnsupportedMediaType))
     _add_rpc_problems(paths["/a2a/{agent_id}"], (BodyTooLarge, ProtocolDisabled, errors.InboxFull))
     return paths

@@ -10,6 +10,20 @@ class A2AError(Exception):
 
     code: ClassVar[int]
     reason: ClassVar[str]
+    metadata: dict[str, str] | None = None
+
+
+class WaitEnded(A2AError):
+    """The server has stopped following an open task. `ids` has its `taskId` and `contextId`."""
+
+    code, reason = -32603, "INTERNAL_ERROR"
+
+    def __init__(self, ids: dict[str, str], cause: str) -> None:
+        super().__init__(
+            f"The server stopped waiting for the task {ids['taskId']}, which continues. {cause} "
+            "To get the task's result, use SubscribeToTask or GetTask."
+        )
+        self.metadata = ids
 
 
 class InvalidParams(A2AError):
@@ -21,7 +35,7 @@ class TaskNotFound(A2AError):
 
     def __init__(self, task_id: str) -> None:
         super().__init__(
-            f"You have no task {task_id[:100]!r} with this agent. Use ListTasks to see your tasks."
+            f"You have no task {task_id[:100]!r} with this agent. Check the ID and the URL."
         )
 
 
@@ -44,6 +58,10 @@ class UnsupportedOperation(A2AError):
 
 class ContentTypeNotSupported(A2AError):
     code, reason = -32005, "CONTENT_TYPE_NOT_SUPPORTED"
+
+
+class ExtendedCardNotConfigured(A2AError):
+    code, reason = -32007, "EXTENDED_AGENT_CARD_NOT_CONFIGURED"
 
 
 class VersionNotSupported(A2AError):

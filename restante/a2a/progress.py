@@ -14,16 +14,16 @@ from sqlalchemy import select, update
 
 from restante.a2a import tasks
 from restante.a2a.agents import Channel
-from restante.a2a.errors import TaskNotCancelable
+from restante.a2a.errors import TaskNotCancelable, TaskNotFound
 from restante.a2a.models import AgentMessage, Part, TaskState
 from restante.a2a.results import Outcome, read_result
 from restante.errors import EventFinal
 from restante.inbox import failures, timeline
 from restante.inbox.cancel import withdraw
 from restante.inbox.transitions import Change
-from restante.lifecycle import ENDED_STATES, State
+from restante.lifecycle import ENDED_STATES, RECIPIENT_REMOVED, State
 from restante.session import Session
-from restante.storage.tables.a2a import a2a_message
+from restante.storage.tables.a2a import a2a_message, a2a_task
 from restante.storage.types import not_null
 
 SERVER_ACTOR = "restante"
@@ -76,6 +76,26 @@ def cancel_task(session: Session, channel: Channel, public_id: str) -> tasks.Tas
     writer.save()
     _cancel_events(session, open_events, channel.caller.public_id, "a2a_task_canceled")
     return writer.task
+
+
+def cancel_idle_tasks(session: Session, tenant_id: bytes, agent_id: bytes, limit: int) -> bool:
+    """Cancel up to `limit` tasks in which a removed agent asked for input. Return whether it had any.
+
+    Such a task has no event that would end it. The inbox is closed, so no message can arrive, and
+    the task's lock is enough. This is `EngineContext.on_removal`.
+    """
+    query = select(a2a_task.c.task_id).filter_by(
+        tenant_id=tenant_id, agent_id=agent_id, state=TaskState.INPUT_REQUIRED.value
+    )
+    task_ids = sorted(session.scalars(query.limit(limit)))
+    message = AgentMessage(parts=[Part(text=f"The request was cancelled: {RECIPIENT_REMOVED}")])
+    for task_id in task_ids:
+        with suppress(TaskNotFound):  # Retention has just deleted it.
+            writer = tasks.lock_task(session, task_id)
+            if not writer.task.is_terminal:
+                writer.set_status(TaskState.CANCELED, message)
+                writer.save()
+    return bool(task_ids)
 
 
 def _follow_event(

@@ -228,13 +228,16 @@ def run_batch(
 
 
 def _cancel_for_removal(session: Session, job: Any, limit: int) -> ScanProgress:
-    """Cancel the next events of a removed agent. The position counts the batches."""
+    """Cancel the next events or A2A tasks of a removed agent. The position counts the batches."""
     found = 0
     if job.position is None:
         for query in cancel.select_unsettled(job.agent_id, database_now(session)):
             found += count_rows(session, query)
     actor = job.actor_id or job.actor_kind
     done = cancel.cancel_for_removal(session, job.agent_id, actor=actor, limit=limit)
+    end_tasks = context(session).on_removal
+    if done is None and end_tasks and end_tasks(session, job.tenant_id, job.agent_id, limit):
+        done = 0  # The job continues, but it counts only events.
     return ScanProgress(None if done is None else str(int(job.position or 0) + 1), done or 0, found)
 
 

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from testkit.processes import Process
+from testkit.serving import Served
 from testkit.unavailable import had
 from testkit.waiting import wait_until
+from tests.acceptance.conftest import upgraded
 from tests.acceptance.deployment import Deployment, call
 from tests.support.a2a_clients.clients import Json, OfficialClient
 from tests.support.a2a_clients.install import HERE
@@ -19,6 +23,22 @@ def turn_on_a2a(deployment: Deployment) -> None:
     changes = {"a2a": True, "description": "Shouts.", "capabilities": ["shout"]}
     status, agent = call(url, deployment.token(deployment.administrator()), changes, method="PATCH")
     assert status == 200, agent
+
+
+@contextmanager
+def serve_a2a(folder: Path) -> Iterator[Deployment]:
+    """Run a server on SQLite whose agent has A2A turned on."""
+    url = f"sqlite:///{folder}/restante.db"
+    database = upgraded(url)
+    served = Served(url, log=folder / "serve.log")
+    try:
+        served.wait_until_ready()
+        deployment = Deployment(database, served)
+        turn_on_a2a(deployment)
+        yield deployment
+    finally:
+        served.kill()
+        database.engine.dispose()
 
 
 def start_agent(deployment: Deployment, folder: Path, *, lease_seconds: int) -> Process:

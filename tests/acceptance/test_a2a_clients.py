@@ -10,15 +10,13 @@ from pathlib import Path
 import pytest
 
 from testkit.processes import Process
-from testkit.serving import Served
 from tests.acceptance.a2a_setup import (
     connect,
+    serve_a2a,
     start_agent,
     submit,
-    turn_on_a2a,
     wait_for_output,
 )
-from tests.acceptance.conftest import upgraded
 from tests.acceptance.deployment import Deployment
 from tests.blueprints.support.a2a import build_message, get_state
 from tests.support.a2a_clients.clients import (
@@ -34,18 +32,8 @@ INVALID_PARAMS = {PythonClient: "InvalidParamsError", JavaScriptClient: "Request
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]:
-    folder = tmp_path_factory.mktemp("a2a-server")
-    url = f"sqlite:///{folder}/restante.db"
-    database = upgraded(url)
-    served = Served(url, log=folder / "serve.log")
-    try:
-        served.wait_until_ready()
-        deployment = Deployment(database, served)
-        turn_on_a2a(deployment)
+    with serve_a2a(tmp_path_factory.mktemp("a2a-server")) as deployment:
         yield deployment
-    finally:
-        served.kill()
-        database.engine.dispose()
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -93,7 +81,8 @@ def test_card_is_discovered_from_the_agent_url(client: OfficialClient) -> None:
     assert [skill["id"] for skill in card["skills"]] == ["shout"]
     assert card["capabilities"]["streaming"] is True
     assert card["supportedInterfaces"] == [
-        {"url": client.url, "protocolBinding": "JSONRPC", "protocolVersion": "1.0"}
+        {"url": client.url, "protocolBinding": "JSONRPC", "protocolVersion": version}
+        for version in ("1.0", "0.3")
     ]
 
 

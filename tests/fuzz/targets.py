@@ -124,23 +124,29 @@ class Targets:
         """Yield a target for each form of A2A parameters. None of the requests waits."""
         agent = self.home.agent
         task = A2AClient(agent, agent.id).send()
-        headers = {**A2A_HEADERS, "Authorization": f"Bearer {agent.token}"}
+        headers = {"Authorization": f"Bearer {agent.token}"}
         message = build_message(
             taskId=task["id"],
             contextId=task["contextId"],
             metadata={"project": "main", "causation_id": self.home.ids.claimed},
             parts=[{"raw": "eA==", "mediaType": "text/plain"}, {"data": {"n": 1}}],
         )
+        old_message = build_message(
+            role="user", parts=[{"kind": "file", "file": {"bytes": "eA=="}}]
+        )
         filters = {"contextId": "c", "status": 1, "statusTimestampAfter": "2030-01-01T00:00:00Z"}
         for method, params in {
             "SendMessage": {"message": message, "configuration": {"returnImmediately": True}},
+            "message/send": {"message": old_message, "configuration": {"blocking": False}},
             "GetTask": {"id": task["id"], "historyLength": 1},
             "ListTasks": {**filters, "pageSize": 1, "pageToken": "", "includeArtifacts": True},
             "CancelTask": {"id": task["id"]},
         }.items():
             paths = [path for path in value_paths(params) if path and path[0] != "configuration"]
             yield Target(
-                Request("POST", f"/a2a/{agent.id}", headers),
+                Request(
+                    "POST", f"/a2a/{agent.id}", headers | ({} if "/" in method else A2A_HEADERS)
+                ),
                 body={"jsonrpc": "2.0", "id": 1, "method": method, "params": params},
                 body_paths=tuple(("params", *path) for path in paths),
                 statuses=frozenset(map(int, self._operation("POST", A2A)["responses"])),

@@ -13,7 +13,7 @@ from restante.permissions.roles import Role
 from restante.storage.tables.accounts import tenant
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support import mcp
-from tests.blueprints.support.a2a import A2AClient, build_message, build_request
+from tests.blueprints.support.a2a import HEADERS, A2AClient, build_message, build_request
 from tests.blueprints.support.administration import administrator, audited, change, faults, step
 from tests.blueprints.support.browser_logins import McpClient, read_redirect, register
 from tests.blueprints.support.callbacks import problem
@@ -59,10 +59,10 @@ def test_card_describes_the_agent_and_can_be_cached(
     world: World, client: A2AClient, alice: Caller
 ) -> None:
     url, path = world.state.settings.public_url, card_path(alice.id)
-    first = world.client.get(path, headers={"Host": "evil.example"})
+    first = world.client.get(path, headers={"Host": "evil.example", **HEADERS})
     assert all(first.json[name] for name in ("description", "version", "skills"))
     assert first.headers["Cache-Control"] == "public, max-age=60"
-    cached = {"If-None-Match": first.headers["ETag"]}
+    cached = {"If-None-Match": first.headers["ETag"], **HEADERS}
     unchanged = world.client.get(path, headers=cached)
     assert (unchanged.status_code, unchanged.data) == (304, b"")
     change(administrator(world), alice, description="Reviews code.", capabilities=["go", "python"])
@@ -146,7 +146,7 @@ def test_protocols_setting_turns_a2a_off_at_once(world: World, client: A2AClient
     assert client.get(task) == task
 
 
-def test_only_version_1_0_is_served(client: A2AClient) -> None:
+def test_method_of_1_0_needs_that_version(client: A2AClient) -> None:
     for version in ("", "0.3", "1.1", "1.0x"):
         error = client.post_body(LIST_TASKS, **{"A2A-Version": version}).json["error"]
         assert (error["code"], error["data"][0]["reason"]) == (-32009, "VERSION_NOT_SUPPORTED")

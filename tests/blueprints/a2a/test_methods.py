@@ -19,7 +19,6 @@ from tests.blueprints.support.a2a import (
 )
 from tests.blueprints.support.administration import administrator, change, step
 from tests.blueprints.support.callbacks import problem
-from tests.blueprints.support.waits import replace_waits
 from tests.blueprints.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -240,35 +239,6 @@ def test_list_filters_and_pages(
         {"statusTimestampAfter": "x"},
     ):
         assert client.fail("ListTasks", **params) == -32602
-
-
-def test_blocking_send_returns_when_it_is_notified(
-    world: World, client: A2AClient, alice: Caller, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    waits = replace_waits(world, monkeypatch)
-    for result, state in (("Done.", "COMPLETED"), (ASK_FOR_INPUT, "INPUT_REQUIRED")):
-        waits.steps = [lambda result=result: answer(alice, result)]
-        assert get_state(client.call("SendMessage", message=build_message())["task"]) == state
-    assert (waits.notified, waits.now) == ([True, True], 0)
-
-
-def test_blocking_send_returns_the_open_task_within_30_seconds(
-    world: World, client: A2AClient, alice: Caller, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    waits = replace_waits(world, monkeypatch)
-    waits.steps = [lambda: alice.claim(lease_seconds=600)]
-    assert get_state(client.call("SendMessage", message=build_message())["task"]) == "WORKING"
-    assert 29 < waits.now < 30
-    waits.steps = [world.state.hub.drain]
-    assert get_state(client.call("SendMessage", message=build_message())["task"]) == "SUBMITTED"
-
-
-def test_blocking_send_ends_when_the_caller_is_disabled(
-    world: World, client: A2AClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    admin, waits = administrator(world), replace_waits(world, monkeypatch)
-    waits.steps = [lambda: admin.post(f"admin/services/{client.caller.id}/disable")]
-    assert problem(client.post("SendMessage", message=build_message())) == (401, "unauthenticated")
 
 
 def test_causation_id_of_another_system_stays_in_the_metadata(

@@ -1,4 +1,4 @@
-"""Test the streams of SendStreamingMessage and SubscribeToTask."""
+"""Test the streams of SendStreamingMessage and SubscribeToTask, and the wait of SendMessage."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from tests.blueprints.support.a2a import (
     get_state,
     get_text,
     settle,
+    turn_on_a2a,
 )
 from tests.blueprints.support.administration import administrator, change, step
 from tests.blueprints.support.callbacks import problem
@@ -116,20 +117,29 @@ def test_heartbeat_sends_a_keep_alive_and_repairs_a_lost_notification(
 
 
 @pytest.mark.parametrize("cause", ["caller", "setting", "protocol", "token", "shutdown"])
-def test_stream_ends_with_an_error_when_it_may_not_continue(
+def test_stream_and_blocking_send_end_with_an_error_when_they_may_not_continue(
     world: World, client: A2AClient, alice: Caller, cause: str
 ) -> None:
+    def shut_down() -> None:
+        for stream in world.state.streams.all():
+            stream.end(EndReason.SHUTDOWN)
+
     frames, admin = start_idle_stream(client, alice), administrator(world)
+    blocking = client.post("SendMessage", message=build_message())
+    task_id = alice.claim()[0]["payload"]["task_id"]
     {
         "caller": lambda: admin.post(f"admin/services/{client.caller.id}/disable"),
         "setting": lambda: change(admin, alice, a2a=False),
         "protocol": lambda: admin.call("PATCH", "admin/tenant", json={"protocols": ["mcp"]}),
         "token": lambda: run_heartbeat(world, 600),
-        "shutdown": lambda: world.state.streams.all()[0].end(EndReason.SHUTDOWN),
+        "shutdown": shut_down,
     }[cause]()
     run_heartbeat(world)
     (last,) = frames
     assert "use SubscribeToTask" in last["error"]["message"]
+    error = blocking.json["error"]
+    assert (error["code"], error["data"][0]["metadata"]["taskId"]) == (-32603, task_id)
+    assert task_id in error["message"]
     assert len(world.state.streams) == 0
 
 
@@ -171,6 +181,7 @@ def test_one_caller_cannot_take_all_streams(world: World, client: A2AClient) -> 
     for response in (
         client.post("SubscribeToTask", id=task["id"]),
         client.post("SendStreamingMessage", message=build_message()),
+        client.post("SendMessage", message=build_message()),
     ):
         assert response.status_code == 429
     assert client.call("ListTasks")["totalSize"] == len(streams)
@@ -190,3 +201,59 @@ def test_caller_sees_its_task_end_when_the_agent_is_removed(
     assert list(map(describe, frames)) == ["CANCELED"]
     assert list(map(get_state, client.call("ListTasks")["tasks"])) == ["CANCELED"]
     assert client.post("SendMessage", message=build_message()).status_code == 404
+
+
+def test_removal_cancels_only_that_agents_tasks_that_wait_for_input(
+    world: World, client: A2AClient, alice: Caller, bob: Caller
+) -> None:
+    turn_on_a2a(world, bob)
+    other = A2AClient(client.caller, bob.id)
+    task, kept = client.send(), other.send()
+    for agent in (alice, bob):
+        answer(agent, ASK_FOR_INPUT)
+    frames = client.stream("SubscribeToTask", id=task["id"])
+    next(frames)
+    step(administrator(world), alice, "remove")
+    make_job("triage", world.state.database).run_once()
+    assert list(map(describe, frames)) == ["CANCELED"]
+    assert "recipient_removed" in get_text(client.get(task)["status"]["message"])
+    assert other.state(kept) == "INPUT_REQUIRED"
+
+
+def test_blocking_send_waits_until_the_task_ends_or_needs_input(
+    world: World, client: A2AClient, alice: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(task_stream, "KEEP_ALIVE_SECONDS", 0)
+    for result, state in (("Done.", "COMPLETED"), (ASK_FOR_INPUT, "INPUT_REQUIRED")):
+        options = {"historyLength": 0}
+        response = client.post("SendMessage", message=build_message(), configuration=options)
+        (event,) = alice.claim()
+        run_heartbeat(world, 500)
+        chunks = response.iter_encoded()
+        assert [next(chunks) for _ in range(3)] == [b" "] * 3
+        settle(alice, event, result=result)
+        task = response.json["result"]["task"]
+        assert (get_state(task), "history" in task, len(world.state.streams)) == (state, False, 0)
+
+
+def test_blocking_send_gives_up_after_ten_minutes_and_can_be_repeated(
+    world: World, client: A2AClient, alice: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(world.state.streams, "limit_to_token", lambda *_: None)
+    message = build_message()
+    response = client.post("SendMessage", message=message)
+    run_heartbeat(world, 600)
+    error = response.json["error"]
+    assert "time limit" in error["message"]
+    repeat = client.post("SendMessage", message=message)
+    answer(alice, "Done.")
+    assert repeat.json["result"]["task"]["id"] in error["message"]
+
+
+def test_error_names_the_task_if_the_last_place_is_taken_during_the_send(
+    world: World, client: A2AClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    room = [False, True]
+    monkeypatch.setattr(world.state.streams, "has_room", lambda _: room.pop())
+    error = client.post("SendMessage", message=build_message()).json["error"]
+    assert client.call("ListTasks")["tasks"][0]["id"] in error["message"]

@@ -106,9 +106,13 @@ class Model(Coordination):
 
     def run_jobs(self) -> None:
         while self.removals:
-            for event in self.find(*ACTIVE, agent=self.removals.pop(0)):
+            agent = self.removals.pop(0)
+            for event in self.find(*ACTIVE, agent=agent):
                 self.cancel_at_once(event, "recipient_removed")
             self.follow_changes()
+            for task in self.tasks.values():
+                if (task.agent, task.state) == (agent, "input_required"):
+                    task.state = "canceled"
 
     def restore(self) -> None:
         for agent in self.agents.values():

@@ -26,6 +26,9 @@ def handle(delivery: Delivery) -> object:
     match text.split(" ", 1):
         case ["wait", path]:
             return wait_for_file(delivery, Path(path))
+        case ["work", seconds]:
+            delivery.wait_stopped(int(seconds))
+            return f"Worked for {seconds} seconds."
         case ["reject", reason]:
             return Reject(reason)
         case ["ask", question]:
