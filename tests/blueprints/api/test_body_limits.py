@@ -29,6 +29,7 @@ A = "/api/v1/agents/<agent_id>"
 
 LARGER = {
     ("POST", f"{A}/inbox/<event_id>/ack"): PAYLOAD,
+    ("POST", f"{A}/inbox/<event_id>/release"): PAYLOAD,
     ("PUT", f"{A}/memory/<project>/<key:key>"): PAYLOAD,
     ("PATCH", f"{A}/memory/<project>/<key:key>"): PAYLOAD,
     ("POST", "/api/v1/assignments"): PAYLOAD,

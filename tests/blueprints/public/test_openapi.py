@@ -285,7 +285,7 @@ def links(app: Flask, path: str) -> Links:
 
 def test_front_page_has_description_and_links(app: Flask) -> None:
     page = links(app, "/")
-    assert page.loads == STYLE_SHEETS
+    assert page.loads == ["/static/img/favicon.svg", *STYLE_SHEETS]
     assert not page.tags & {"script", "img", "iframe", "object", "style"}
     assert {"/api/docs", "/problems", "/api/v1/openapi.json"} <= set(page.leads)
     text = app.test_client().get("/").text
@@ -299,7 +299,7 @@ def test_every_problem_has_a_page_that_says_what_to_do(app: Flask) -> None:
     for kind in PROBLEM_TYPES.values():
         assert kind.type in index.leads
         page = links(app, kind.type)
-        assert page.loads == STYLE_SHEETS
+        assert page.loads == ["/static/img/favicon.svg", *STYLE_SHEETS]
         text = app.test_client().get(kind.type).text
         assert kind.title.split("'")[0] in text
         assert "What happened" in text

@@ -113,3 +113,15 @@ def test_overview_names_what_distinguishes_two_causes(
     browser = signed_in(world)
     browser.get("/overview")
     assert label in browser.page.text
+
+
+def test_trace_sent_as_the_message_unfolds_in_a_form(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    event_id = alice.publish(bob, max_attempts=1)[0]["event_id"]
+    fail_next(bob, message=TRACE)
+    cause = bob.get(f"A/inbox/{event_id}").json["failure_signature"]
+    browser = signed_in(world)
+    browser.get(f"/quarantine/redrive?cause={cause}")
+    assert "Full error" in browser.page.text
+    assert browser.page.one("mark").text == "KeyError: 'text'"
