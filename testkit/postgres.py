@@ -77,13 +77,16 @@ def ensure() -> Path:
 
 @contextmanager
 def running(
-    settings: Sequence[str] = RELAXED, parent: Path | None = None
+    settings: Sequence[str] = RELAXED,
+    parent: Path | None = None,
+    primary: PostgresServer | None = None,
 ) -> Iterator[PostgresServer]:
     """Run a server on a new temporary directory. Raises Unavailable.
 
     Args:
         settings: Server parameters, each as `name=value`.
         parent: Where to create the directory. Every user must be able to enter it.
+        primary: Run as a streaming standby of this server.
     """
     root = ensure()
     with tempfile.TemporaryDirectory(prefix="restante-postgres-", dir=parent) as name:
@@ -92,10 +95,10 @@ def running(
         as_user = _drop_root(folder)
         data = folder / "data"
         options = ("--auth=trust", "--username=postgres", "--encoding=UTF8", "--no-locale")
-        run(
-            [*as_user, programs / "initdb", "--no-sync", *options, data],
-            failing="initializing PostgreSQL",
-        )
+        create: list[str | Path] = [programs / "initdb", *options]
+        if primary is not None:
+            create = [programs / "pg_basebackup", "-d", primary.url, "-R", "--checkpoint=fast"]
+        run([*as_user, *create, "--no-sync", "-D", data], failing="initializing PostgreSQL")
         command: list[str | Path] = [*as_user, programs / "postgres", "-D", data, "-p", str(port)]
         for setting in ("listen_addresses=127.0.0.1", "unix_socket_directories=", *settings):
             command += ["-c", setting]
@@ -117,7 +120,7 @@ def _copy_download(root: Path, folder: Path) -> Path:
     """Copy the download into `folder`, and return its `bin` directory.
 
     The server's user may be unable to read the test cache. `initdb` starts `postgres` by itself, so
-    both become scripts that load the downloaded C library.
+    the programs become scripts that load the downloaded C library.
     """
     loader = next(root.glob("usr/lib/*/ld-linux*.so.*")).relative_to(root)
     unused = shutil.ignore_patterns("*LLVM*", "llvmjit*", "libz3*", "*perl*", "bitcode", "gconv")
@@ -126,7 +129,7 @@ def _copy_download(root: Path, folder: Path) -> Path:
     programs = _find_programs(folder)
     assert programs is not None
     load = shlex.join([str(folder / loader), "--library-path", str(folder / loader.parent)])
-    for script in (programs / "initdb", programs / "postgres"):
+    for script in (programs / "initdb", programs / "postgres", programs / "pg_basebackup"):
         script.rename(script.with_suffix(".real"))
         script.write_text(f'#!/bin/sh\nexec {load} --argv0 "$0" "$0.real" "$@"\n')
         script.chmod(0o755)

@@ -146,9 +146,9 @@ def relay(
 ) -> None:
     """Publish the outbox's rows, and mark them as sent.
 
-    Rows that Restante refuses move to restante_outbox_poison. The relay waits out every other
-    failure. You can run several relays, all with the same client ID. SIGTERM or Ctrl-C stops the
-    relay after its current request.
+    Rows that Restante refuses move to restante_outbox_poison. A wrong database URL, privilege or
+    table makes the relay exit with 2. It waits out every other failure. You can run several
+    relays, all with the same client ID. SIGTERM or Ctrl-C stops the relay after its current request.
     """
     if timeout is not None and not until_empty:
         raise click.UsageError("--timeout needs --until-empty.")

@@ -75,7 +75,7 @@ class Batch:
             try:
                 rows.append(parse_row(*row))
             except ApiError as error:
-                self._poison(row.id, row.key.decode(errors="replace"), error)
+                self._poison(row.id, row.key.decode(errors="backslashreplace"), error)
         return rows
 
     def _load_side_queues(self, rows: Sequence[Row]) -> None:

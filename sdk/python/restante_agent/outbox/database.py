@@ -1,8 +1,8 @@
 """The connection to the application's database, for the `outbox` commands.
 
 Statements commit by themselves, so a relay holds no lock while it waits for the server. On SQLite,
-a relay that freezes within a statement keeps the database locked. Nothing relies on a PostgreSQL
-session, so PgBouncer can run in transaction mode.
+a relay that freezes within a statement keeps the database locked. Only a schema in the URL relies on
+a PostgreSQL session, so PgBouncer can run in transaction mode.
 """
 
 from __future__ import annotations
@@ -13,36 +13,20 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Self
 
-from sqlalchemy import URL, Connection, Engine, create_engine, event, inspect, make_url, text
+from sqlalchemy import URL, Connection, Engine, create_engine, event, inspect, text
 from sqlalchemy.exc import ArgumentError, DBAPIError, SQLAlchemyError
 
-from restante_agent.errors import ConfigurationError, Unreachable
+from restante_agent.errors import ConfigurationError
 from restante_agent.outbox import schema
+from restante_agent.outbox.failures import DatabaseMisconfigured, classify_error
 from restante_agent.outbox.mysql_options import build_connect_args
-from restante_agent.outbox.schema import MYSQL, POSTGRESQL, SQLITE, URL_FORMAT, Dialect
+from restante_agent.outbox.schema import MYSQL, POSTGRESQL, SQLITE, Dialect
+from restante_agent.outbox.urls import parse_url
 
 CONNECT_SECONDS = 5
 STATEMENT_SECONDS = 60
 SQLITE_BUSY_SECONDS = 2
 _INIT_LOCK = 0x7265_7374_616E_7465
-# Options for the pools and drivers of other libraries, which the relay's drivers reject.
-_FOREIGN_OPTIONS = (
-    "connection_limit",
-    "pgbouncer",
-    "pool_timeout",
-    "prepared_statement_cache_size",
-    "statement_cache_size",
-)
-_PRIVILEGES_HINT = (
-    f"Grant this database user SELECT, INSERT, UPDATE and DELETE on {schema.OUTBOX} and "
-    f"{schema.POISON}. Only `outbox init` also needs CREATE."
-)
-_POSTGRESQL_DENIED = "42501"
-_MYSQL_DENIED = (1044, 1142, 1143)  # For a database, a table and a column.
-
-
-class DatabaseUnavailable(Unreachable):
-    """A connection or statement failed in the application's database."""
 
 
 class Database:
@@ -58,9 +42,10 @@ class Database:
 
     def __init__(self, url: str) -> None:
         self.dialect = schema.get_dialect(url)
-        self._url = _parse_url(url, self.dialect)
+        self._url = parse_url(url, self.dialect)
         self.name = self._url.set(drivername=self.dialect.name, query={}).render_as_string()
         self._engine = _create_engine(self._url, self.dialect)
+        self._inode: int | None = None
 
     def __enter__(self) -> Self:
         return self
@@ -84,10 +69,21 @@ class Database:
     def require_tables(self) -> None:
         """Raise ConfigurationError unless `create_tables` has run."""
         if missing := self._find_missing_tables():
-            raise ConfigurationError(
-                f"The table {missing[0]} does not exist in {self.name}. Check the URL, or create "
-                "the tables with `restante-agent outbox init`."
+            hint = " (for another schema, add ?schema=NAME)" if self.dialect is POSTGRESQL else ""
+            raise DatabaseMisconfigured(
+                f"The table {missing[0]} does not exist in {self.name}. Check the URL{hint}, or "
+                "create the tables with `restante-agent outbox init`."
             )
+
+    def check_connection(self) -> None:
+        """Drop a connection to a standby or a replaced file, where new rows may never appear."""
+        if self.dialect is not SQLITE:
+            self.execute(f"UPDATE {schema.OUTBOX} SET leased_until = NULL WHERE 1 = 0")  # noqa: S608 - a constant
+            return
+        with suppress(OSError):  # A restore may not have put the new file in place yet.
+            if (inode := Path(self._url.database or "").stat().st_ino) != self._inode:
+                self._inode = inode
+                self._engine.dispose()
 
     def fetch(self, statement: str, **parameters: object) -> Sequence[Any]:
         """Run a query and return its rows."""
@@ -125,19 +121,23 @@ class Database:
     def _connect(self) -> Iterator[Connection]:
         try:
             with self._open_connection() as connection:
-                yield connection
-        except DBAPIError as error:
+                try:
+                    yield connection
+                except (DBAPIError, UnicodeDecodeError):
+                    connection.invalidate()  # It may be in the middle of a result.
+                    raise
+        except (DBAPIError, UnicodeDecodeError) as error:
+            self._engine.dispose()  # The idle connections lead to the same server.
+            cause = error.orig if isinstance(error, DBAPIError) else error
+            message = f"The database {self.name} failed: {self._describe(cause)}"
             # The cause is dropped because SQLAlchemy's message quotes the parameters.
-            message = f"The database {self.name} failed: {self._describe(error.orig)}"
-            if _is_permission_error(error.orig):
-                message += f". {_PRIVILEGES_HINT}"
-            raise DatabaseUnavailable(message) from None
+            raise classify_error(cause, message) from None
 
     def _open_connection(self) -> Connection:
         try:
             return self._engine.connect()
         except (TypeError, ValueError, OSError, RuntimeError) as error:
-            raise ConfigurationError(
+            raise DatabaseMisconfigured(
                 f"The driver cannot use the URL of {self.name}. Check its options. "
                 f"{self._describe(error)}"
             ) from None
@@ -159,39 +159,6 @@ def to_datetime(value: datetime | str) -> datetime:
 def to_bytes(value: str | bytes) -> bytes:
     """Return the bytes of a text column. SQLite also allows blobs and invalid UTF-8 in them."""
     return value if isinstance(value, bytes) else value.encode(errors="surrogateescape")
-
-
-def _is_permission_error(error: BaseException | None) -> bool:
-    if getattr(error, "sqlstate", None) == _POSTGRESQL_DENIED:
-        return True
-    return error is not None and bool(error.args) and error.args[0] in _MYSQL_DENIED
-
-
-def _parse_url(given: str, dialect: Dialect) -> URL:
-    """Return the URL with the relay's driver, in place of the one that the application uses."""
-    invalid = ConfigurationError(f"The database URL is invalid. {URL_FORMAT}")
-    try:
-        url = make_url(given.removeprefix("jdbc:")).set(drivername=dialect.driver)
-    except (ArgumentError, ValueError):
-        raise invalid from None
-    if dialect is SQLITE:
-        if url.host or url.database in (None, "", ":memory:"):
-            raise invalid
-        return url
-    # After an unescaped @, the rest of the password would appear in messages as another part.
-    after_host = given.partition("://")[2].partition(":")[2].partition("@")[2]
-    if url.password is not None and "@" in after_host:
-        raise invalid
-    options = {name: value for name, value in url.query.items() if name not in _FOREIGN_OPTIONS}
-    if not all(isinstance(value, str) for value in options.values()) and dialect is MYSQL:
-        raise ConfigurationError("The database URL repeats a parameter. Remove one of them.")
-    if dialect is POSTGRESQL:
-        options["client_encoding"] = "utf8"
-        if ssl := options.pop("ssl", None):  # The name that asyncpg and node-postgres use.
-            options["sslmode"] = {"true": "verify-full", "false": "disable"}.get(str(ssl), ssl)
-        if options.get("schema") == "public":  # Prisma adds this by default.
-            del options["schema"]
-    return url.set(query=options)
 
 
 def _create_engine(url: URL, dialect: Dialect) -> Engine:

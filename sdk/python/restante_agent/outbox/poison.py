@@ -18,6 +18,7 @@ from sqlalchemy import text
 from restante_agent.errors import ApiError, ConfigurationError, InsufficientScope
 from restante_agent.jsontext import escape_controls
 from restante_agent.outbox.database import Database, to_bytes, to_datetime
+from restante_agent.outbox.failures import InvalidRowText
 from restante_agent.outbox.schema import IS_UNRESOLVED, OUTBOX, POISON
 
 MAX_ERROR_LENGTH = 2000
@@ -38,7 +39,15 @@ class PoisonRow(NamedTuple):
 
 def move_to_poison(database: Database, row_id: int, error: ApiError) -> bool:
     """Move an outbox row to the poison table. Return False if another relay has dealt with it."""
-    values = {"id": row_id, "status": error.status, "error": describe_refusal(error)}
+    message = describe_refusal(error)
+    try:
+        return _move(database, id=row_id, status=error.status, error=message)
+    except InvalidRowText:  # The database's encoding lacks a character of the message.
+        message = message.encode("ascii", "backslashreplace").decode()
+        return _move(database, id=row_id, status=error.status, error=message)
+
+
+def _move(database: Database, **values: object) -> bool:
     with database.transaction() as connection:
         lock = f"UPDATE {OUTBOX} SET leased_until = NULL WHERE id = :id AND sent_at IS NULL"
         if not connection.execute(text(lock), values).rowcount:
@@ -71,14 +80,19 @@ def describe_refusal(error: ApiError) -> str:
 
 def list_poison(database: Database, *, include_resolved: bool = False) -> list[PoisonRow]:
     """Return the poison rows in the order in which they were inserted into the outbox."""
-    rows = database.fetch(
+    query = (
         f"SELECT {', '.join(PoisonRow._fields)} FROM {POISON} "
         f"{'' if include_resolved else f'WHERE {IS_UNRESOLVED}'} ORDER BY outbox_id, id"
     )
+    try:
+        rows = database.fetch(query)
+    except InvalidRowText:
+        key = "idempotency_key"
+        rows = database.fetch(query.replace(key, f"{database.dialect.raw.format(key)} AS {key}"))
     return [
         PoisonRow(
             row.id,
-            to_bytes(row.idempotency_key).decode(errors="replace"),
+            to_bytes(row.idempotency_key).decode(errors="backslashreplace"),
             row.status,
             row.error,
             to_datetime(row.created_at),

@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from restante_agent.outbox.database import Database, to_bytes, to_datetime
+from restante_agent.outbox.failures import InvalidRowText
 from restante_agent.outbox.schema import IS_UNRESOLVED, MYSQL, OUTBOX, POISON
 
 MAIN_QUEUE = ""
@@ -122,12 +123,19 @@ class Queues:
             ids.append(row_id)
         if not ids:
             return Page()
-        rows = self._database.fetch(
-            f"SELECT id, idempotency_key, publication FROM {self._by_id} "
-            f"WHERE {_match_ids(ids)} AND sent_at IS NULL ORDER BY id"
-        )
-        stored = [StoredRow(row_id, to_bytes(key), to_bytes(text)) for row_id, key, text in rows]
-        return Page(stored, is_full=len(ids) == max_rows or max_bytes < 0)
+        return Page(self._read_rows(ids), is_full=len(ids) == max_rows or max_bytes < 0)
+
+    def _read_rows(self, ids: Sequence[int]) -> list[StoredRow]:
+        """Read rows. One with invalid text is read as bytes, so that it can become a poison row."""
+        source = f"FROM {self._by_id} WHERE {_match_ids(ids)} AND sent_at IS NULL ORDER BY id"
+        try:
+            rows = self._database.fetch(f"SELECT id, idempotency_key, publication {source}")
+        except InvalidRowText:
+            if half := len(ids) // 2:
+                return self._read_rows(ids[:half]) + self._read_rows(ids[half:])
+            columns = map(self._dialect.raw.format, ("idempotency_key", "publication"))
+            rows = self._database.fetch(f"SELECT id, {', '.join(columns)} {source}")
+        return [StoredRow(row_id, to_bytes(key), to_bytes(text)) for row_id, key, text in rows]
 
     def find_blockers(self, hashes: Collection[str], batch_ids: Sequence[int]) -> list[Placement]:
         """Return for each ordering key the first row outside the batch that is in a side queue."""

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -25,10 +25,11 @@ from queue import Empty, SimpleQueue
 
 from restante_agent.client import Client
 from restante_agent.clock import SLICE_SECONDS
-from restante_agent.errors import ConfigurationError, RestanteError, get_retry_after
+from restante_agent.errors import RestanteError, get_retry_after
 from restante_agent.jsontext import escape_controls
 from restante_agent.outbox.batch import Batch
-from restante_agent.outbox.database import Database, DatabaseUnavailable
+from restante_agent.outbox.database import Database
+from restante_agent.outbox.failures import DatabaseMisconfigured, DatabaseUnavailable
 from restante_agent.outbox.queues import MAIN_QUEUE, MAX_IDS, Head, Page, Queues
 
 log = logging.getLogger("restante_agent")
@@ -42,6 +43,9 @@ MIN_BACKOFF_SECONDS = 0.25
 MAX_BACKOFF_SECONDS = 5.0
 MAX_RETRY_AFTER_SECONDS = 300.0
 PRUNE_EVERY_SECONDS = 60.0
+CHECK_EVERY_SECONDS = 5.0
+MAX_MISTAKES_PER_MINUTE = 6
+"""A running relay exits at this many configuration errors. A migration can cause a few."""
 
 
 class Relay:
@@ -67,6 +71,7 @@ class Relay:
         self._batch_rows = MAX_IDS
         self._last_side_queue = MAIN_QUEUE
         self._prune_at = 0.0
+        self._mistakes_at: deque[float] = deque(maxlen=MAX_MISTAKES_PER_MINUTE)
         self._failed_key: str | None = None
         self._is_stopping = False
         self._wakeups: SimpleQueue[None] = SimpleQueue()  # Unlike Event, it is safe in a signal.
@@ -81,24 +86,29 @@ class Relay:
         """Publish rows until `stop` is called, or with `until_empty` until no unsent row is left.
 
         Raises:
-            ConfigurationError: The tables do not exist, or a setting is invalid.
+            ConfigurationError: The database URL, the privileges or the tables are wrong.
 
         """
-        has_tables, server_failed, backoff = False, False, 0.0
+        has_tables, server_failed, backoff, check_at = False, False, 0.0, 0.0
         while not self._is_stopping:
             try:
                 if not has_tables:
                     self._database.require_tables()
                     has_tables = True
                     log.info("Relaying the outbox in %s.", self._database.name)
+                if backoff or time.monotonic() >= check_at:
+                    self._database.check_connection()
+                    check_at = time.monotonic() + CHECK_EVERY_SECONDS
                 is_busy = self.run_once()
                 if until_empty and not is_busy and self._queues.find_head() is None:
                     return
             except RestanteError as error:
-                if isinstance(error, ConfigurationError) and not has_tables:
+                if isinstance(error, DatabaseMisconfigured) and (
+                    not has_tables or self._count_mistake()
+                ):
                     raise
                 backoff = min(max(2 * backoff, MIN_BACKOFF_SECONDS), MAX_BACKOFF_SECONDS)
-                server_failed = not isinstance(error, DatabaseUnavailable)
+                server_failed = not isinstance(error, DatabaseUnavailable | DatabaseMisconfigured)
                 self._wait_out(error, backoff)
                 continue
             if backoff and (is_busy or not server_failed):  # An idle round tests only the database.
@@ -195,9 +205,15 @@ class Relay:
 
     def _give_up(self, sent_ids: Sequence[int], head_id: int) -> None:
         """Record the progress of an interrupted batch, and let another relay try the rest."""
-        with suppress(DatabaseUnavailable):  # The lease then expires, and the rows are repeated.
+        with suppress(RestanteError):  # The lease then expires, and the rows are repeated.
             self._queues.mark_sent(sent_ids)
             self._queues.release(head_id)
+
+    def _count_mistake(self) -> bool:
+        """Count a configuration error, and return whether it is time to exit."""
+        times = self._mistakes_at
+        times.append(time.monotonic())
+        return len(times) == times.maxlen and times[-1] - times[0] < 60
 
     def _wait_out(self, error: RestanteError, backoff: float) -> None:
         seconds = max(backoff, min(get_retry_after(error) or 0.0, MAX_RETRY_AFTER_SECONDS))

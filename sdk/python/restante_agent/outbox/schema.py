@@ -38,6 +38,7 @@ class Dialect:
         now: The current time in UTC, by the database's clock.
         later: The time `:seconds` after `now`.
         size: The length of `publication` in bytes.
+        raw: The bytes of the text column `{}`, without conversion to UTF-8.
         begin: The statements that start a transaction.
 
     """
@@ -54,6 +55,7 @@ class Dialect:
     now: str
     later: str
     size: str = "OCTET_LENGTH(publication)"
+    raw: str
     begin: tuple[str, ...]
 
 
@@ -70,6 +72,7 @@ POSTGRESQL = Dialect(
     time_type="TIMESTAMPTZ",
     now="statement_timestamp()",
     later="statement_timestamp() + make_interval(secs => :seconds)",
+    raw="convert_to({}, getdatabaseencoding())",
     begin=(
         "BEGIN ISOLATION LEVEL READ COMMITTED",
         f"SET LOCAL idle_in_transaction_session_timeout = '{STALLED_TRANSACTION_SECONDS}s'",
@@ -87,6 +90,7 @@ MYSQL = Dialect(
     table_options=" ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_bin",
     now="UTC_TIMESTAMP(6)",
     later="UTC_TIMESTAMP(6) + INTERVAL ROUND(:seconds * 1000000) MICROSECOND",
+    raw="CAST({} AS BINARY)",
     begin=("BEGIN",),
 )
 SQLITE = Dialect(
@@ -101,16 +105,13 @@ SQLITE = Dialect(
     now="strftime('%Y-%m-%d %H:%M:%f', 'now')",
     later="strftime('%Y-%m-%d %H:%M:%f', julianday('now') + :seconds / 86400.0)",
     size="LENGTH(CAST(publication AS BLOB))",
+    raw="CAST({} AS BLOB)",
     begin=("BEGIN IMMEDIATE",),
 )
 _BY_SCHEME = {
-    "postgres": POSTGRESQL,
-    "postgresql": POSTGRESQL,
-    "mysql": MYSQL,
-    "mysql2": MYSQL,
-    "mariadb": MYSQL,
-    "sqlite": SQLITE,
-    "sqlite3": SQLITE,
+    **dict.fromkeys(("postgresql", "postgres", "postgis", "pgsql", "psql"), POSTGRESQL),
+    **dict.fromkeys(("mysql", "mysql2", "mariadb", "trilogy"), MYSQL),
+    **dict.fromkeys(("sqlite", "sqlite3", "file"), SQLITE),
 }
 
 
@@ -121,7 +122,7 @@ def get_dialect(url: str) -> Dialect:
         ConfigurationError: The scheme is unknown. The message does not repeat the URL.
 
     """
-    scheme = url.partition("://")[0].partition("+")[0].lower().removeprefix("jdbc:")
+    scheme = url.lower().removeprefix("jdbc:").partition(":")[0].partition("+")[0]
     if scheme not in _BY_SCHEME:
         raise ConfigurationError(f"The database URL has no supported scheme. {URL_FORMAT}")
     return _BY_SCHEME[scheme]
