@@ -46,16 +46,22 @@ class IdleCost(NamedTuple):
 
 
 class RestanteServer:
-    """`restante serve --workers 2` on a new database with one tenant, project and producer."""
+    """`restante serve` on a new database with one tenant, project and producer."""
 
     def __init__(
-        self, server: Server, database_name: str, folder: Path, *, require_signatures: bool = False
+        self,
+        server: Server,
+        database_name: str,
+        folder: Path,
+        *,
+        require_signatures: bool = False,
+        workers: int = 2,
     ) -> None:
         self._server, self.folder = server, folder
         self.url = server.create_database(database_name)
         RestanteCommand(self.url).upgrade()
         self.database = Database(make_engine(self.url, slots=2))
-        self.served = Served(self.url, log=folder / "restante.log", workers=2)
+        self.served = Served(self.url, log=folder / "restante.log", workers=workers)
         self.served.wait_until_ready()
         self.port = self.served.port
         self._agent_count = 0

@@ -133,6 +133,7 @@ class NoisyTenant:
                 github | {"X-GitHub-Delivery": "1"},
                 delivery,
             ),
+            "forged_push": (f"POST /in/{self._source_id}", github, bytes(25 * 1024 * 1024)),
             "wrong_secret": (
                 "POST /oauth/token",
                 form | {"Authorization": f"Basic {wrong_secret}"},

@@ -72,6 +72,9 @@ class SourceOptions(BaseModel):
         description="A JSON Pointer (RFC 6901) into the body. A string or number there becomes "
         "the event's ordering key.",
     )
+    include_own_messages: bool = Field(
+        default=False, description="Whether to publish a Slack app's own messages and reactions."
+    )
 
 
 class _CreateFields(RequestModel):
@@ -116,10 +119,10 @@ class DeliveryCounts(ResponseModel):
 
     accepted: DeliveryCount = Field(description="Published as events.")
     duplicate: DeliveryCount = Field(description="Redeliveries and replays.")
-    ignored: DeliveryCount = Field(description="Types outside `types`, and URL verifications.")
+    ignored: DeliveryCount = Field(description="Unwanted types, own messages and URL checks.")
     bad_signature: DeliveryCount = Field(description="Refused for the signature or its timestamp.")
-    too_large: DeliveryCount = Field(description="Refused for exceeding the payload limit.")
-    malformed: DeliveryCount = Field(description="Refused for having no JSON object or no type.")
+    too_large: DeliveryCount = Field(description="Refused for exceeding 25 MiB.")
+    malformed: DeliveryCount = Field(description="Refused because the body was incomplete.")
     no_recipient: DeliveryCount = Field(description="Refused because no recipient has the project.")
     inbox_full: DeliveryCount = Field(description="Refused because an inbox was full.")
     over_quota: DeliveryCount = Field(description="Refused because of a quota of the tenant.")

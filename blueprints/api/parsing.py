@@ -6,7 +6,7 @@ Validation reports all field errors at once, each with a pointer to the field.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterator
 from functools import partial
 from typing import Any, TypeVar
 from urllib.parse import parse_qsl
@@ -28,7 +28,7 @@ from restante.accounts.names import (
 )
 from restante.cooperation import checkpoint
 from restante.coordination.memory import Precondition
-from restante.errors import NotFound, PayloadTooLarge, RestanteError, ValidationFailed
+from restante.errors import NotFound, PayloadTooLarge, ValidationFailed
 from restante.instrumentation import read_traceparent
 from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
@@ -92,6 +92,12 @@ def read_content(request: Request, limit: int) -> bytes:
         environ, _check_content_length(environ, limit), limit
     )
     return content
+
+
+def iter_content(request: Request, limit: int, first: int, step: int) -> Iterator[bytes]:
+    """Yield the `first` bytes of the body, and then pieces of `step` bytes. See `read_content`."""
+    length = _check_content_length(request.environ, limit)
+    return _iter_input(request.environ, length, limit, first, step)
 
 
 def check_unused_body(request: Request, limit: int) -> None:
@@ -178,34 +184,35 @@ def _too_large(limit: int, length: int | None = None) -> BodyTooLarge:
 
 
 def _read_or_reject(environ: dict[str, Any], length: int | None, limit: int) -> bytes:
-    try:
-        read = partial(_read_input, environ, length, limit)
-        return read_admitted(read, limit if length is None else length)
-    except RestanteError:
-        raise
-    # Each WSGI server has its own errors for bad chunks and disconnects.
-    except Exception as error:
-        raise MalformedJson(
-            "The server could not read the whole request body. Send the request again."
-        ) from error
+    pieces = _iter_input(environ, length, limit, limit + 1, limit + 1)
+    return read_admitted(partial(b"".join, pieces), limit if length is None else length)
 
 
-def _read_input(environ: dict[str, Any], length: int | None, limit: int) -> bytes:
-    if length is None:
-        # A chunked body can only be read if the WSGI server signals where it ends.
-        if not environ.get("wsgi.input_terminated"):
-            return b""
-        text: bytes = environ["wsgi.input"].read(limit + 1)
-        if len(text) > limit:
+def _iter_input(
+    environ: dict[str, Any], length: int | None, limit: int, first: int, step: int
+) -> Iterator[bytes]:
+    # A chunked body can only be read if the WSGI server signals where it ends.
+    if length is None and not environ.get("wsgi.input_terminated"):
+        return
+    size, end = 0, limit + 1 if length is None else length
+    while wanted := min(step if size else first, end - size):
+        try:
+            piece = environ["wsgi.input"].read(wanted)
+        # Each WSGI server has its own errors for bad chunks and disconnects.
+        except Exception as error:
+            raise MalformedJson(
+                "The server could not read the whole request body. Send the request again."
+            ) from error
+        if (size := size + len(piece)) > limit:
             raise _too_large(limit)
-        return text
-    text = environ["wsgi.input"].read(length)
-    if len(text) < length:
-        raise MalformedJson(
-            f"The request body ended after {len(text)} bytes, but its Content-Length is {length}. "
-            "Send the request again."
-        )
-    return text
+        if len(piece) < wanted:
+            if length is not None:
+                raise MalformedJson(
+                    f"The request body ended after {size} bytes, but its Content-Length is "
+                    f"{length}. Send the request again."
+                )
+            end = size
+        yield piece
 
 
 def read_body(text: bytes, model: type[BaseModel], *, largest_raw: int | None = None) -> Any:

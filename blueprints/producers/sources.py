@@ -8,25 +8,27 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-import orjson
 from flask import Blueprint, Response, request
 
 from blueprints.api.admission import admit_caller, read_admitted
 from blueprints.api.auth import public, requires
 from blueprints.api.call import Affects, ApiResponse
 from blueprints.api.middleware import record_published
-from blueprints.api.parsing import media_type, read_content
-from blueprints.api.problems import BodyTooLarge, MalformedJson, UnsupportedMediaType
+from blueprints.api.parsing import iter_content
+from blueprints.api.problems import BodyTooLarge, MalformedJson
 from restante import errors
-from restante.inbox.json_text import MAX_DEPTH, find_end
+from restante.cooperation import cooperative
 from restante.inbox.publishing.publication import serialize_published
 from restante.instrumentation import EngineMetric, Measurement
+from restante.sources.body import END_BYTES, MAX_BODY_BYTES, START_BYTES, DeliveryBody
 from restante.sources.counts import Outcome
 from restante.sources.manage import Source, load_receiving_source
+from restante.sources.ordering_keys import extract_ordering_key
 from restante.sources.receive import SourceVerifier, load_verifier, receive_delivery
-from restante.sources.schemes import Content, describe_delivery
+from restante.sources.schemes import Headers, describe_delivery
 from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
+from restante_server.fairness.scheduler import end_turn
 from restante_server.fairness.semaphore import Owner
 
 blueprint = Blueprint("sources", __name__)
@@ -35,8 +37,6 @@ _CAUSES: dict[type[errors.RestanteError], Outcome] = {
     errors.SourceSignatureInvalid: Outcome.BAD_SIGNATURE,
     BodyTooLarge: Outcome.TOO_LARGE,
     MalformedJson: Outcome.MALFORMED,
-    UnsupportedMediaType: Outcome.MALFORMED,
-    errors.ValidationFailed: Outcome.MALFORMED,
     errors.RecipientRefused: Outcome.NO_RECIPIENT,
     errors.InboxFull: Outcome.INBOX_FULL,
     errors.QuotaExceeded: Outcome.OVER_QUOTA,
@@ -48,7 +48,7 @@ class _SignedRequest(NamedTuple):
 
     verifier: SourceVerifier
     headers: dict[str, bytes]
-    body: bytes
+    body: DeliveryBody
 
     def get_owner(self) -> Owner:
         return Owner(self.verifier.source.tenant_id, self.verifier.source.id)
@@ -69,64 +69,47 @@ def receive_webhook(source_id: str) -> Response:
 
 
 def _verify(source_id: bytes) -> _SignedRequest:
+    def load() -> SourceVerifier:
+        return state.database.run(lambda s: load_verifier(s, state.source_secrets, source_id))
+
     state = app_state()
-    # Read the body first, so that a slow sender cannot keep an expired secret or timestamp valid.
-    body = _read_body(state.settings.payload_limit_bytes)
-    verifier = state.database.run(lambda s: load_verifier(s, state.source_secrets, source_id))
+    limit = state.settings.payload_limit_bytes
+    kept = START_BYTES if (request.content_length or 0) > limit else max(START_BYTES, limit)
+    # Only our own gunicorn worker has this method.
+    if stream_body := getattr(request.environ.get("gunicorn.socket"), "stream_body", None):
+        stream_body(kept + END_BYTES)
+    pieces = iter_content(request, MAX_BODY_BYTES, kept + 1, END_BYTES)
+    body = DeliveryBody(next(pieces, b""), limit)
     # WSGI decodes headers as Latin-1, so this restores the bytes that were signed.
     headers = {name.lower(): text.encode("latin-1", "replace") for name, text in request.headers}
-    verifier.verify(headers, body)
+    verifier = load()
+    check = verifier.start_check(headers)
+    check.update(body.start)
+    if body.size > kept:
+        end_turn()  # A slow sender must not delay other signature checks.
+        for piece in cooperative(pieces):
+            check.update(piece)
+            body.append(piece)
+        verifier = load()  # Nor may it keep an expired secret or timestamp valid.
+    check.verify(verifier.keys, verifier.now)
     return _SignedRequest(verifier, headers, body)
 
 
-def _read_body(limit: int) -> bytes:
-    """Read the body. A provider cannot send less, so the error gives advice to the operator."""
-    try:
-        return read_content(request, limit)
-    except BodyTooLarge as error:
-        raise BodyTooLarge(
-            f"The delivery is larger than the limit of {limit:,} bytes. Raise "
-            "RESTANTE_PAYLOAD_LIMIT_BYTES on the Restante server, then redeliver it.",
-            **error.members,
-        ) from None
-
-
-def _receive(verifier: SourceVerifier, headers: dict[str, bytes], body: bytes) -> dict[str, Any]:
+def _receive(verifier: SourceVerifier, headers: Headers, body: DeliveryBody) -> dict[str, Any]:
     source = verifier.source
     # Only now, so that forged requests cannot use up the tenant's rate or memory.
     app_state().tenant_limiter.count_request(source.tenant_id, verifier.quota_limits)
-    read_admitted(lambda: body, len(body))
-    delivery = describe_delivery(source.scheme, headers, _parse_body(body))
+    read_admitted(lambda: body.start, len(body.start))
+    delivery = describe_delivery(source.scheme, headers, body)
+    key = extract_ordering_key(body, source.ordering_key_pointer)
     outcome, events = app_state().database.run(
-        lambda session: receive_delivery(session, source, delivery, body)
+        lambda session: receive_delivery(session, source, delivery, body, key)
     )
     _announce(source, outcome)
     record_published(request, serialize_published(events))
     if delivery.challenge is not None:
         return {"challenge": delivery.challenge}
     return {"outcome": outcome, "event_ids": [event.public_id for event in events]}
-
-
-def _parse_body(body: bytes) -> Content:
-    """Parse a JSON object. The Content-Type is not signed, so it only improves the error."""
-    try:
-        content = orjson.loads(body)
-    except orjson.JSONDecodeError as error:
-        if media_type(request) == "application/x-www-form-urlencoded":
-            raise UnsupportedMediaType(
-                "The body is form-encoded, but it must be JSON. In the provider's webhook "
-                "settings, choose the content type application/json."
-            ) from None
-        raise MalformedJson(f"The request body is not valid JSON: {error}.") from None
-    if not isinstance(content, dict):
-        raise MalformedJson(
-            "The request body must be a JSON object, not an array or a single value."
-        )
-    if find_end(body.lstrip()) is None:
-        raise MalformedJson(
-            f"The request body is nested deeper than {MAX_DEPTH} levels. Reduce the nesting."
-        )
-    return content
 
 
 def _count_refusal(source_id: bytes, error: errors.RestanteError) -> None:

@@ -469,13 +469,14 @@ def _load_static_paths() -> dict[str, Any]:
         (*BODY_ERRORS, errors.RecipientRefused, errors.InboxFull, errors.PayloadTooLarge)
     )
     paths["/in/{source_id}"]["post"]["responses"] |= problem_responses(
-        (errors.SourceSignatureInvalid, *BODY_ERRORS, errors.RecipientRefused, errors.InboxFull),
-        common_errors=(
-            errors.NotFound,
-            errors.ValidationFailed,
-            errors.QuotaExceeded,
-            *SERVER_ERRORS,
+        (
+            errors.SourceSignatureInvalid,
+            MalformedJson,
+            BodyTooLarge,
+            errors.RecipientRefused,
+            errors.InboxFull,
         ),
+        common_errors=(errors.NotFound, errors.QuotaExceeded, *SERVER_ERRORS),
     )
     card = paths["/a2a/{agent_id}/.well-known/agent-card.json"]["get"]
     card["responses"] |= problem_responses(

@@ -1146,6 +1146,7 @@ def create_source_tables() -> None:
         sa.Column("scheme", ascii_text(32), nullable=False),
         sa.Column("types", sa.Text),
         sa.Column("ordering_key_pointer", sa.String(500)),
+        sa.Column("include_own_messages", sa.Boolean, nullable=False, server_default="0"),
         sa.Column("created_at", INSTANT, nullable=False),
         sa.Column("updated_at", INSTANT, nullable=False),
         sa.UniqueConstraint("tenant_id", "name"),

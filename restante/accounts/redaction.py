@@ -24,6 +24,8 @@ MARK = "\0"
 MAX_RULES = 50
 MAX_RULE_LENGTH = 200
 ANY = "*"
+TRUNCATION_PATHS = ("/truncated", "/head")
+"""The flag and the text of a truncated webhook body. Rules cannot see into text, so any hides it."""
 TOKEN = re.compile(r'"(?>[^"\\]++|\\.)*+"?|\0[^\0]*\0|[\[\]{},:]|[^\s\[\]{},:"\0]+|\0')
 """Matches a JSON token or the placeholder for a redacted value."""
 _TOKENS_PER_CHECKPOINT = 512
@@ -81,13 +83,18 @@ class RedactedJson:
         checkpoint()
         if not self.rules:
             return self._stored
-        root = _Matcher([(rule, split_pointer(rule)) for rule in self.rules])
         try:
-            orjson.loads(self._stored)
+            rules = (*self.rules, "/head") if _is_truncated(self._stored) else self.rules
+            root = _Matcher([(rule, split_pointer(rule)) for rule in rules])
             matcher = reduce(_Matcher.enter, self.path, root)
             return _redact(self._stored.decode(), matcher, max_bytes).encode()
         except (ValueError, RecursionError):
             return f"{MARK}{self.rules[0]}{MARK}".encode()
+
+
+def _is_truncated(stored: bytes) -> bool:
+    """Return whether a payload stands for a webhook's body. Raises ValueError if it is not JSON."""
+    return isinstance(value := orjson.loads(stored), dict) and value.get("truncated") is True
 
 
 def _redact(text: str, matcher: _Matcher, max_length: int) -> str:

@@ -41,8 +41,9 @@ from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import retry_on_duplicate
 
 MAX_RECIPIENTS = 100
-_SETUP_TYPES = ("github.ping", "slack.url_verification")
-"""Deliveries that only test the URL. Ignoring them is no sign of a wrong filter."""
+OWN_MESSAGE_DETAIL = "the Slack app's own message"
+_ROUTINE = ("github.ping", "slack.url_verification", OWN_MESSAGE_DETAIL)
+"""The details of ignored deliveries that are no sign of a wrong filter."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +54,7 @@ class Source:
         project: The slug of the project in which the source publishes.
         recipients: Public agent ids, including agents that have since lost the project.
         types: The patterns of the types to publish (see `type_filter`), or None for every type.
+        include_own_messages: Whether a Slack app's own messages are published.
     """
 
     id: bytes
@@ -63,6 +65,7 @@ class Source:
     scheme: Scheme
     types: tuple[str, ...] | None
     ordering_key_pointer: str | None
+    include_own_messages: bool
     created_at: datetime
     updated_at: datetime
 
@@ -82,8 +85,9 @@ _SELECT = _SOURCES.select().join(project_table, project_table.c.project_id == so
 _OPTIONAL_SETTINGS: Mapping[str, Callable[[Any], Any]] = {
     "types": lambda patterns: orjson.dumps(check_patterns(patterns)).decode(),
     "ordering_key_pointer": check_pointer,
+    "include_own_messages": bool,
 }
-"""The rule of each setting that can be None. It returns the column's value or raises ValidationFailed."""
+"""The rule of each optional setting. It returns the column's value or raises ValidationFailed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,7 +128,7 @@ class SourceDetails(Source):
     def filter_drops_everything(self) -> bool:
         """Whether the filter has ignored deliveries and accepted none since the last change."""
         ignored, accepted_at = self.counts[Outcome.IGNORED], self.counts[Outcome.ACCEPTED].last_at
-        if self.types is None or ignored.last_at is None or ignored.last_detail in _SETUP_TYPES:
+        if self.types is None or ignored.last_at is None or ignored.last_detail in _ROUTINE:
             return False
         has_accepted = accepted_at is not None and accepted_at >= self.updated_at
         return ignored.last_at >= self.updated_at and not has_accepted

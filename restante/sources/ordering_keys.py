@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import hashlib
-import json
 
 from jsonpointer import JsonPointer, JsonPointerException
 
 from restante.accounts.names import has_no_controls
 from restante.errors import ValidationFailed
+from restante.sources.body import DeliveryBody
 
 MAX_POINTER_LENGTH = 500
 MAX_KEY_LENGTH = 200
@@ -30,23 +30,13 @@ def check_pointer(pointer: str) -> str:
     return pointer
 
 
-def extract_ordering_key(body: bytes, pointer: str) -> str | None:
+def extract_ordering_key(body: DeliveryBody, pointer: str | None) -> str | None:
     """Return the string or number that `pointer` leads to in a JSON object, or None.
 
     An empty string is no key. A value that is too long for a key, or has control characters, is
     replaced by its SHA-256 hash in hex.
     """
-    # Numbers stay as they were written, so that large ids keep all their digits.
-    value = json.loads(body, parse_int=str, parse_float=str)
-    path = JsonPointer(pointer)
-    for part in path.parts:
-        if not isinstance(value, dict | list):  # The library would index into a string.
-            return None
-        try:
-            value = path.walk(value, part)
-        except (JsonPointerException, ValueError):
-            return None
-    if not (value and isinstance(value, str)):
+    if pointer is None or (value := body.find_text(pointer, or_number=True)) is None:
         return None
     if len(value) > MAX_KEY_LENGTH or not has_no_controls(value):
         return hashlib.sha256(value.encode()).hexdigest()

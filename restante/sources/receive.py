@@ -8,7 +8,6 @@ Lock order: the delivery's key, the rows that `publish` locks, then the source's
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -24,10 +23,10 @@ from restante.inbox.publishing.recipients import load_recipients
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.session import Session
+from restante.sources.body import DeliveryBody
 from restante.sources.counts import Outcome, add_count
-from restante.sources.manage import Source, load_receiving_source
-from restante.sources.ordering_keys import extract_ordering_key
-from restante.sources.schemes import Delivery, Headers, verify_signature
+from restante.sources.manage import OWN_MESSAGE_DETAIL, Source, load_receiving_source
+from restante.sources.schemes import UNKNOWN_TYPE, Delivery, Headers, SignatureCheck
 from restante.sources.secrets import SourceSecrets, derive_hmac_keys
 from restante.sources.type_filter import is_wanted
 from restante.storage.clock import database_now
@@ -43,14 +42,14 @@ class SourceVerifier:
     now: datetime
     quota_limits: QuotaLimits
 
-    def verify(self, headers: Headers, body: bytes) -> None:
-        """Raise SourceSignatureInvalid unless the provider signed this request."""
+    def start_check(self, headers: Headers) -> SignatureCheck:
+        """Start to verify a request. Raises SourceSignatureInvalid if no body can be valid."""
         if not self.keys:
             raise SourceSignatureInvalid(
                 "The inbound webhook has no signing secret yet, so it refuses every delivery. Set the "
                 "secret in the console or with `restante source set-secret`, then redeliver."
             )
-        verify_signature(self.source.scheme, self.keys, headers, body, self.now)
+        return SignatureCheck(self.source.scheme, self.keys, headers)
 
 
 def load_verifier(session: Session, secrets: SourceSecrets, source_id: bytes) -> SourceVerifier:
@@ -63,7 +62,7 @@ def load_verifier(session: Session, secrets: SourceSecrets, source_id: bytes) ->
 
 
 def receive_delivery(
-    session: Session, source: Source, delivery: Delivery, body: bytes
+    session: Session, source: Source, delivery: Delivery, body: DeliveryBody, key: str | None
 ) -> tuple[Outcome, list[Published]]:
     """Publish a verified delivery, unless it is a repeat or the source does not want its type.
 
@@ -73,7 +72,8 @@ def receive_delivery(
         session: The open transaction.
         source: The source whose secret signed the request.
         delivery: The result of `describe_delivery`.
-        body: The text of a JSON object, which becomes the payload.
+        body: The request's body.
+        key: The ordering key.
 
     Returns:
         The outcome, and the new events.
@@ -85,35 +85,46 @@ def receive_delivery(
         QuotaExceeded: The tenant has too many pending events or stored bytes.
     """
     events: list[Published] = []
+    detail = delivery.type
     if delivery.challenge is not None:
         outcome = Outcome.IGNORED
     elif not reserve_if_unused(session, source, _derive_key(delivery, body)):
         outcome = Outcome.DUPLICATE
-    elif source.types is not None and not is_wanted(source.types, source.scheme, delivery):
+    elif delivery.is_own_message and not source.include_own_messages:
+        outcome, detail = Outcome.IGNORED, OWN_MESSAGE_DETAIL
+    elif not _passes_filter(source, delivery, body):
         # The key is kept, or a replay with another X-GitHub-Event header would be published.
         outcome = Outcome.IGNORED
     else:
-        outcome, events = Outcome.ACCEPTED, _publish(session, source, delivery, body)
-    if not add_count(session, source.id, outcome, delivery.type):
+        outcome, events = Outcome.ACCEPTED, _publish(session, source, delivery, body, key)
+        detail += body.explain_truncation()
+    if not add_count(session, source.id, outcome, detail):
         raise NotFound
     return outcome, events
 
 
-def _derive_key(delivery: Delivery, body: bytes) -> str:
+def _passes_filter(source: Source, delivery: Delivery, body: DeliveryBody) -> bool:
+    if body.is_partly_read and delivery.type == source.scheme.type_prefix + UNKNOWN_TYPE:
+        return True  # The real type may be a wanted one, and an ignored delivery is lost.
+    return source.types is None or is_wanted(source.types, source.scheme, delivery)
+
+
+def _derive_key(delivery: Delivery, body: DeliveryBody) -> str:
     """Return what identifies a delivery. Only signed material is used, so a replay cannot vary it."""
     if delivery.signed_id is not None:
         return f"id:{delivery.signed_id}"
-    return f"body:{hashlib.sha256(body).hexdigest()}"
+    return f"body:{body.sha256.hexdigest()}"
 
 
-def _publish(session: Session, source: Source, delivery: Delivery, body: bytes) -> list[Published]:
-    pointer = source.ordering_key_pointer
+def _publish(
+    session: Session, source: Source, delivery: Delivery, body: DeliveryBody, key: str | None
+) -> list[Published]:
     publication = Publication(
         recipients=_find_recipients(session, source),
         project=source.project,
         type=delivery.type,
-        payload=body,
-        ordering_key=None if pointer is None else extract_ordering_key(body, pointer),
+        payload=body.build_payload(),
+        ordering_key=key,
     )
     producer = Principal(
         tenant_id=source.tenant_id,

@@ -20,22 +20,26 @@ from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 from hashlib import sha256
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from restante.errors import SourceSignatureInvalid, ValidationFailed
+from restante.errors import SourceSignatureInvalid
+from restante.sources.body import DeliveryBody
 from restante.storage.clock import to_unix_time
 
 TOLERANCE_SECONDS = 300
 """How far a signed timestamp may be from the server's time, in either direction."""
 MAX_TYPE_LENGTH = 128
 """The limit for the type of any event."""
+UNKNOWN_TYPE = "unknown"
+"""Replaces a provider's type that is missing or invalid."""
 
 Headers = Mapping[str, bytes]
 """A request's headers as they were received, by lowercase name."""
-Content = Mapping[str, Any]
-"""A parsed body."""
 
 _UNIX_TIME = re.compile(rb"[0-9]{1,12}")
+_SLACK_MESSAGE_TYPES = ("message", "app_mention", "reaction_added", "reaction_removed")
+_SLACK_EDITS = {"message_changed": "/event/message", "message_deleted": "/event/previous_message"}
+"""Where each subtype has the message that it is about."""
 
 
 class Scheme(StrEnum):
@@ -61,12 +65,14 @@ class Delivery:
         signed_id: The provider's id for the event, if the signature covers one.
         action: GitHub's `action`, such as `opened`, which a type filter can name.
         challenge: The text to send back, if the request only verifies the URL.
+        is_own_message: Whether the Slack app that receives the event also caused it.
     """
 
     type: str
     signed_id: str | None = None
     action: str | None = None
     challenge: str | None = None
+    is_own_message: bool = False
 
 
 class _Signatures(NamedTuple):
@@ -78,21 +84,34 @@ class _Signatures(NamedTuple):
     encode: Callable[[bytes], bytes] = hexlify
 
 
-def verify_signature(
-    scheme: Scheme, keys: Sequence[bytes], headers: Headers, body: bytes, now: datetime
-) -> None:
-    """Check that one of the keys signed the request, at a time close to `now` (naive UTC).
+class SignatureCheck:
+    """Verifies a signature over a body that arrives in pieces.
 
     Raises:
         SourceSignatureInvalid: The request is not signed, or its timestamp is out of range. The
             message contains no text from the request.
     """
-    offered, prefix, timestamp, encode = _PROVIDERS[scheme].read_signatures(headers)
-    expected = [encode(hmac.digest(key, prefix + body, sha256)) for key in keys]
-    if not any(hmac.compare_digest(ours, theirs) for ours in expected for theirs in offered):
-        raise SourceSignatureInvalid
-    if timestamp is None:
-        return
+
+    def __init__(self, scheme: Scheme, keys: Sequence[bytes], headers: Headers) -> None:
+        self._signatures = _PROVIDERS[scheme].read_signatures(headers)
+        self._macs = {key: hmac.new(key, self._signatures.prefix, sha256) for key in keys}
+
+    def update(self, piece: bytes) -> None:
+        """Add the next piece of the body."""
+        for mac in self._macs.values():
+            mac.update(piece)
+
+    def verify(self, valid_keys: Sequence[bytes], now: datetime) -> None:
+        """Check that a key that is still valid signed the request, close to `now` (naive UTC)."""
+        offered, _, timestamp, encode = self._signatures
+        expected = [encode(mac.digest()) for key, mac in self._macs.items() if key in valid_keys]
+        if not any(hmac.compare_digest(ours, theirs) for ours in expected for theirs in offered):
+            raise SourceSignatureInvalid
+        if timestamp is not None:
+            _check_timestamp(timestamp, now)
+
+
+def _check_timestamp(timestamp: bytes, now: datetime) -> None:
     if not _UNIX_TIME.fullmatch(timestamp):
         raise SourceSignatureInvalid("The signed timestamp is invalid. Send Unix time in seconds.")
     age = int(to_unix_time(now)) - int(timestamp)
@@ -104,9 +123,9 @@ def verify_signature(
         )
 
 
-def describe_delivery(scheme: Scheme, headers: Headers, content: Content) -> Delivery:
-    """Read the type and id of a verified request. Raises ValidationFailed if it has no valid type."""
-    return _PROVIDERS[scheme].describe(headers, content)
+def describe_delivery(scheme: Scheme, headers: Headers, body: DeliveryBody) -> Delivery:
+    """Read the type and id of a verified request."""
+    return _PROVIDERS[scheme].describe(headers, body)
 
 
 def _read_github_signatures(headers: Headers) -> _Signatures:
@@ -114,11 +133,11 @@ def _read_github_signatures(headers: Headers) -> _Signatures:
     return _Signatures(_select([_require_header(headers, "X-Hub-Signature-256")], b"sha256="))
 
 
-def _describe_github(headers: Headers, content: Content) -> Delivery:
+def _describe_github(headers: Headers, body: DeliveryBody) -> Delivery:
     # GitHub signs only the body, so X-GitHub-Delivery cannot identify the event.
     name = headers.get("x-github-event", b"").decode("latin-1")
-    event_type = _require_type(Scheme.GITHUB, name if name.isascii() else None, "X-GitHub-Event")
-    return Delivery(event_type, action=_get_text(content, "action"))
+    event_type = _build_type(Scheme.GITHUB, name if name.isascii() else None)
+    return Delivery(event_type, action=body.find_text("/action"))
 
 
 def _read_stripe_signatures(headers: Headers) -> _Signatures:
@@ -127,9 +146,8 @@ def _read_stripe_signatures(headers: Headers) -> _Signatures:
     return _Signatures(_select(items, b"v1="), timestamp + b".", timestamp)
 
 
-def _describe_stripe(_headers: Headers, content: Content) -> Delivery:
-    event_type = _require_type(Scheme.STRIPE, content.get("type"), "/type")
-    return Delivery(event_type, _get_text(content, "id"))
+def _describe_stripe(_headers: Headers, body: DeliveryBody) -> Delivery:
+    return Delivery(_build_type(Scheme.STRIPE, body.find_text("/type")), body.find_text("/id"))
 
 
 def _read_slack_signatures(headers: Headers) -> _Signatures:
@@ -138,35 +156,42 @@ def _read_slack_signatures(headers: Headers) -> _Signatures:
     return _Signatures(offered, b"v0:%b:" % timestamp, timestamp)
 
 
-def _describe_slack(_headers: Headers, content: Content) -> Delivery:
-    if content.get("type") == "url_verification":
-        if (challenge := _get_text(content, "challenge")) is None:
-            raise ValidationFailed.at("/challenge", "must be a string that is not empty")
-        return Delivery("slack.url_verification", challenge=challenge)
-    if isinstance(event := content.get("event"), dict):
-        event_type = _require_type(Scheme.SLACK, event.get("type"), "/event/type")
-    else:  # Notices such as app_rate_limited wrap no event.
-        event_type = _require_type(Scheme.SLACK, content.get("type"), "/type")
-    return Delivery(event_type, _get_text(content, "event_id"))
+def _describe_slack(_headers: Headers, body: DeliveryBody) -> Delivery:
+    if (kind := body.find_text("/type")) == "url_verification":
+        return Delivery("slack.url_verification", challenge=body.find_text("/challenge") or "")
+    # Notices such as app_rate_limited wrap no event.
+    name = body.find_text("/event/type") or (None if kind == "event_callback" else kind)
+    is_own = name in _SLACK_MESSAGE_TYPES and _is_from_slack_app(body)
+    event_id = body.find_text("/event_id")
+    return Delivery(_build_type(Scheme.SLACK, name), event_id, is_own_message=is_own)
+
+
+def _is_from_slack_app(body: DeliveryBody) -> bool:
+    """Return whether the receiving app, or its bot user, is the author of a message."""
+    message = _SLACK_EDITS.get(body.find_text("/event/subtype") or "", "/event")
+    own = dict.fromkeys(("app_id", "bot_profile/app_id"), body.find_text("/api_app_id"))
+    if body.find("/authorizations/0/is_bot"):  # Otherwise, it is the person who installed the app.
+        own["user"] = body.find_text("/authorizations/0/user_id")
+    return any(value and body.find(f"{message}/{name}") == value for name, value in own.items())
 
 
 def _read_standard_signatures(headers: Headers) -> _Signatures:
-    offered = _select(_require_standard_header(headers, "signature").split(), b"v1,")
-    timestamp = _require_standard_header(headers, "timestamp")
-    prefix = b"%b.%b." % (_require_standard_header(headers, "id"), timestamp)
+    family = _get_header_family(headers)
+    offered = _select(_require_header(headers, f"{family}-signature").split(), b"v1,")
+    timestamp = _require_header(headers, f"{family}-timestamp")
+    prefix = b"%b.%b." % (headers.get(f"{family}-id", b""), timestamp)
     return _Signatures(offered, prefix, timestamp, b64encode)
 
 
-def _describe_standard(headers: Headers, content: Content) -> Delivery:
-    # The specification only recommends a type, so a delivery without one is still valid.
-    event_type = _build_type(Scheme.STANDARD_WEBHOOKS, content.get("type")) or "webhook.unknown"
-    return Delivery(event_type, _require_standard_header(headers, "id").decode("latin-1"))
+def _describe_standard(headers: Headers, body: DeliveryBody) -> Delivery:
+    signed_id = headers.get(f"{_get_header_family(headers)}-id", b"").decode("latin-1") or None
+    return Delivery(_build_type(Scheme.STANDARD_WEBHOOKS, body.find_text("/type")), signed_id)
 
 
-def _require_standard_header(headers: Headers, name: str) -> bytes:
-    """Return a header under its standard name, or under the name that Svix uses."""
+def _get_header_family(headers: Headers) -> str:
+    """Return the start of the header names: the standard one, or the one that Svix uses."""
     is_svix = "webhook-signature" not in headers and "svix-signature" in headers
-    return _require_header(headers, f"{'svix' if is_svix else 'webhook'}-{name}")
+    return "svix" if is_svix else "webhook"
 
 
 def _require_header(headers: Headers, name: str) -> bytes:
@@ -183,31 +208,15 @@ def _select(items: Sequence[bytes], label: bytes) -> list[bytes]:
     return [item.removeprefix(label) for item in items if item.startswith(label)]
 
 
-def _get_text(content: Content, name: str) -> str | None:
-    value = content.get(name)
-    return value if value and isinstance(value, str) else None
-
-
-def _build_type(scheme: Scheme, name: object) -> str | None:
-    """Return the event type, or None if `name` is invalid. The prefix rules out the server's types."""
-    if not (name and isinstance(name, str) and name.isprintable()):
-        return None
-    event_type = scheme.type_prefix + name
-    return event_type if len(event_type) <= MAX_TYPE_LENGTH else None
-
-
-def _require_type(scheme: Scheme, name: object, pointer: str) -> str:
-    if (event_type := _build_type(scheme, name)) is None:
-        limit = MAX_TYPE_LENGTH - len(scheme.type_prefix)
-        raise ValidationFailed.at(
-            pointer, f"must name the event's type, in 1 to {limit} printable characters"
-        )
-    return event_type
+def _build_type(scheme: Scheme, name: str | None) -> str:
+    """Return the event type. The prefix rules out the server's types."""
+    is_valid = name and name.isprintable() and len(scheme.type_prefix + name) <= MAX_TYPE_LENGTH
+    return f"{scheme.type_prefix}{name if is_valid else UNKNOWN_TYPE}"
 
 
 class _Provider(NamedTuple):
     read_signatures: Callable[[Headers], _Signatures]
-    describe: Callable[[Headers, Content], Delivery]
+    describe: Callable[[Headers, DeliveryBody], Delivery]
 
 
 _PROVIDERS = {

@@ -53,7 +53,7 @@ def check_secret(scheme: Scheme, secret: str) -> None:
     elif _API_KEY.match(secret):
         problem = "looks like an API key or access token, not a webhook signing secret"
     elif not derive_hmac_keys(scheme, secret):
-        problem = f"must be valid base64 after the {_STANDARD_PREFIX} prefix"
+        problem = f"must be one symmetric key, in the form {_STANDARD_PREFIX} followed by base64"
     else:
         return
     raise ValidationFailed.at("/secret", f"{problem}. Copy the signing secret from the provider")
@@ -62,17 +62,21 @@ def check_secret(scheme: Scheme, secret: str) -> None:
 def derive_hmac_keys(scheme: Scheme, secret: str) -> list[bytes]:
     """Return the HMAC keys that a secret can stand for, or none if it is malformed.
 
-    Only Standard Webhooks encodes its secrets. Without the `whsec_` prefix, its libraries decode
-    the secret as base64 and some senders use the text itself, so both keys are returned.
+    Only Standard Webhooks encodes its secrets. Its libraries decode the secret as base64, but some
+    senders, such as Polar, use the whole text, so both keys are returned.
     """
     if scheme is not Scheme.STANDARD_WEBHOOKS:
         return [secret.encode()]
-    encoded = secret.removeprefix(_STANDARD_PREFIX)
+    encoded = secret.removeprefix("v1,").removeprefix(_STANDARD_PREFIX)  # Supabase shows the v1.
     try:
-        decoded = b64decode(encoded + "=" * (-len(encoded) % 4), validate=True)
+        padded = encoded.replace("-", "+").replace("_", "/") + "=" * (-len(encoded) % 4)
+        decoded = b64decode(padded, validate=True)
     except ValueError:
         decoded = b""
-    return [key for key in (decoded, secret.encode() if encoded == secret else b"") if key]
+    # whpk_ and whsk_ are the two halves of an asymmetric key.
+    if re.search(r"\bwh[ps]k_", secret) or (not decoded and re.search(r"\bwhsec_", secret)):
+        return []
+    return [key for key in (decoded, secret.encode()) if key]
 
 
 class SourceSecrets:

@@ -146,7 +146,7 @@ def _check_forwarding(url: str) -> Iterator[Finding]:
         yield Finding.warning(
             "body_size",
             "The proxy rejected a request body of 7 MiB. Allow bodies of 8 MiB (nginx: "
-            "client_max_body_size 8m).",
+            "client_max_body_size 25m).",
         )
 
 

@@ -49,6 +49,11 @@ setting_options = base.combine_options(
         help="A JSON Pointer into the body, such as /repository/id. Events with the same value there "
         "are handled in order.",
     ),
+    click.option(
+        "--include-own-messages/--ignore-own-messages",
+        default=None,
+        help="Whether to publish a Slack app's own messages. They are ignored by default.",
+    ),
 )
 """The options that `create` and `update` pass on unchanged. Each is named after a field of `Source`."""
 secret_option = click.option(
@@ -352,6 +357,8 @@ def _describe(found: manage.SourceDetails, names: dict[str, str]) -> str:
         "Types": ", ".join(found.types or ["all"]),
         "Ordering key": found.ordering_key_pointer or "none",
     }
+    if found.scheme is Scheme.SLACK:
+        facts["Own messages"] = "published" if found.include_own_messages else "ignored"
     lines = [f"{label + ':':<15}{value}" for label, value in facts.items()]
     lines += ["", f"{'outcome':<15}{'count':<8}last"]
     for outcome in Outcome:

@@ -22,6 +22,8 @@ MAX_HEAD_BYTES = 64 * 1024
 """The limit for a request line and its headers. gunicorn's own is 800 KB."""
 FREE_BYTES = 8 * 1024
 """The size up to which a request does not count against the allowance for anonymous callers."""
+STREAM_PIECE_BYTES = 64 * 1024
+"""The largest read for a streamed body. gunicorn would read 1 MiB ahead."""
 MAX_SILENT_CONNECTIONS = 1_000
 SILENT_SECONDS = 5.0
 """How long an anonymous client may be silent while more than `MAX_SILENT_CONNECTIONS` are."""
@@ -96,6 +98,7 @@ class ClientConnection:
     __slots__ = (
         "_connections",
         "_hung_up",
+        "_max_held",
         "_size",
         "_socket",
         "has_request",
@@ -107,10 +110,15 @@ class ClientConnection:
         self._socket, self._connections = client, connections
         self.tenant, self._size, self._hung_up = ANONYMOUS, 0, Event()
         self.has_request = self.has_response = False
+        self._max_held = 0
 
     def start_request(self) -> None:
         """Treat the caller as anonymous, because a proxy uses one connection for many callers."""
         self.tenant, self.has_request = ANONYMOUS, True
+
+    def stream_body(self, kept_bytes: int) -> None:
+        """Count only the part of this request's body that is kept, and the pieces in transit."""
+        self._max_held = self._size + kept_bytes + 4 * STREAM_PIECE_BYTES
 
     def assign_tenant(self, tenant: bytes) -> None:
         """Record that the request is authenticated. The scheduler counts its memory from now on."""
@@ -120,7 +128,7 @@ class ClientConnection:
     def end_request(self) -> None:
         """Free the request's memory."""
         self.has_request = self.has_response = False
-        self._size = 0
+        self._size = self._max_held = 0
         self._connections.refund(self)
 
     def pause(self, seconds: float) -> None:
@@ -138,6 +146,7 @@ class ClientConnection:
         """Receive up to `size` bytes. Raises LimitRequestHeaders, which gunicorn turns into 431."""
         if not self.has_request and self._size >= MAX_HEAD_BYTES:
             raise LimitRequestHeaders("The request headers are too large.")
+        size = min(size, STREAM_PIECE_BYTES) if self._max_held else size
         data: bytes = self._wait_for_client(self._socket.recv, size)
         self._count(len(data))
         return data if self in self._connections.all else b""
@@ -150,6 +159,7 @@ class ClientConnection:
             self._wait_for_client(self._socket.sendall, memoryview(data)[sent:])
 
     def _count(self, size: int) -> None:
+        size = min(size, self._max_held - self._size) if self._max_held else size
         self._size += size
         if self._size > FREE_BYTES and (self.tenant == ANONYMOUS or not self.has_request):
             self._connections.charge(self, size)

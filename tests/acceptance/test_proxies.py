@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hmac
 import http.client
 import json
 import ssl
@@ -200,7 +201,10 @@ def test_inbound_webhook_works_through_proxy(
     body = f'{{ "zen": "\u00e4" ,\r\n"proxy": "{type(proxy).__name__}" }}\n'.encode()
     accepted = github.count("accepted")
     assert github.deliver("ping", body, *sign_with_octokit(SECRET, [body])) == 200
-    assert github.count("accepted") == accepted + 1
+    largest = body.ljust(25 * 1024 * 1024)
+    signature = hmac.digest(SECRET.encode(), largest, "sha256").hex()
+    assert github.deliver("push", largest, f"sha256={signature}") == 200
+    assert github.count("accepted") == accepted + 2
 
 
 @pytest.mark.parametrize("kind", [Nginx, HAProxy], indirect=True)

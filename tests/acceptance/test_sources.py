@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import hmac
 import ssl
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from threading import Barrier
 from typing import Any
 
 import httpx
@@ -80,6 +83,26 @@ def test_webhook_delivered_three_times_to_an_offline_agent_is_handled_once(
 
     # Every process saves the refusals that it held back. An iterator is sent in chunks.
     assert {github.deliver("push", b"{}", signatures[0]) for _ in range(70)} == {401}
-    assert github.deliver("push", iter([b" " * (256 * 1024 + 1)]), signatures[0]) == 413
+    assert github.deliver("push", iter([b" " * (25 * 1024 * 1024 + 1)]), signatures[0]) == 413
     assert github.count("too_large") == 1
     wait_until(lambda: github.count("bad_signature") == 70, "every forgery is counted")
+
+
+def test_simultaneous_pushes_beyond_the_anonymous_allowance_reach_the_agent(
+    deploy: SetUp, tmp_path: Path
+) -> None:
+    def push(number: int) -> int:
+        def pieces() -> Iterator[bytes]:
+            yield body[:-1]
+            almost_sent.wait(60)
+            yield body[-1:]
+
+        body = b"%d" % number * (25 * 1024 * 1024)
+        signature = hmac.digest(SECRET.encode(), body, "sha256").hex()
+        return github.deliver("push", pieces(), f"sha256={signature}")
+
+    served, almost_sent = deploy(workers=1), Barrier(3)
+    github = GitHub(served)
+    with ThreadPoolExecutor(3) as pool:
+        assert list(pool.map(push, range(3))) == [200] * 3
+    assert {event.payload["head"][0] for event in run_agent(served, tmp_path)} == set("012")

@@ -13,6 +13,7 @@ from restante.errors import NotFound, ValidationFailed
 from restante.permissions.scopes import TenantScope
 from restante.session import Session
 from restante.sources import manage, receive
+from restante.sources.body import DeliveryBody
 from restante.sources.counts import Outcome, add_count
 from restante.sources.schemes import Delivery, Scheme
 from restante.sources.secrets import SourceSecrets
@@ -42,7 +43,8 @@ def creating(*mailboxes: AgentInbox) -> Callable[[Session], manage.Source]:
 
 
 def delivering(source: manage.Source, name: str = "push") -> Callable[[Session], Outcome]:
-    return lambda s: receive.receive_delivery(s, source, Delivery(f"github.{name}"), b"{}")[0]
+    delivery, body = Delivery(f"github.{name}"), DeliveryBody(b"{}", 1024)
+    return lambda s: receive.receive_delivery(s, source, delivery, body, None)[0]
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from flask import Response, request, url_for
 from wtforms import ValidationError
 
 from blueprints.api.call import Affects
-from blueprints.console.edit_form import EditField, EditForm, LinesField, TextField
+from blueprints.console.edit_form import CheckboxField, EditField, EditForm, LinesField, TextField
 from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
@@ -69,6 +69,7 @@ class SourceForm(EditForm):
     recipients = RecipientsField()
     types = ListField("Event types", optional=True)
     ordering_key_pointer = EditField("Ordering key", optional=True)  # Spaces are significant.
+    include_own_messages = CheckboxField()
 
     error_format = "The {label} {problem}"
 
@@ -150,7 +151,6 @@ def show(session: Session, source_id: str) -> Response:
         ],
         refusals=REFUSALS,
         refusal_window=REFUSAL_WINDOW,
-        payload_limit=app_state().settings.payload_limit_bytes,
     )
 
 

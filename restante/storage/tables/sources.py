@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sqlalchemy import Column, Index, String, Table, Text, UniqueConstraint
+from sqlalchemy import Boolean, Column, Index, String, Table, Text, UniqueConstraint
 
 from restante.storage import types
 
@@ -20,6 +20,7 @@ source = Table(
     # A JSON list of event type patterns. NULL means every type.
     Column("types", Text, nullable=True),
     Column("ordering_key_pointer", String(500), nullable=True),
+    Column("include_own_messages", Boolean, nullable=False, server_default="0"),
     Column("created_at", types.Instant, nullable=False),
     Column("updated_at", types.Instant, nullable=False),
     # Also lists a tenant's sources.

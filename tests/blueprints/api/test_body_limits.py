@@ -36,7 +36,7 @@ LARGER = {
     ("POST", "/api/v1/schedules"): PAYLOAD,
     ("POST", "/api/v1/rooms/<room_id>/posts"): PAYLOAD,
     ("POST", "/api/v1/a2a/notifications"): PAYLOAD,
-    ("POST", "/in/<source_id>"): PAYLOAD - SMALL,
+    ("POST", "/in/<source_id>"): 25 * 1024 * 1024,
     ("POST", "/mcp"): PAYLOAD,
     ("POST", "/a2a/<agent_id>"): PAYLOAD,
     ("POST", "/api/v1/events"): BATCH,
@@ -97,6 +97,8 @@ def writing_routes(world: World) -> Iterator[tuple[str, str, dict[str, str], str
             headers = {"Content-Type": JSON, "Authorization": f"Bearer {token}"}
         elif rule.rule in PROTOCOL_RULES:
             headers = {"Content-Type": JSON, "Authorization": f"Bearer {agent.token}"}
+        elif path.startswith("/in/"):
+            headers = {"X-Hub-Signature-256": "sha256=0"}
         elif path.startswith("/api/"):
             headers = {"Content-Type": JSON, "X-A2A-Notification-Token": receiver.json["token"]}
         else:

@@ -69,7 +69,7 @@ class Sender:
     ) -> dict[str, str]:
         """Sign `age` seconds before the server's time. The default id is derived from the body."""
         now = self.world.state.database.run(database_now).replace(tzinfo=UTC)
-        message_id = message_id or f"msg_{hash(body)}"
+        message_id = f"msg_{hash(body)}" if message_id is None else message_id
         return sign(self.scheme, body, secret, int(now.timestamp()) - age, message_id)
 
     def post(self, body: bytes, headers: dict[str, str]) -> TestResponse:

@@ -91,3 +91,10 @@ def test_detects_merge_patch_that_writes_redacted_value(
     patch: object, rule: str, *, writes: bool
 ) -> None:
     assert find_patched_rule(patch, ["/else", rule]) == (rule if writes else None)
+
+
+def test_any_rule_hides_the_head_of_a_truncated_webhook() -> None:
+    payload = b'{"truncated":true,"bytes":9,"head":"iban=DE02"}'
+    assert redacted(payload, "/iban") == '{"truncated":true,"bytes":9,"head":#/head#}'
+    assert "DE02" in redacted(payload)
+    assert "main" in redacted(b'{"head":"main"}', "/iban")

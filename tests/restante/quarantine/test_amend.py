@@ -245,5 +245,8 @@ def test_caller_cannot_patch_values_redacted_for_them(inbox: AgentInbox) -> None
             assert "/customer/iban" in refused.value.detail
             assert "You need the tenant admin role to" in refused.value.detail
         inbox.run(lambda s, w=wanted: jobs.preview_job(s, admin_of(inbox.tenant), w))
+    unmarking = patch_of(EVERYTHING, b'{"truncated":null}')
+    with pytest.raises(PermissionDenied, match="/truncated"):
+        inbox.run(lambda s: jobs.preview_job(s, operator, unmarking))
     beside = patch_of(EVERYTHING, b'{"customer":{"name":"x"}}')
     assert inbox.run(lambda s: jobs.preview_job(s, operator, beside)).fit.fits == 1

@@ -148,7 +148,7 @@ class RefusingNginx(Nginx):
     def adapted(self, text: str) -> str:
         self.switch = self.folder / "refuse"
         rule = f"location / {{\n            if (-f {self.switch}) {{ return 403; }}"
-        limit = ("client_max_body_size 8m", "client_max_body_size 1m")
+        limit = ("client_max_body_size 25m", "client_max_body_size 1m")
         return replaced(super().adapted(text), ("location / {", rule), limit)
 
 

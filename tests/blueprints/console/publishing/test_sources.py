@@ -91,20 +91,19 @@ def test_deliveries_are_counted_by_outcome_with_a_remedy(
     assert admin.heading == "hub active"
     deliver(world, source_id, secret="forged")
     deliver(world, source_id, b"[]")
-    deliver(world, source_id, b" " * (world.state.settings.payload_limit_bytes + 1))
+    deliver(world, source_id, b" " * (25 * 1024 * 1024 + 1))
     assert admin.get(f"/sources/{source_id}").status_code == 200
     assert read_counts(admin) == {
-        "accepted": "1",
+        "accepted": "2",
         "duplicate": "2",
         "ignored": "1",
         "bad_signature": "1",
-        "malformed": "1",
         "too_large": "1",
     }
-    assert "content type to application/json" in admin.page.one("li", id="malformed").text
+    assert "application/json" in admin.page.one("li", id="accepted").text
     assert "GitHub does not retry" in admin.page.text
     admin.get("/sources")
-    assert "hub recent refusals GitHub main 1 3" in admin.page.one("tbody").text
+    assert "hub recent refusals GitHub main 2 2" in admin.page.one("tbody").text
 
 
 def test_refusal_is_an_alert_for_a_day_in_its_own_tenant(world: World, alice: Caller) -> None:
@@ -124,7 +123,7 @@ def test_refusal_is_an_alert_for_a_day_in_its_own_tenant(world: World, alice: Ca
     assert list_alerts() == []
     deliver(world, first, secret="forged")
     world.pass_time(REFUSAL_WINDOW.total_seconds() / 2)
-    deliver(world, second, b"[]")
+    deliver(world, second, secret="forged")
     assert list_alerts() == ["2 inbound webhooks refused deliveries"]
     world.pass_time(REFUSAL_WINDOW.total_seconds() / 2 + 1)
     assert list_alerts() == ["Inbound webhook “b” refused deliveries"]

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import hashlib
+import itertools
 import json
 from base64 import b64encode
+from typing import Any
 
 import pytest
 
@@ -161,17 +163,43 @@ def test_types_of_special_deliveries(world: World, alice: Caller) -> None:
     assert read_types(alice) == ["github.ping", "slack.app_mention", "slack.app_rate_limited"]
 
 
-def test_invalid_type_is_refused_unless_the_scheme_needs_none(world: World, alice: Caller) -> None:
-    github, stripe, slack, standard = (create_sender(world, s, name=s) for s in SCHEMES)
-    invalid = (None, "", 7, True, ["push"], "a\x00b", "x" * 200)
-    for name in invalid:
-        body = build_body(type=name, event={"type": name})
-        assert problem(stripe.send(body)) == problem(slack.send(body)) == (422, "validation-error")
-        assert standard.deliver(body) == "accepted"
-    for name in ("", "p\xfcsh", "x" * 200):
-        assert problem(github.send(BODY, {"X-GitHub-Event": name})) == (422, "validation-error")
-    assert read_types(alice) == ["webhook.unknown"] * len(invalid)
-    assert (github.counts(), github.deliver(BODY)) == ({"malformed": 3}, "accepted")
+@pytest.mark.parametrize("scheme", SCHEMES)
+def test_invalid_type_becomes_unknown(world: World, alice: Caller, scheme: str) -> None:
+    sender, invalid = create_sender(world, scheme), (None, "", 7, True, ["a"], "a\x00b", "x" * 200)
+    for number, name in enumerate(invalid):
+        header = {"X-GitHub-Event": ("", "p\xfcsh", "x" * 200)[number % 3]}
+        sender.deliver(build_body(number, type=name, event={"type": name}), header)
+    assert [name.partition(".")[2] for name in read_types(alice)] == ["unknown"] * len(invalid)
+
+
+def test_slack_apps_own_messages_are_ignored_unless_asked_for(world: World) -> None:
+    def deliver(event: dict[str, Any], *, is_bot: bool = True) -> str:
+        envelope = {"api_app_id": "A1", "authorizations": [{"user_id": "U1", "is_bot": is_bot}]}
+        body = build_body(next(numbers), event={"type": "message", **event}, **envelope)
+        return sender.deliver(body)
+
+    sender, numbers = create_sender(world, "slack", types=["*"]), itertools.count()
+    own: list[dict[str, Any]] = [
+        {"app_id": "A1", "user": "U1"},
+        {"subtype": "bot_message", "bot_profile": {"app_id": "A1"}},
+        {"subtype": "message_changed", "message": {"app_id": "A1"}},
+        {"subtype": "message_deleted", "previous_message": {"user": "U1"}},
+        {"type": "app_mention", "user": "U1"},
+        {"type": "reaction_added", "user": "U1"},
+        {"user": "U1", "text": "x" * 400_000},
+    ]
+    others: list[dict[str, Any]] = [
+        {},
+        {"app_id": "A2", "user": "U2", "parent_user_id": "U1"},
+        {"subtype": "message_changed", "message": {"user": "U2"}},
+        {"type": "member_joined_channel", "user": "U1"},
+    ]
+    assert {deliver(event) for event in own} == {"ignored"}
+    assert "matched nothing" not in signed_in(world).get("/sources").text
+    assert {deliver(event) for event in others} == {"accepted"}
+    assert deliver({"user": "U1"}, is_bot=False) == "accepted"
+    assert sender.update(include_own_messages=True)["include_own_messages"] is True
+    assert {deliver(event) for event in own} == {"accepted"}
 
 
 def test_type_filter(world: World) -> None:

@@ -18,30 +18,19 @@ from tests.support.jobs import make_job
 
 pytestmark = pytest.mark.usefixtures("alice")
 BODY = build_body()
-LIMIT = 256 * 1024
+LIMIT = 25 * 1024 * 1024
 
 
-def test_body_that_is_no_json_object_is_400(world: World, alice: Caller) -> None:
-    sender = create_sender(world)
-    bodies = (
-        *(b"", b"null", b"[]", b'"x"', b"{", b"{}{}", b'{"a": NaN}', b'{"a": 1e999}', b"\xff"),
-        *(b'{"a": "\\ud800"}', b"\xef\xbb\xbf{}", b"[" * 100_000),
-        b' {"a":' + b"[" * 64 + b"]" * 64 + b"}",
+@pytest.mark.parametrize("size", [100, 500_000])
+def test_incomplete_body_is_400_and_counted(world: World, size: int) -> None:
+    sender, body = create_sender(world), BODY.ljust(size)
+    response = world.client.post(
+        f"/in/{sender.source_id}",
+        data=body,
+        headers=sender.sign(body),
+        environ_overrides={"CONTENT_LENGTH": str(size + 1)},
     )
-    for body in bodies:
-        assert problem(sender.send(body)) == (400, "malformed-json"), body[:20]
-    assert (alice.claim(), sender.counts()) == ([], {"malformed": len(bodies)})
-    assert sender.deliver(b' {"a":' + b"[" * 63 + b"]" * 63 + b"}") == "accepted"
-
-
-def test_form_encoded_body_is_told_to_choose_json(world: World) -> None:
-    sender = create_sender(world)
-    response = sender.send(b"payload=%7B%7D", {"Content-Type": "application/x-www-form-urlencoded"})
-    assert problem(response) == (415, "unsupported-media-type")
-    count = sender.call("GET").json["deliveries"]["malformed"]
-    assert "choose the content type application/json" in count["last_detail"]
-    assert (count["count"], count["last_detail"]) == (1, response.json["detail"])
-    assert count["last_at"] is not None
+    assert (problem(response), sender.counts()) == ((400, "malformed-json"), {"malformed": 1})
 
 
 @pytest.mark.parametrize("chunked", [False, True])
@@ -53,7 +42,7 @@ def test_oversized_body_is_413_and_counted(world: World, *, chunked: bool) -> No
         assert response.status_code == status
     assert sender.counts() == {"too_large": 1, "accepted": 1}
     detail = sender.call("GET").json["deliveries"]["too_large"]["last_detail"]
-    assert "Raise RESTANTE_PAYLOAD_LIMIT_BYTES" in detail
+    assert f"at most {LIMIT}" in detail
 
 
 def test_source_without_a_secret_says_so(world: World, alice: Caller) -> None:
@@ -89,8 +78,8 @@ def test_flood_of_forgeries_causes_few_writes_and_blocks_no_delivery(
     writes = [text.split()[:2] for text in statements if not text.startswith("SELECT")]
     assert writes == [["UPDATE", "restante_source_count"]] * refusals.BURST_WRITES
     assert sender.deliver(BODY) == "accepted"
-    assert sender.send(b"[]").status_code == 400
-    expected = {"accepted": 1, "malformed": 1}
+    assert sender.post(bytes(LIMIT + 1), {}).status_code == 413
+    expected = {"accepted": 1, "too_large": 1}
     assert sender.counts() == expected | {"bad_signature": refusals.BURST_WRITES}
     job = make_job("source_refusals", state.database, source_refusals=state.source_refusals)
     assert [job.run_once(), job.run_once()] == [{"counts": 1}, {"counts": 0}]

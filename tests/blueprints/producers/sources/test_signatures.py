@@ -132,6 +132,27 @@ def test_standard_webhooks_secret_without_prefix_is_base64_or_text(world: World)
     assert sender.deliver(build_body(2), secret=b64encode(bare.encode()).decode()) == "accepted"
 
 
+@pytest.mark.parametrize(
+    ("shown", "key"),
+    [
+        (f"v1,{SECRET}", SECRET),
+        (OTHER_SECRET.replace("+", "-"), OTHER_SECRET),
+        (SECRET, b64encode(SECRET.encode()).decode()),
+        ("polar_whs_abc", b64encode(b"polar_whs_abc").decode()),
+    ],
+)
+def test_standard_webhooks_secret_works_as_shown(world: World, shown: str, key: str) -> None:
+    sender = create_sender(world, "standard_webhooks", secret=shown)
+    assert sender.deliver(BODY, secret=key) == "accepted"
+
+
+def test_unusable_standard_webhooks_secret_is_rejected_with_the_form(world: World) -> None:
+    sender = create_sender(world, "standard_webhooks")
+    for shown in ("whpk_abcd", "v1a,whsk_abcd", f'"{SECRET}"', f"v1,{SECRET}|v1,{OTHER_SECRET}"):
+        response = sender.call("PATCH", secret=shown)
+        assert (response.status_code, "whsec_ followed by" in response.text) == (422, True)
+
+
 def test_slack_url_verification_is_answered_only_if_signed(world: World, alice: Caller) -> None:
     sender = create_sender(world, "slack", types=["slack.message"])
     body = b'{"token": "x", "challenge": "3eZbrw1aBm2r", "type": "url_verification"}'
@@ -141,7 +162,7 @@ def test_slack_url_verification_is_answered_only_if_signed(world: World, alice: 
     for _ in range(2):
         response = sender.send(body)
         assert (response.status_code, response.json) == (200, {"challenge": "3eZbrw1aBm2r"})
-    assert sender.send(b'{"challenge": 7, "type": "url_verification"}').status_code == 422
+    assert sender.send(b'{"challenge": 7, "type": "url_verification"}').status_code == 200
     assert alice.claim() == []
 
 

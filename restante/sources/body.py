@@ -1,0 +1,126 @@
+"""Make a payload from any body that a provider has signed, and look up its fields.
+
+Only the start and the end of a large body are kept. Providers put the type and the id there: GitHub
+before the event's data, and Stripe and Slack partly after it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from contextlib import suppress
+from functools import cached_property
+from typing import Any
+from urllib.parse import unquote_to_bytes
+
+import orjson
+from jsonpointer import JsonPointer, JsonPointerException
+
+from restante.accounts.redaction import iter_token_paths
+from restante.cooperation import cooperative
+from restante.inbox.json_text import MAX_DEPTH, find_end
+
+MAX_BODY_BYTES = 25 * 1024 * 1024
+"""GitHub sends up to 25 MB, which is the most of any supported provider."""
+START_BYTES = 256 * 1024
+END_BYTES = 64 * 1024
+HEAD_BYTES = 16 * 1024
+"""How much of the body a truncated payload quotes."""
+
+_REVERSED_TOKEN = re.compile(rb'"(?>[^"]++|"\\)*+"?|[\[\]{},]')
+"""Matches a string, bracket or comma in JSON text that is read backwards."""
+
+
+class DeliveryBody:
+    """A request body. Nothing is parsed until it is used, so a forged body is only hashed.
+
+    Args:
+        start: The whole body if it has at most `payload_limit` bytes. Otherwise, its start.
+        payload_limit: The size of the largest payload, in bytes.
+    """
+
+    def __init__(self, start: bytes, payload_limit: int) -> None:
+        self.start, self._end, self._limit = start, start[-END_BYTES:], payload_limit
+        self.size, self.sha256 = len(start), hashlib.sha256(start)
+
+    def append(self, piece: bytes) -> None:
+        """Add the next piece of a body that is too large for a payload."""
+        self.size += len(piece)
+        self.sha256.update(piece)
+        self._end = (self._end + piece)[-END_BYTES:]
+
+    @cached_property
+    def _content(self) -> dict[str, Any] | None:
+        """The parsed body, or None if it cannot be a payload."""
+        with suppress(orjson.JSONDecodeError):
+            content = orjson.loads(self.start) if self.size <= self._limit else None
+            if isinstance(content, dict) and find_end(self.start.lstrip()):
+                return content
+        return None
+
+    @property
+    def is_partly_read(self) -> bool:
+        """Whether the body can have fields that `find` does not see."""
+        return self._content is None and self.size > START_BYTES
+
+    def explain_truncation(self) -> str:
+        """Return a note for the operator if the body cannot be a payload, or else empty text."""
+        if self._content is not None:
+            return ""
+        if self.size > self._limit:
+            return f" (truncated: {self.size:,} bytes exceed RESTANTE_PAYLOAD_LIMIT_BYTES)"
+        return f" (truncated: send application/json, as an object of up to {MAX_DEPTH} levels)"
+
+    def build_payload(self) -> bytes:
+        """Return the body itself, or a description of it if it cannot be a payload."""
+        if self._content is not None:
+            return self.start
+        # Escaping makes up to six bytes of one, and the other fields take less than 150.
+        head = self.start[: min(HEAD_BYTES, (self._limit - 150) // 6)].decode(errors="replace")
+        digest = self.sha256.hexdigest()
+        return orjson.dumps({"truncated": True, "bytes": self.size, "sha256": digest, "head": head})
+
+    def find_text(self, pointer: str, *, or_number: bool = False) -> str | None:
+        """Return the string at a JSON Pointer, or None if there is none or it is empty."""
+        value = self.find(pointer, numbers_as_text=or_number)
+        return value if value and isinstance(value, str) else None
+
+    def find(self, pointer: str, *, numbers_as_text: bool = False) -> object:
+        """Return the scalar at a JSON Pointer, or None. A number as text keeps all its digits."""
+        path = JsonPointer(pointer)
+        value: Any = self._content
+        with suppress(JsonPointerException, ValueError):
+            if value is None:
+                scalar = orjson.loads(token := self._find_token(path.parts))
+                return token if numbers_as_text and type(scalar) in (int, float) else scalar
+            if numbers_as_text:
+                value = json.loads(self.start, parse_int=str, parse_float=str)
+            for part in path.parts:  # The library would index into a string.
+                value = path.walk(value, part) if isinstance(value, dict | list) else None
+            return value
+        return None
+
+    def _find_token(self, parts: list[str]) -> str:
+        """Search the start and the end of a body that may be cut or invalid."""
+        start = self.start[:START_BYTES]
+        if start.startswith(b"payload="):  # GitHub and Slack can wrap their JSON in a form.
+            start = unquote_to_bytes(start.replace(b"+", b" "))
+        # A number at the cut may be incomplete.
+        for text in (start.rstrip(b"0123456789.eE+-"), _extract_last_members(self._end)):
+            for token, path in iter_token_paths(text.decode(errors="surrogateescape")):
+                if len(path) > 2 * MAX_DEPTH:  # The cost of a token grows with its depth.
+                    break
+                if len(path) == len(parts) and list(map(str, path)) == parts:
+                    return token
+        return "null"
+
+
+def _extract_last_members(end: bytes) -> bytes:
+    """Return an object with the complete top-level members in the end of a JSON object."""
+    depth = length = 0
+    for token in cooperative(_REVERSED_TOKEN.finditer(end[::-1])):
+        depth += (token[0] in b"]}") - (token[0] in b"[{")
+        if depth == 1 and token[0] == b",":
+            length = token.start()
+    return b"{" + end[len(end) - length :]
