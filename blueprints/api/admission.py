@@ -21,7 +21,13 @@ from restante.errors import Overloaded
 from restante.tokens import hash_secret
 from restante_server.extensions import app_state
 from restante_server.fairness.lanes import LaneKind
-from restante_server.fairness.scheduler import LARGE_BYTES, Scheduler, Ticket, current_ticket
+from restante_server.fairness.scheduler import (
+    LARGE_BYTES,
+    Scheduler,
+    Ticket,
+    current_ticket,
+    end_turn,
+)
 from restante_server.fairness.semaphore import ANONYMOUS, Owner
 
 T = TypeVar("T")
@@ -119,6 +125,18 @@ def read_admitted(read: Callable[[], bytes], max_bytes: int) -> bytes:
         return read()
     reserves = max_bytes > LARGE_BYTES and _TENANT_KEY in request.environ
     return ticket.read_body(read, max_bytes if reserves else 0)
+
+
+def pace_upload(pieces: Iterator[bytes], member: bytes) -> Iterator[bytes]:
+    """Yield each piece of an unverified body in an anonymous turn. Members take turns."""
+    end_turn()  # A slow sender must not delay other requests.
+    ticket = Ticket(app_state().scheduler, Owner(ANONYMOUS, member), None, LaneKind.UPLOAD)
+    for piece in cooperative(pieces):
+        ticket.take_turn()
+        try:
+            yield piece
+        finally:
+            ticket.end_turn()
 
 
 def record_write(size: int) -> None:

@@ -10,14 +10,13 @@ from typing import Any, NamedTuple
 
 from flask import Blueprint, Response, request
 
-from blueprints.api.admission import admit_caller, read_admitted
+from blueprints.api.admission import admit_caller, pace_upload, read_admitted
 from blueprints.api.auth import public, requires
 from blueprints.api.call import Affects, ApiResponse
 from blueprints.api.middleware import record_published
 from blueprints.api.parsing import iter_content
 from blueprints.api.problems import BodyTooLarge, MalformedJson
 from restante import errors
-from restante.cooperation import cooperative
 from restante.inbox.publishing.publication import serialize_published
 from restante.instrumentation import EngineMetric, Measurement
 from restante.sources.body import END_BYTES, MAX_BODY_BYTES, START_BYTES, DeliveryBody
@@ -28,7 +27,6 @@ from restante.sources.receive import SourceVerifier, load_verifier, receive_deli
 from restante.sources.schemes import Headers, describe_delivery
 from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
-from restante_server.fairness.scheduler import end_turn
 from restante_server.fairness.semaphore import Owner
 
 blueprint = Blueprint("sources", __name__)
@@ -86,11 +84,10 @@ def _verify(source_id: bytes) -> _SignedRequest:
     check = verifier.start_check(headers)
     check.update(body.start)
     if body.size > kept:
-        end_turn()  # A slow sender must not delay other signature checks.
-        for piece in cooperative(pieces):
+        for piece in pace_upload(pieces, source_id):
             check.update(piece)
             body.append(piece)
-        verifier = load()  # Nor may it keep an expired secret or timestamp valid.
+        verifier = load()  # A slow sender must not keep an expired secret or timestamp valid.
     check.verify(verifier.keys, verifier.now)
     return _SignedRequest(verifier, headers, body)
 

@@ -52,6 +52,8 @@ class LaneKind(Enum):
     """The pages of signed-in members, who need them most when their tenant's other lanes are full."""
     ANONYMOUS = LaneRules("anonymous", 8, inf, 2, 1.0)
     """Requests without valid credentials, which are paced even on a single busy connection."""
+    UPLOAD = LaneRules("upload", 8, 1, 1, 0.001)
+    """The pieces of large webhooks before their verification. Rests are short, or providers time out."""
     HEALTH = LaneRules("health", 8, inf, 2, 1.0)
     """Health checks and metrics, which must not wait behind other anonymous requests."""
     TOKEN = LaneRules("token", 0, 6, 6, 0.0)

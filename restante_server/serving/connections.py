@@ -73,7 +73,7 @@ class OpenConnections:
         self._charged[connection] = self._charged.get(connection, 0) + size
         self._free_bytes -= size
         while self._free_bytes < 0:
-            unfinished = (other for other in self._charged if other in self.waiting[other.tenant])
+            unfinished = (other for other in self._charged if other.is_unfinished())
             self._evict(next(unfinished, connection))
 
     def refund(self, connection: ClientConnection) -> None:
@@ -119,6 +119,10 @@ class ClientConnection:
     def stream_body(self, kept_bytes: int) -> None:
         """Count only the part of this request's body that is kept, and the pieces in transit."""
         self._max_held = self._size + kept_bytes + 4 * STREAM_PIECE_BYTES
+
+    def is_unfinished(self) -> bool:
+        """Return whether the request waits for its client, or is in the middle of a large body."""
+        return self in self._connections.waiting[self.tenant] or 0 < self._max_held <= self._size
 
     def assign_tenant(self, tenant: bytes) -> None:
         """Record that the request is authenticated. The scheduler counts its memory from now on."""

@@ -110,10 +110,10 @@ def test_row_that_postgresql_cannot_convert_is_poisoned(
 
 
 def test_row_that_the_driver_cannot_decode_is_poisoned(
-    outbox: Outbox, recipient: Inbox, make_relay: RelayFactory
+    outbox: Outbox, recipient: Inbox, make_relay: RelayFactory, application_backend: str
 ) -> None:
-    # MySQL's utf8mb4 stores surrogates, which are not valid UTF-8. PostgreSQL's UTF8 does not.
-    value = "'x'" if outbox.engine.name == "postgresql" else "X'EDA080'"
+    # MariaDB and SQLite store surrogates, which are not valid UTF-8. The others reject them.
+    value = "X'EDA080'" if application_backend in ("mariadb", "sqlite") else "'x'"
     outbox.execute(INSERT + f"({value}, {value})")
     outbox.add(good=recipient.message("good"))
 

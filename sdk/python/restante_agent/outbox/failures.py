@@ -90,8 +90,9 @@ _MISTAKES = (
 
 def classify_error(error: BaseException | None, message: str) -> RestanteError:
     """Return the error to raise for a driver's error, with `message` and any remedy as its text."""
-    code = getattr(error, "sqlstate", None) or getattr(error, "sqlite_errorname", None)
-    code = code or next(iter(getattr(error, "args", ())), None)
+    code = next(iter(getattr(error, "args", ())), None)
+    if not isinstance(code, int):  # MySQL's SQLSTATEs are less precise than its numbers.
+        code = getattr(error, "sqlstate", None) or getattr(error, "sqlite_errorname", None)
     if code in _ROW_CODES or isinstance(error, UnicodeDecodeError):
         return InvalidRowText(message)
     for mistake in _MISTAKES:
