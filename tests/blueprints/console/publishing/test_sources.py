@@ -166,7 +166,7 @@ def test_event_links_to_its_source_until_the_source_is_deleted(
     path, event = f"/sources/{source_id}", deliver(world, source_id).json["event_ids"][0]
     assert admin.get(f"/search?q={source_id}").headers["Location"] == path
     admin.get(f"/events/{event}")
-    assert admin.page.one("a", href=path).text == "source"
+    assert admin.page.one("a", href=path).text == "inbound webhook"
     admin.get(f"{path}/delete")
     assert admin.send(f"{path}/delete").headers["Location"] == "/sources"
     assert deliver(world, source_id).status_code == 404
@@ -228,3 +228,15 @@ def test_filter_that_has_matched_nothing_since_its_change_is_reported(
     assert admin.heading == "hub filter has matched nothing"
     assert "github.issues" in admin.page.one("p", id="filter-warning").text
     assert not is_reported_after("star")
+
+
+def test_slack_apps_own_messages_can_be_turned_on(
+    world: World, alice: Caller, admin: Browser
+) -> None:
+    path = f"/sources/{make_source(world, alice, scheme=Scheme.SLACK)}"
+    admin.get(path)
+    assert "Own messages Ignored" in admin.page.text
+    admin.get(f"{path}/edit")
+    admin.send(f"{path}/edit", include_own_messages="yes")
+    admin.follow()
+    assert "Own messages Published" in admin.page.text
