@@ -31,6 +31,7 @@ from pydantic_settings import (
     SettingsConfigDict,
 )
 
+from restante.accounts.origins import parse_origins
 from restante.accounts.tenants import MAX_PENDING
 from restante.auth.login import oidc_settings
 from restante.context import SessionTimeouts
@@ -78,6 +79,7 @@ _PARSERS: dict[str, Callable[[str], object]] = {
     "oidc_groups": oidc_settings.parse_groups,
     "oidc_email_claim": oidc_settings.parse_email_claims,
     "oidc_required_claims": oidc_settings.parse_required_claims,
+    "mcp_allowed_origins": parse_origins,
     "egress_allow": parse_allowlist,
     "egress_own": partial(parse_own_hosts, ""),
     "egress_ports": parse_ports,
@@ -137,6 +139,7 @@ class Settings(BaseSettings):
     oidc_trust_email: Literal["on", "off"] = "off"
     oidc_email_claim: str = "email"
     oidc_required_claims: str = ""
+    mcp_allowed_origins: str = ""
     egress_allow: str = ""
     egress_own: str = ""
     egress_ports: str = "443,8443"
@@ -180,6 +183,11 @@ class Settings(BaseSettings):
             own=parse_own_hosts(self.public_url, self.egress_own),
             issuer=parse_issuer(self.oidc_issuer),
         )
+
+    @property
+    def mcp_origins(self) -> list[str]:
+        """The origins of the web pages that may call /mcp and log in to it."""
+        return parse_origins(self.mcp_allowed_origins)
 
     @property
     def forward_proxy(self) -> tuple[str, int] | None:

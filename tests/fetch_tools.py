@@ -22,6 +22,7 @@ from tests.support.a2a_clients.install import install_javascript_client
 from tests.support.generated_clients import install as generators
 from tests.support.mcp_clients import launch
 from tests.support.mcp_conformance.install import install_conformance_suite
+from tests.support.mcp_remote import install_mcp_remote
 from tests.support.octokit import install_octokit
 
 PARALLEL_DOWNLOADS = 8
@@ -53,6 +54,7 @@ TOOLS: dict[str, Callable[[], object]] = {
     "Octokit's webhook signer": install_octokit,
     "GitHub webhook examples": github_bodies.bodies,
     "Claude Code and Codex": launch.install_coding_agents,
+    "mcp-remote": install_mcp_remote,
     "MCP conformance suite": install_conformance_suite,
     "A2A JavaScript client": install_javascript_client,
     "agent frameworks": launch.install_frameworks,

@@ -85,7 +85,7 @@ def parse_body(text: bytes, raw: frozenset[str]) -> dict[str, Any]:
             raise ParseError(str(error)) from None
         if text.lstrip().startswith(b"["):
             raise InvalidRequest(
-                "This endpoint does not support batches. Send one message per request."
+                "This protocol version has no batches. Send one message per request."
             ) from None
         raise InvalidRequest(str(error)) from None
 
@@ -116,7 +116,7 @@ def respond(id: int | str | None, status: int, **outcome: Any) -> Response:
     return ApiResponse({"jsonrpc": "2.0", "id": id, **outcome}, status).to_flask()
 
 
-def check_origin(http_request: Request) -> None:
+def check_origin(http_request: Request, hint: str = "") -> None:
     """Raise ForeignOrigin if a web page of another site sent the request.
 
     An origin that equals the Host header proves nothing, because DNS rebinding controls both. The
@@ -128,14 +128,19 @@ def check_origin(http_request: Request) -> None:
     if origin != f"http://{http_request.headers.get('Host')}" or not _LOOPBACK.fullmatch(origin):
         raise ForeignOrigin(
             "Web pages of other origins cannot call this endpoint. Send the request from a "
-            "server or a native client, without an Origin header."
+            f"server or a native client, without an Origin header.{hint}"
         )
 
 
 def read_body(call: ApiRequest, raw: frozenset[str]) -> dict[str, Any]:
     """Read a body of one payload plus 64 KiB, and parse it with `parse_body`."""
+    return parse_body(read_text(call), raw)
+
+
+def read_text(call: ApiRequest) -> bytes:
+    """Read a body of one payload plus 64 KiB. Raises ParseError if it is empty or incomplete."""
     try:
         call.raw_body = read_bytes(call.http_request, BodyLimit.PAYLOAD.size(app_state().settings))
     except MalformedJson as error:
         raise ParseError(error.detail) from None
-    return parse_body(call.raw_body, raw)
+    return call.raw_body

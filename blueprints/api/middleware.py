@@ -3,7 +3,8 @@
 CORS applies to `/api/v1/` except the admin API. Origins are compared exactly, and credentials are
 not allowed. An authenticated response is shared with the origins that the caller's tenant lists.
 For a preflight, or a request that fails before authentication, the tenant is unknown, so it is
-enough that any tenant lists the origin (decision 0014).
+enough that any tenant lists the origin (decision 0014). The origins in RESTANTE_MCP_ALLOWED_ORIGINS
+may call `/mcp` and the endpoints of its login.
 
 Log lines and spans contain only ids, never request content.
 """
@@ -29,11 +30,13 @@ if TYPE_CHECKING:
 log = logging.getLogger("restante.http")
 request_log = logging.getLogger("restante.requests")
 API_PREFIX, ADMIN_PREFIX = "/api/v1/", "/api/v1/admin/"
+MCP_PREFIXES = ("/mcp", "/.well-known/", "/oauth/register", "/oauth/token", "/oauth/revoke")
 ALLOWED_METHODS = "GET, HEAD, POST, PUT, PATCH, DELETE"
 ALLOWED_HEADERS = (
     "Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match, Signature, "
     "Signature-Input, Content-Digest, X-Request-Id, traceparent"
 )
+MCP_HEADERS = f"{ALLOWED_HEADERS}, MCP-Protocol-Version, Mcp-Method, Mcp-Name, Mcp-Session-Id"
 EXPOSED_HEADERS = (
     "ETag, X-Request-Id, Retry-After, WWW-Authenticate, Accept-Signature, Restante-Version, "
     "Idempotency-Replayed, Restante-Next-Cursor, Restante-Has-More, Restante-Claimable, "
@@ -69,7 +72,8 @@ def _handle_preflight() -> Response | None:
     response = Response(status=204)
     if _is_origin_allowed(request, origin):
         response.headers["Access-Control-Allow-Methods"] = ALLOWED_METHODS
-        response.headers["Access-Control-Allow-Headers"] = ALLOWED_HEADERS
+        headers = MCP_HEADERS if request.path.startswith(MCP_PREFIXES) else ALLOWED_HEADERS
+        response.headers["Access-Control-Allow-Headers"] = headers
         response.headers["Access-Control-Max-Age"] = str(PREFLIGHT_SECONDS)
     return response
 
@@ -103,10 +107,14 @@ def _add_cors_headers(response: Response) -> Response:
 
 def _is_cors_path(http_request: Request) -> bool:
     path: str = http_request.environ["PATH_INFO"]
+    if path.startswith(MCP_PREFIXES):
+        return bool(app_state().settings.mcp_allowed_origins)
     return path.startswith(API_PREFIX) and not path.startswith(ADMIN_PREFIX)
 
 
 def _is_origin_allowed(http_request: Request, origin: str) -> bool:
+    if http_request.path.startswith(MCP_PREFIXES):
+        return origin in app_state().settings.mcp_origins
     tenant_ids = app_state().origins.tenants(origin)
     principal = get_caller(http_request)
     return bool(tenant_ids) if principal is None else principal.tenant_id in tenant_ids

@@ -1,6 +1,6 @@
 """Serve MCP at `POST /mcp`, over stateless Streamable HTTP.
 
-Each request holds one JSON-RPC message and gets one JSON response. There are no sessions and no
+Each request holds a message or a batch and gets one JSON response. There are no sessions and no
 streams, so any process can serve any call. A mistake in the message is a JSON-RPC error. A failure
 of the HTTP request (token, size, rate limit, database) is a problem document, as in the API.
 """
@@ -17,12 +17,14 @@ from mcp_types.methods import CACHEABLE_METHODS, CLIENT_REQUESTS
 
 from blueprints.api import json_rpc
 from blueprints.api.auth import Access, requires
-from blueprints.api.call import LATENCY_START_KEY, NO_STORE, ApiRequest
+from blueprints.api.call import LATENCY_START_KEY, NO_STORE, ApiRequest, ApiResponse
 from blueprints.api.protocol_auth import authenticate
-from blueprints.api.quotas import count_request
-from blueprints.mcp import resources, tools
+from blueprints.api.quotas import count_refusal, count_request
+from blueprints.mcp import messages, resources, tools
 from blueprints.mcp.messages import CURRENT_VERSION, VERSIONS, check_params, select_version
 from restante import __version__
+from restante.cooperation import cooperative
+from restante.errors import RestanteError
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.protocols import AgentProtocol
 from restante_server.extensions import app_state
@@ -35,23 +37,28 @@ SERVER_INFO = {"name": "restante", "title": "Restante inbox", "version": __versi
 CAPABILITIES: dict[str, Any] = {"tools": {}, "resources": {}}
 CACHE_MS = 300_000
 """How long a client may reuse the lists of tools and resources, which change only with an upgrade."""
+SERVER_ERROR_CODE = -32000
 
 Result = dict[str, Any]
 
 
-@blueprint.post("/mcp")
+@blueprint.post("/mcp", strict_slashes=False)
 @requires(ACCESS)
 def serve_mcp() -> Response:
-    """Respond to one JSON-RPC message. A notification gets 202 and has no effect."""
+    """Respond to a JSON-RPC message or batch. A notification gets 202 and has no effect."""
     request.environ[LATENCY_START_KEY] = perf_counter()
     body: dict[str, Any] = {}
     try:
-        json_rpc.check_origin(request)
+        if request.origin is not None and request.origin not in app_state().settings.mcp_origins:
+            json_rpc.check_origin(request, " Or add the origin to RESTANTE_MCP_ALLOWED_ORIGINS.")
         call = authenticate(request, AgentProtocol.MCP)
         app_state().rate_limiter.acquire(call.principal.id)
         if call.principal.kind is PrincipalKind.AGENT:
             app_state().presence.record(call.principal.id)
-        body = json_rpc.read_body(call, tools.RAW_ARGUMENTS)
+        text = json_rpc.read_text(call)
+        if batch := messages.read_batch(text, tools.RAW_ARGUMENTS, request.headers):
+            return _serve_batch(call, batch)
+        body = json_rpc.parse_body(text, tools.RAW_ARGUMENTS)
         message = json_rpc.read_message(body)
         version = select_version(message, request.headers)
     except json_rpc.RpcError as error:
@@ -64,6 +71,26 @@ def serve_mcp() -> Response:
         # Older clients do not read the body of an error status, and take 404 for a lost session.
         status = error.status if version == CURRENT_VERSION else 200
         return json_rpc.respond(message.id, status, error=error.serialize())
+
+
+def _serve_batch(call: ApiRequest, batch: list[json_rpc.Message]) -> Response:
+    """Run the requests of a batch in order. Each one counts against the caller's limits."""
+    replies: list[Result] = []
+    for message in cooperative([message for message in batch if message.id is not None]):
+        try:
+            if replies:
+                app_state().rate_limiter.acquire(call.principal.id)
+            outcome = {"result": _dispatch(call, message, messages.BATCH_VERSION)}
+        except json_rpc.RpcError as error:
+            outcome = {"error": error.serialize()}
+        except RestanteError as error:
+            if not replies:
+                raise
+            # An error status would hide the results of the requests that have already run.
+            count_refusal(error)
+            outcome = {"error": {"code": SERVER_ERROR_CODE, "message": error.detail}}
+        replies.append({"jsonrpc": "2.0", "id": message.id, **outcome})
+    return ApiResponse(replies).to_flask() if replies else Response(status=202, headers=NO_STORE)
 
 
 def _dispatch(call: ApiRequest, message: json_rpc.Message, version: str) -> Result:

@@ -12,15 +12,28 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+import orjson
 from mcp_types import CLIENT_CAPABILITIES_META_KEY, PROTOCOL_VERSION_META_KEY, jsonrpc
 from mcp_types.methods import validate_client_request
 from pydantic import ValidationError
 from werkzeug.datastructures import Headers
 
-from blueprints.api.json_rpc import InvalidParams, Message, RpcError
+from blueprints.api.json_rpc import (
+    InvalidParams,
+    InvalidRequest,
+    Message,
+    ParseError,
+    RpcError,
+    parse_body,
+    read_message,
+)
+from restante.inbox.json_text import find_end
 
 CURRENT_VERSION = "2026-07-28"
-HANDSHAKE_VERSIONS = ("2025-11-25", "2025-06-18")
+BATCH_VERSION = "2025-03-26"
+"""The only revision that has batches, and the only one without the version header."""
+MAX_BATCH_MESSAGES = 20
+HANDSHAKE_VERSIONS = ("2025-11-25", "2025-06-18", BATCH_VERSION)
 """The revisions that start with `initialize`, newest first."""
 VERSIONS = (CURRENT_VERSION, *HANDSHAKE_VERSIONS)
 
@@ -68,10 +81,37 @@ def select_version(message: Message, headers: Headers) -> str:
         requested = message.params.get("protocolVersion")
         return requested if requested in HANDSHAKE_VERSIONS else HANDSHAKE_VERSIONS[0]
     if header is None:
-        return HANDSHAKE_VERSIONS[-1]
+        return BATCH_VERSION
     if header not in VERSIONS:
         raise UnsupportedVersion(header)
     return header
+
+
+def read_batch(text: bytes, raw: frozenset[str], headers: Headers) -> list[Message] | None:
+    """Return the messages of a batch, or None if the body is not one that its revision allows.
+
+    Raises:
+        RpcError: The batch or one of its messages is malformed.
+    """
+    if headers.get(VERSION_HEADER, BATCH_VERSION) != BATCH_VERSION or text.lstrip()[:1] != b"[":
+        return None
+    try:
+        kinds = list(map(type, orjson.loads(text)))
+    except orjson.JSONDecodeError as error:
+        raise ParseError(f"The request body is not valid JSON: {error}.") from None
+    if set(kinds) != {dict} or len(kinds) > MAX_BATCH_MESSAGES:
+        raise InvalidRequest(f"A batch must be an array of 1 to {MAX_BATCH_MESSAGES} objects.")
+    messages = []
+    for _ in kinds:  # Each message is parsed from its own bytes, which preserves its payloads.
+        start = text.index(b"{")
+        if (end := find_end(text, start)) is None:
+            raise InvalidRequest("A message is nested too deeply for a batch. Send it by itself.")
+        message, text = read_message(parse_body(text[start:end], raw)), text[end:]
+        _check_routing_headers(message, headers, required=False)
+        if message.method == "initialize":
+            raise InvalidRequest("A batch cannot contain initialize. Send it by itself.")
+        messages.append(message)
+    return messages
 
 
 def _check_meta(meta: Mapping[str, Any]) -> None:

@@ -10,10 +10,12 @@ import logging
 
 from flask import Flask
 
-from blueprints.oauth import device, discovery, revocation, token
+from blueprints.oauth import device, discovery, registration, revocation, token
 from blueprints.oauth.server import server
 
-BLUEPRINTS = tuple(module.blueprint for module in (token, device, revocation, discovery))
+BLUEPRINTS = tuple(
+    module.blueprint for module in (token, device, revocation, registration, discovery)
+)
 
 
 def install(app: Flask) -> None:

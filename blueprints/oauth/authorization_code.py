@@ -24,13 +24,14 @@ from flask import Response, g, request
 from werkzeug.datastructures import MultiDict
 
 from blueprints.oauth import server
-from blueprints.oauth.clients import ALL_AUTH_METHODS, BrowserClient, build_attempt
+from blueprints.oauth.browser_clients import BrowserClient
+from blueprints.oauth.clients import ALL_AUTH_METHODS, build_attempt
 from blueprints.oauth.token import IssueTokenMixin
 from restante.auth.audiences import InvalidTarget, check_login_audience, choose_login_audience
 from restante.auth.oauth import authorization_codes
 from restante.auth.oauth.consent import Approval, LoginRequest
 from restante.auth.oauth.device_flow import validate_login_scopes
-from restante.auth.oauth.public_clients import PublicClient
+from restante.auth.oauth.login_clients import LoginClient
 from restante.permissions.token_scopes import InvalidScope, drop_foreign_scopes, split_scopes
 from restante.session import Session
 from restante_server.extensions import app_state
@@ -158,7 +159,7 @@ class InvalidAuthorizationRequest(Exception):
 
 
 def read_authorization_request(
-    parameters: MultiDict[str, str], client: PublicClient
+    parameters: MultiDict[str, str], client: LoginClient
 ) -> LoginRequest:
     """Validate a client's authorization request. Raises InvalidAuthorizationRequest."""
     grant = _validate(parameters, client)
@@ -168,7 +169,7 @@ def read_authorization_request(
 def build_authorization_response(
     session: Session,
     parameters: MultiDict[str, str],
-    client: PublicClient,
+    client: LoginClient,
     approval: Approval | None,
 ) -> str:
     """Return the URL that gives the client a new code, or `access_denied` without an approval."""
@@ -178,7 +179,7 @@ def build_authorization_response(
     return response.headers["Location"]
 
 
-def _validate(parameters: MultiDict[str, str], client: PublicClient) -> Any:
+def _validate(parameters: MultiDict[str, str], client: LoginClient) -> Any:
     g.browser_client = BrowserClient(client)
     oauth_request = server.AuthorizationRequest(parameters)
     try:

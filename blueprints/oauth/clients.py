@@ -1,8 +1,8 @@
 """Validate OAuth requests and authenticate their clients.
 
-A request is a form with at most one kind of client authentication: HTTP Basic (RFC 6749, section
+A request is a form with at most one kind of client authentication: a secret (RFC 6749, section
 2.3.1) or a signed assertion. A public client sends only its `client_id`. Errors use the JSON format
-of RFC 6749, section 5.2, instead of problem details.
+of RFC 6749, section 5.2, instead of problem details. See also `browser_clients`.
 """
 
 from __future__ import annotations
@@ -26,9 +26,8 @@ from restante.accounts.enrollment import AuthenticatedClient, authenticate_clien
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.denials import OAuthAttempt
 from restante.auth.oauth.assertions import ASSERTION_TYPE, authenticate_by_assertion, peek_client_id
-from restante.auth.oauth.client_documents import get_document_host
 from restante.auth.oauth.device_flow import is_public_client
-from restante.auth.oauth.public_clients import PublicClient, find_registered_client
+from restante.auth.oauth.login_clients import get_document_host
 from restante.errors import OutcomeUnknown, Overloaded, RateLimited, RestanteError
 from restante.session import Session
 
@@ -112,6 +111,16 @@ class ClientCredentials:
     basic: BasicCredentials | None
     assertion: str | None = field(repr=False)
     form_client_id: str | None
+    has_form_secret: bool
+
+    @property
+    def method(self) -> ClientAuthMethod:
+        """The authentication method that the request uses."""
+        if self.basic is not None:
+            return ClientAuthMethod.BASIC
+        if self.assertion is not None:
+            return ClientAuthMethod.ASSERTION
+        return ClientAuthMethod.POST if self.has_form_secret else ClientAuthMethod.NONE
 
     @property
     def claimed_id(self) -> str | None:
@@ -122,21 +131,17 @@ class ClientCredentials:
             return peek_client_id(self.assertion)
         return self.form_client_id
 
-    @property
-    def is_public(self) -> bool:
-        """Whether the request names a client without authenticating it."""
-        return self.basic is None and self.assertion is None and self.form_client_id is not None
+
+def reject_method() -> Response:
+    """Build the error response for a request that is not a POST."""
+    text = f"This endpoint does not support {request.method}. Use POST."
+    return oauth_error("invalid_request", text, 405, Allow="POST")
 
 
 def reject_invalid_form(*required: str) -> Response | None:
     """Return an error response unless the request POSTs a valid form with these parameters."""
     if request.method != "POST":
-        return oauth_error(
-            "invalid_request",
-            f"This endpoint does not support {request.method}. Use POST.",
-            405,
-            Allow="POST",
-        )
+        return reject_method()
     description = find_form_error(request, *required)
     return oauth_error("invalid_request", description) if description else None
 
@@ -185,10 +190,9 @@ def _find_credentials_error(http_request: Request) -> str | None:
             f"The client_id parameter must be at most {MAX_CLIENT_ID_LENGTH} characters long, or "
             "be the URL of a client ID metadata document."
         )
-    if (
-        credentials.form_client_id
-        and not credentials.is_public
-        and credentials.claimed_id not in (None, credentials.form_client_id)
+    if credentials.form_client_id and credentials.claimed_id not in (
+        None,
+        credentials.form_client_id,
     ):
         return "The client_id parameter does not match the client in the credentials."
     return None
@@ -200,6 +204,7 @@ def read_credentials(http_request: Request) -> ClientCredentials:
         read_basic(http_request.headers.get("Authorization", "")),
         http_request.form.get("client_assertion"),
         http_request.form.get("client_id") or None,
+        bool(http_request.form.get("client_secret")),
     )
 
 
@@ -218,14 +223,15 @@ class ClientAuthMethod(StrEnum):
     BASIC = "client_secret_basic"
     ASSERTION = "private_key_jwt"
     NONE = "none"
+    POST = "client_secret_post"
 
 
 CONFIDENTIAL_AUTH_METHODS: list[str] = [ClientAuthMethod.BASIC, ClientAuthMethod.ASSERTION]
-ALL_AUTH_METHODS: list[str] = [*CONFIDENTIAL_AUTH_METHODS, ClientAuthMethod.NONE]
+ALL_AUTH_METHODS: list[str] = list(ClientAuthMethod)
 
 
 class OAuthClient(ClientMixin):
-    """A client as authlib sees it. `authenticated` is None for a public client."""
+    """A client as authlib sees it. `authenticated` is set for a verified agent or service."""
 
     def __init__(
         self, name: str, method: ClientAuthMethod, authenticated: AuthenticatedClient | None
@@ -260,23 +266,6 @@ class OAuthClient(ClientMixin):
         return True
 
 
-class BrowserClient(OAuthClient):
-    """A client at the authorization endpoint, where its redirect URIs are known."""
-
-    def __init__(self, client: PublicClient) -> None:
-        super().__init__(client.client_id, ClientAuthMethod.NONE, None)
-        self._client = client
-
-    def check_redirect_uri(self, redirect_uri: str) -> bool:
-        return self._client.allows_redirect(redirect_uri)
-
-    def get_default_redirect_uri(self) -> None:
-        """Return no default, because every request must name its redirect URI."""
-
-    def check_response_type(self, response_type: str) -> bool:
-        return response_type == "code"
-
-
 def verify_credentials(
     session: Session,
     credentials: ClientCredentials,
@@ -303,7 +292,7 @@ def verify_credentials(
         return None
     if method is ClientAuthMethod.NONE:
         client_id = credentials.form_client_id
-        if client_id is None or not _may_skip_authentication(session, client_id):
+        if client_id is None or not _may_skip_authentication(client_id):
             return None
         return OAuthClient(client_id, method, None)
     if authenticated is None:
@@ -311,10 +300,6 @@ def verify_credentials(
     return OAuthClient(authenticated.public_id, method, authenticated)
 
 
-def _may_skip_authentication(session: Session, client_id: str) -> bool:
-    # A metadata document is not fetched here. Its URL only has to match the code or refresh token.
-    return (
-        is_public_client(client_id)
-        or get_document_host(client_id) is not None
-        or find_registered_client(session, client_id) is not None
-    )
+def _may_skip_authentication(client_id: str) -> bool:
+    # A metadata document without a stored copy has no login, so its request ends as invalid_grant.
+    return is_public_client(client_id) or get_document_host(client_id) is not None

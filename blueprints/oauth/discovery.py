@@ -11,7 +11,8 @@ import orjson
 from flask import Blueprint, Response
 
 from blueprints.api.auth import RESOURCE_METADATA_PATH, public, requires
-from blueprints.oauth import authorization_code, clients, device, revocation
+from blueprints.oauth import authorization_code, clients, device, registration, revocation
+from blueprints.oauth.browser_clients import SIGNING_ALGORITHMS
 from blueprints.oauth.server import TOKEN_PATH, server
 from restante.auth.audiences import Audience
 from restante.auth.oauth.assertions import ALGORITHMS
@@ -37,6 +38,7 @@ def metadata() -> Response:
             "device_authorization_endpoint": issuer + device.PATH,
             "revocation_endpoint": issuer + revocation.REVOCATION_PATH,
             "introspection_endpoint": issuer + revocation.INTROSPECTION_PATH,
+            "registration_endpoint": issuer + registration.PATH,
             "jwks_uri": f"{issuer}/oauth/jwks.json",
             "grant_types_supported": server.grant_types,
             "response_types_supported": ["code"],
@@ -45,9 +47,9 @@ def metadata() -> Response:
             "authorization_response_iss_parameter_supported": True,
             "client_id_metadata_document_supported": True,
             "token_endpoint_auth_methods_supported": list(clients.ALL_AUTH_METHODS),
-            "token_endpoint_auth_signing_alg_values_supported": algorithms,
+            "token_endpoint_auth_signing_alg_values_supported": SIGNING_ALGORITHMS,
             "revocation_endpoint_auth_methods_supported": list(clients.ALL_AUTH_METHODS),
-            "revocation_endpoint_auth_signing_alg_values_supported": algorithms,
+            "revocation_endpoint_auth_signing_alg_values_supported": SIGNING_ALGORITHMS,
             "introspection_endpoint_auth_methods_supported": list(
                 clients.CONFIDENTIAL_AUTH_METHODS
             ),
@@ -64,7 +66,8 @@ def a2a_metadata() -> Response:
     return _describe_resource(Audience.A2A)
 
 
-@blueprint.get(f"{RESOURCE_METADATA_PATH}/mcp")
+@blueprint.get(RESOURCE_METADATA_PATH)
+@blueprint.get(f"{RESOURCE_METADATA_PATH}/mcp", strict_slashes=False)
 @requires(public("MCP clients find the authorization server here"))
 def mcp_metadata() -> Response:
     """Return the MCP endpoint's resource URL and its authorization server."""

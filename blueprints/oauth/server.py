@@ -22,10 +22,11 @@ from authlib.oauth2.rfc6749.requests import BasicOAuth2Payload, OAuth2Payload
 from flask import Response, g, request
 from werkzeug.datastructures import MultiDict
 
-from blueprints.oauth import clients
+from blueprints.oauth import browser_clients, clients
 from restante.audit.entries import Action
 from restante.auth import denials
 from restante.auth.audiences import Audience, InvalidTarget, parse_resource
+from restante.auth.oauth.login_clients import find_login_client
 from restante.errors import RateLimited, TenantSuspended
 from restante.permissions.token_scopes import InvalidScope
 from restante.session import Session
@@ -99,15 +100,22 @@ class _Server(AuthorizationServer[clients.OAuthClient, Any]):
     ) -> clients.OAuthClient:
         """Authenticate the client. Unknown clients and wrong or missing credentials get one error."""
         issuer = app_state().settings.public_url
-        client = clients.verify_credentials(
-            current_session(),
-            clients.read_credentials(request),
-            methods=methods,
-            audiences=(issuer, issuer + TOKEN_PATH),
-        )
+        session, credentials = current_session(), clients.read_credentials(request)
+        audiences = (issuer, issuer + TOKEN_PATH)
+        known = find_login_client(session, credentials.claimed_id or "")
+        client = None
+        if known is None:
+            client = clients.verify_credentials(
+                session, credentials, methods=methods, audiences=audiences
+            )
+        # The endpoints and grants that exclude public clients are only for agents and services.
+        elif clients.ClientAuthMethod.NONE in methods:
+            audiences_here = (*audiences, oauth_request.uri)
+            client = browser_clients.authenticate(session, known, oauth_request, audiences_here)
         if client is None:
             raise InvalidClientError(
-                "Client authentication failed. Check the client ID and credentials.",
+                "Client authentication failed. Check the client ID and credentials. Agents and "
+                "services must send their secret with HTTP Basic.",
                 status_code=401,
             )
         oauth_request.client = client
@@ -146,6 +154,8 @@ def handle_oauth_request(work: Callable[[], Response], *required: str) -> Respon
     if error_response is not None:
         return error_response
     attempt = clients.build_attempt(request)
+    if attempt.client and "client_assertion" in request.form:
+        browser_clients.refresh_keys(attempt.client)
 
     def run(session: Session) -> Response:
         g.session = session
@@ -179,8 +189,7 @@ def _handle_oauth_error(error: OAuth2Error) -> Response:
     if error.error == "invalid_client":
         reason = "client authentication failed"
         denials.record_token_denial(session, attempt.client, reason, audit=attempt.audit)
-        credentials = clients.read_credentials(request)
-        if credentials.basic or credentials.assertion:
+        if clients.read_credentials(request).method is not clients.ClientAuthMethod.NONE:
             denials.count_wrong_secret(session, attempt)
         return clients.oauth_error(error.error, text, 401, WWW_Authenticate=clients.BASIC_CHALLENGE)
     if error.error == "invalid_grant":

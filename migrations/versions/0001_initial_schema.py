@@ -333,10 +333,19 @@ def create_authentication_tables() -> None:
     )
     create_table(
         "restante_oauth_client",
-        sa.Column("client_id", ID, primary_key=True),
+        sa.Column("row_id", ID, primary_key=True),
+        sa.Column("client_id", ascii_text(512), nullable=False),
         sa.Column("name", sa.String(190), nullable=False),
         sa.Column("redirect_uris", sa.Text, nullable=False),
+        sa.Column("is_public", sa.Boolean, nullable=False),
+        sa.Column("secret_hash", HASH),
+        sa.Column("jwks", sa.Text),
+        sa.Column("jwks_uri", ascii_text(512)),
+        sa.Column("network", ascii_text(45)),
         sa.Column("created_at", INSTANT, nullable=False),
+        sa.Column("expires_at", INSTANT),
+        sa.Index(None, "network", "row_id"),
+        sa.Index(None, "expires_at"),
     )
     create_table(
         "restante_authorization_code",

@@ -51,6 +51,15 @@ def check_origins(texts: Sequence[str], *, pointer: str) -> list[str]:
     return list(texts)
 
 
+def parse_origins(text: str) -> list[str]:
+    """Parse a setting that lists origins, separated by commas. Raises ValueError."""
+    origins = text.replace(",", " ").split()
+    for number, origin in enumerate(origins, 1):
+        if error := _origin_error(origin):
+            raise ValueError(f"is invalid: entry {number} {error}")
+    return origins
+
+
 def _origin_error(text: str) -> str | None:
     if "*" in text:
         return "must not contain the wildcard *. List each origin separately"

@@ -37,6 +37,7 @@ def parse_resource(resource: str | None, *, issuer: str) -> Audience | None:
     """
     if not resource:
         return None
+    resource = resource.removesuffix("/")  # Some clients send the URL as their user typed it.
     by_url = {audience.build_url(issuer): audience for audience in (Audience.MCP, Audience.A2A)}
     if resource not in by_url:
         raise InvalidTarget(

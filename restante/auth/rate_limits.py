@@ -116,7 +116,7 @@ def check_failure_limit(
     remaining = newest.window_started_at + WINDOW - (newest.now + clock_offset(session))
     if remaining > timedelta():
         raise RateLimited(
-            "There were too many failed attempts. Wait a minute, then retry.",
+            "There were too many attempts. Wait a minute, then retry.",
             retry_after_seconds=max(1, round(remaining.total_seconds())),
         )
 

@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from restante.audit.chain import lock_platform_chain
-from restante.auth.oauth import public_clients
+from restante.auth.oauth import login_clients
 from restante.session import Session
 from restante_server.cli.base import Group, pagination_options
 from restante_server.cli.if_missing import (
@@ -38,8 +38,8 @@ def client() -> None:
     required=True,
     multiple=True,
     metavar="URI",
-    help="A URL that may receive authorization codes. It must use https, or http on localhost, "
-    "127.0.0.1 or [::1], where any port matches. Repeat the option for more URLs.",
+    help="A URL that may receive authorization codes. It must use https, an app's own scheme, or "
+    "http on localhost, 127.0.0.1 or [::1], where any port matches. Repeat the option for more URLs.",
 )
 @if_missing_option
 def create(name: str, redirect_uris: tuple[str, ...], *, if_missing: bool) -> None:
@@ -49,13 +49,13 @@ def create(name: str, redirect_uris: tuple[str, ...], *, if_missing: bool) -> No
     approves a login.
     """
 
-    def find(session: Session) -> public_clients.PublicClient | None:
+    def find(session: Session) -> login_clients.LoginClient | None:
         lock_platform_chain(session)  # The names of these clients have no unique index.
-        return public_clients.find_registered_client_by_name(session, name)
+        return login_clients.find_registered_client_by_name(session, name)
 
     found, is_new = find_or_create(
         find,
-        lambda s: public_clients.register_client(
+        lambda s: login_clients.register_client(
             s, name, redirect_uris, audit=command_audit_context()
         ),
         if_missing=if_missing,
@@ -67,8 +67,8 @@ def create(name: str, redirect_uris: tuple[str, ...], *, if_missing: bool) -> No
 @client.command("list")
 @pagination_options
 def list_clients(**paging: Any) -> None:
-    """List the registered clients, oldest first."""
-    page = run(public_clients.list_registered_clients, **paging)
+    """List the clients from `restante client create`, oldest first."""
+    page = run(login_clients.list_registered_clients, **paging)
     print_page("clients", page.map(_serialize), ("client_id", "name", "redirect_uris"))
 
 
@@ -76,10 +76,10 @@ def list_clients(**paging: Any) -> None:
 @click.argument("client_id")
 def delete(client_id: str) -> None:
     """Delete the client CLIENT_ID and revoke its logins in all tenants."""
-    revoked = run(public_clients.delete_registered_client, client_id, audit=command_audit_context())
+    revoked = run(login_clients.delete_registered_client, client_id, audit=command_audit_context())
     text = f"Deleted client {client_id}. Logins revoked: {revoked}."
     print_result({"client_id": client_id, "revoked_logins": revoked}, text)
 
 
-def _serialize(registered: public_clients.PublicClient) -> dict[str, Any]:
+def _serialize(registered: login_clients.LoginClient) -> dict[str, Any]:
     return serialize_fields(registered, "client_id", "name", "redirect_uris")

@@ -42,6 +42,7 @@ EXPIRY_COLUMNS = (
     (auth_tables.signing_key.c.expires_at, timedelta(days=1)),
     (auth_tables.signing_key.c.revoked_at, timedelta(days=1)),
     (accounts_tables.credential.c.expires_at, timedelta(days=1)),
+    (auth_tables.oauth_client.c.expires_at, timedelta(0)),
     (auth_tables.used_assertion.c.expires_at, timedelta(0)),
     (auth_tables.revoked_token.c.expires_at, timedelta(0)),
     (accounts_tables.server_key.c.verifies_until, timedelta(0)),

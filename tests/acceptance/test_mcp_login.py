@@ -1,4 +1,4 @@
-"""The real Claude Code and Codex log in to a real server through the browser, and call tools.
+"""Real MCP clients log in to a real server through the browser, and call tools.
 
 The operator's pages are served by a second application on the same database, in this process. Its
 outbound requests are faked, so the clients' real metadata URLs work without a network.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import signal
 import subprocess
 import urllib.request
@@ -27,6 +28,7 @@ from testkit.waiting import wait_until
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.browser_logins import serve_document, submit
 from tests.blueprints.support.world import World, open_world, verbs
+from tests.support import mcp_remote
 from tests.support.mcp_clients import launch
 from tests.support.scripted_model import Script, scripted_model
 
@@ -88,6 +90,40 @@ def run_in_terminal(commands: str, env: dict[str, str], log: Path) -> Iterator[i
         os.close(terminal)
 
 
+def wait_for_login_url(log: Path) -> str:
+    return wait_until(
+        lambda: re.search(r"/oauth/authorize\?[!-~]+(?=[^!-~])", log.read_text()),
+        "the client to print its authorization URL",
+        timeout_seconds=90,
+    )[0]
+
+
+@pytest.fixture
+def node_modules() -> Path:
+    return had(mcp_remote.install_mcp_remote)
+
+
+def test_clients_register_themselves_and_call_a_tool(
+    served: Served, world: World, node_modules: Path, tmp_path: Path
+) -> None:
+    agent, log = world.agent("acme", "laptop", verbs("main")), tmp_path / "log"
+    world.agent("acme", "reviewer", verbs("main"))
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
+    env = {"HOME": str(tmp_path), "PATH": os.environ["PATH"], "BROWSER": "true"}
+    script = shlex.join(["node", str(mcp_remote.HERE / "client.mjs"), str(node_modules)])
+    for way, path in (("mcp-remote", "/mcp"), ("mcp-remote", "/mcp/"), ("direct", "/mcp")):
+        with run_in_terminal(f"{script} {way} {served.url}{path}", env, log) as keyboard:
+            browser.get(wait_for_login_url(log))
+            assert "Unverified client" in browser.page.text
+            submit(browser, agent=agent.id)
+            callback = submit(browser, decision="approve").headers["Location"]
+            if way == "direct":
+                os.write(keyboard, f"{callback}\n".encode())
+            else:
+                urllib.request.urlopen(callback, timeout=60).close()
+        assert "reviewer" in log.read_text()
+
+
 @pytest.mark.parametrize("identity", ["document", "registered"])
 def test_client_logs_in_and_handles_an_event(
     served: Served, world: World, program: Path, identity: str, tmp_path: Path
@@ -106,13 +142,10 @@ def test_client_logs_in_and_handles_an_event(
 
     def approve() -> str:
         """Approve the login whose URL the client prints, and return the URL of its callback."""
-        url = wait_until(
-            lambda: re.search(r"/oauth/authorize\?[!-~]+(?=[^!-~])", log.read_text()),
-            "the client to print its authorization URL",
-            timeout_seconds=90,
-        )[0]
+        url = wait_for_login_url(log)
         sent_id = dict(parse_qsl(urlsplit(url).query))["client_id"]
         assert (sent_id == client_id) == (identity == "registered")
+        assert sent_id.startswith("https://") == (identity == "document")
         serve_document(world, {"client_id": sent_id, "redirect_uris": REDIRECT_URIS})
         assert browser.get(url).status_code == 200, browser.page.text
         submit(browser, agent=agent.id)

@@ -47,7 +47,7 @@ def test_jo_102_forged_host_does_not_appear_in_metadata(
     addresses = {
         k: v for k, v in get_metadata(alice).items() if k.endswith(("_endpoint", "_uri", "issuer"))
     }
-    assert len(addresses) == 7
+    assert len(addresses) == 8
     assert all(value.startswith(issuer) for value in addresses.values())
     for host in (b"evil.example", b"evil.example:443", b"[", b"", b"evil.example, x"):
         for target in (METADATA, KEYS):
@@ -140,8 +140,8 @@ def test_jo_105_metadata_matches_what_the_server_supports(acme: Tenant) -> None:
     for grant in ("password", "implicit", "urn:ietf:params:oauth:grant-type:jwt-bearer"):
         assert grant not in advertised["grant_types_supported"]
         assert one.ask(grant_type=grant).error == "400 unsupported_grant_type"
-    # Authentication methods: two for confidential clients, and none for public clients.
-    methods = ["client_secret_basic", "private_key_jwt", "none"]
+    # Authentication methods: two for agents and services, and two more for logins.
+    methods = ["client_secret_basic", "private_key_jwt", "none", "client_secret_post"]
     assert advertised["token_endpoint_auth_methods_supported"] == methods
     assert advertised["revocation_endpoint_auth_methods_supported"] == methods
     assert advertised["introspection_endpoint_auth_methods_supported"] == methods[:2]
@@ -154,7 +154,8 @@ def test_jo_105_metadata_matches_what_the_server_supports(acme: Tenant) -> None:
     assert posted.error == "401 invalid_client"
     for name, algorithms in advertised.items():
         if "_alg_" in name:
-            assert algorithms == ["EdDSA", "ES256", "PS512"], name
+            for_logins = [] if name.startswith("introspection") else ["PS256", "RS256"]
+            assert algorithms == ["EdDSA", "ES256", "PS512", *for_logins], name
     private_keys = (
         ed25519.Ed25519PrivateKey.generate(),
         ec.generate_private_key(ec.SECP256R1()),
@@ -171,6 +172,6 @@ def test_jo_105_metadata_matches_what_the_server_supports(acme: Tenant) -> None:
     assert one.wire.send("GET", "/oauth/authorize").status == 400
     for path in named - {"/oauth/authorize"}:
         assert one.wire.form(path, x="y").status in (400, 401)
-    for path in ("/oauth/register", "/oauth/userinfo"):
+    for path in ("/register", "/oauth/userinfo"):
         assert path not in named
         assert one.wire.form(path, x="y").status == 404

@@ -80,3 +80,14 @@ def test_admin_signs_in_approves_and_returns_to_the_client(
     page.get_by_role("button", name="dock-tablet").click()
     page.get_by_role("button", name="Deny request").click()
     assert read_result()["error"] == ["access_denied"]
+
+    uri = "cursor://anysphere.cursor-mcp/oauth/callback"
+    metadata = {"client_name": "Cursor", "redirect_uris": [uri]}
+    registered = page.request.post(f"{served.url}/oauth/register", data=metadata).json()
+    parameters |= {"client_id": registered["client_id"], "redirect_uri": uri}
+    start_login()
+    page.get_by_role("button", name="dock-tablet").click()
+    expect(page.get_by_text("Unverified client")).to_be_visible()
+    assert_fits_screen(page)
+    with page.expect_request(lambda sent: sent.url.startswith(f"{uri}?code=")):
+        page.get_by_role("button", name="Approve client").click(no_wait_after=True)

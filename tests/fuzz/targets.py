@@ -153,7 +153,7 @@ class Targets:
             )
 
     def oauth(self) -> Iterator[Target]:
-        """Yield a target for each OAuth endpoint that takes a form."""
+        """Yield a target for each OAuth endpoint that takes a body."""
         agent = self.home.agent
         credentials = {"client_id": agent.id, "client_secret": agent.secret}
         forms = {
@@ -171,6 +171,14 @@ class Targets:
         for rule, form in forms.items():
             statuses = frozenset(map(int, self._operation("POST", rule)["responses"]))
             yield Target(Request("POST", rule), form=form, statuses=statuses)
+        registration = self._operation("POST", "/oauth/register")
+        schema = registration["requestBody"]["content"]["application/json"]["schema"]
+        yield Target(
+            Request("POST", "/oauth/register"),
+            body={"redirect_uris": ["http://localhost/callback"]},
+            body_paths=tuple(schema_paths(schema, schema)),
+            statuses=frozenset(map(int, registration["responses"])),
+        )
 
     def public(self) -> Iterator[Target]:
         """Yield a target for each page that needs no authentication."""

@@ -106,6 +106,8 @@ def test_settings_come_from_the_environment(
         ("oidc_issuer", "idp.example", "https"),
         ("oidc_issuer", "https://[idp", "is not a valid URL"),
         ("oidc_issuer", "https://login.microsoftonline.com/common/v2.0", "TENANT_ID"),
+        ("mcp_allowed_origins", "*", "wildcard"),
+        ("mcp_allowed_origins", "https://claude.ai/", "Use https://claude.ai"),
         ("oidc_issuer", "https://idp.example/.well-known/openid-configuration", "issuer field"),
         ("oidc_email_claim", " , ", "at least one claim"),
         ("oidc_required_claims", "hd", "claim=value"),

@@ -22,9 +22,9 @@ from blueprints.console.user import current_user, is_local_demo
 from blueprints.oauth import authorization_code
 from restante.auth.login.drafts import Draft, read_draft, save_draft
 from restante.auth.login.sessions import resume_session
-from restante.auth.oauth.client_documents import fetch_client, get_document_host
+from restante.auth.oauth import login_clients
+from restante.auth.oauth.client_documents import fetch_client
 from restante.auth.oauth.consent import LoginRequest, approve_login, deny_login, offer_scopes
-from restante.auth.oauth.public_clients import PublicClient, find_registered_client
 from restante.auth.oauth.redirect_uris import parse_redirect_uri
 from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME
 from restante.errors import NotFound
@@ -39,8 +39,8 @@ blueprint = Blueprint("consent", __name__)
 MAX_QUERY_LENGTH = 3_800
 """The request must fit into a cookie, for which browsers allow 4,096 bytes."""
 _UNKNOWN_CLIENT = (
-    "The client_id parameter is missing, repeated or unknown. Ask your server administrator to "
-    "register the client with restante client create."
+    "The client_id parameter is missing, repeated or unknown. The client's registration may have "
+    "expired. Clear the client's saved login for this server, and connect again."
 )
 _NO_DOCUMENT = (
     "The client's metadata document is unavailable or invalid. Ask your server administrator to "
@@ -69,7 +69,7 @@ def _render_invalid_request(error: authorization_code.InvalidAuthorizationReques
         400,
         text=error.description,
         response_url=url,
-        redirect_host=url and url.split("/")[2].partition("?")[0],
+        redirect_host=url and parse_redirect_uri(url.partition("?")[0]).authority,
     )
 
 
@@ -95,7 +95,8 @@ def authorize() -> Response:
 
 def _find_sign_in_url(session: Session) -> str | None:
     """Return where the visitor must authenticate first, or None. Reject a hopeless request early."""
-    _find_registered_client(session, request.args)
+    if not login_clients.get_document_host(_get_single(request.args, "client_id")):
+        _require_client(session, request.args)
     token, resume_url = (
         cookies.read_cookie(request, cookies.SESSION_COOKIE),
         url_for("console.consent.resume"),
@@ -112,12 +113,13 @@ def _find_sign_in_url(session: Session) -> str | None:
 
 @permission_required(Permission.DEVICES_APPROVE, own_transactions=True)
 def _start() -> Response:
+    client = _load_client(request.args)
     try:
-        pending = _save_request(request.args)
+        pending = _save_request(request.args, client)
     except authorization_code.InvalidAuthorizationRequest as error:
-        # Anyone can publish a metadata document, so an automatic redirect to its URIs would be an
+        # Anyone can create an unverified client, so an automatic redirect to its URIs would be an
         # open redirect (RFC 9700, section 4.11.2). The error page links to the client instead.
-        if error.response_url is None or get_document_host(request.args["client_id"]):
+        if error.response_url is None or not client.is_verified:
             raise
         return responses.redirect(error.response_url)
     return run_in_db_session(lambda session: _render_consent(session, pending))
@@ -133,7 +135,8 @@ def resume() -> Response:
     query = cookies.read_cookie(request, cookies.AUTHORIZATION_COOKIE, max_length=MAX_QUERY_LENGTH)
     if query is None:
         return _render_expired()
-    pending = _save_request(_parse_query(query))
+    parameters = _parse_query(query)
+    pending = _save_request(parameters, _load_client(parameters))
     response = responses.redirect(url_for(".show", draft_id=pending.draft_id))
     cookies.delete_cookie(response, cookies.AUTHORIZATION_COOKIE)
     return response
@@ -181,19 +184,29 @@ def decide(session: Session, draft_id: str) -> Response:
     )
 
 
-def _save_request(parameters: Parameters) -> _PendingLogin:
-    """Find or fetch the client, validate its request and save it as a draft."""
-    database = app_state().database
-    client = database.run(lambda session: _find_registered_client(session, parameters))
-    if client is None:
-        client = fetch_client(app_state().egress, parameters["client_id"])
-        if client is None:
+def _load_client(parameters: Parameters) -> login_clients.LoginClient:
+    """Find the request's client. If it has a metadata document, fetch and store that first."""
+    client_id, document = _get_single(parameters, "client_id"), None
+    if login_clients.get_document_host(client_id):
+        document = fetch_client(app_state().egress, client_id)
+        if document is None:
             raise authorization_code.InvalidAuthorizationRequest(_NO_DOCUMENT)
-        _check_redirect_uri(parameters, client)
+
+    def load(session: Session) -> login_clients.LoginClient:
+        if document is not None:
+            login_clients.save_document(session, document)
+        login_clients.keep_client(session, client_id, login_clients.UNUSED_LIFETIME)
+        return _require_client(session, parameters)
+
+    return app_state().database.run(load)
+
+
+def _save_request(parameters: Parameters, client: login_clients.LoginClient) -> _PendingLogin:
+    """Validate a client's request and save it as a draft."""
     login = authorization_code.read_authorization_request(parameters, client)
     query = urlencode(list(parameters.items(multi=True)))
-    draft = Draft(authorization_code.PATH, None, (("query", query), ("client_name", client.name)))
-    draft_id = database.run(lambda session: save_draft(session, current_user.operator, draft))
+    draft = Draft(authorization_code.PATH, None, (("query", query),))
+    draft_id = app_state().database.run(lambda s: save_draft(s, current_user.operator, draft))
     return _PendingLogin(draft_id, parameters, login)
 
 
@@ -201,36 +214,25 @@ def _load_request(session: Session, draft_id: str) -> _PendingLogin | None:
     draft = read_draft(session, current_user, draft_id)
     if draft is None or draft.action != authorization_code.PATH:
         return None
-    fields = dict(draft.fields)
-    parameters = _parse_query(fields["query"])
-    # A registered client may have been deleted since. A metadata document is not fetched again.
-    client = _find_registered_client(session, parameters) or PublicClient(
-        parameters["client_id"], fields["client_name"], (parameters["redirect_uri"],)
-    )
+    parameters = _parse_query(dict(draft.fields)["query"])
+    client = _require_client(session, parameters)
     return _PendingLogin(
         draft_id, parameters, authorization_code.read_authorization_request(parameters, client)
     )
 
 
-def _find_registered_client(session: Session, parameters: Parameters) -> PublicClient | None:
-    """Return the request's registered client, or None if the client has a metadata document.
+def _require_client(session: Session, parameters: Parameters) -> login_clients.LoginClient:
+    """Return the request's client.
 
     Raises:
         InvalidAuthorizationRequest: The client is unknown, or the redirect URI is not its own.
     """
-    client_id = _get_single(parameters, "client_id")
-    if get_document_host(client_id) is not None:
-        return None
-    client = find_registered_client(session, client_id)
+    client = login_clients.find_login_client(session, _get_single(parameters, "client_id"))
     if client is None:
         raise authorization_code.InvalidAuthorizationRequest(_UNKNOWN_CLIENT)
-    _check_redirect_uri(parameters, client)
-    return client
-
-
-def _check_redirect_uri(parameters: Parameters, client: PublicClient) -> None:
     if not client.allows_redirect(_get_single(parameters, "redirect_uri")):
         raise authorization_code.InvalidAuthorizationRequest(_WRONG_REDIRECT)
+    return client
 
 
 def _get_single(parameters: Parameters, name: str) -> str:
@@ -270,8 +272,8 @@ def _render_consent(
         422 if error else 200,
         action=url_for("console.consent.decide", draft_id=pending.draft_id),
         login=login,
-        client_host=get_document_host(login.client.client_id),
-        is_loopback=target.is_loopback,
+        client_host=login_clients.get_document_host(login.client.client_id),
+        is_local=target.is_local,
         login_lifetime=FAMILY_LIFETIME,
         error=error,
         **step,

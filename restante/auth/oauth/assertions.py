@@ -24,6 +24,7 @@ from sqlalchemy.exc import IntegrityError
 
 from restante.accounts.enrollment import AuthenticatedClient, load_live_credentials, parse_client_id
 from restante.auth.access_tokens import parse_json_object
+from restante.auth.oauth.login_clients import get_document_host
 from restante.auth.signatures.jwk import Algorithm, PublicKey, parse_jwk, thumbprint
 from restante.session import Session
 from restante.storage.clock import database_now, from_unix_time, to_unix_time
@@ -74,10 +75,11 @@ SKEW_SECONDS = 30
 _MAX_ASSERTION_LENGTH = 8 * 1024
 _MAX_JTI_LENGTH = 256
 _TYPES = ("jwt", "client-authentication+jwt")
-_INVALID_INPUT_ERRORS = (
+INVALID_INPUT_ERRORS = (
     ValueError,
     TypeError,
     KeyError,
+    AttributeError,
     RecursionError,
     OverflowError,
     InvalidSignature,
@@ -96,7 +98,8 @@ def peek_client_id(assertion: str) -> str | None:
     """Return the unverified client id in an assertion, or None if it cannot be parsed."""
     parsed = _parse_assertion(assertion)
     subject = None if parsed is None else parsed.claims.get("sub")
-    return subject if isinstance(subject, str) and len(subject) <= 64 else None
+    is_id = isinstance(subject, str) and (len(subject) <= 64 or get_document_host(subject))
+    return subject if is_id else None
 
 
 def authenticate_by_assertion(
@@ -109,16 +112,22 @@ def authenticate_by_assertion(
     subject = parsed.claims.get("sub")
     kind, principal_id = parse_client_id(subject if isinstance(subject, str) else "")
     rows = load_live_credentials(session, kind, principal_id, credential_kind=PUBLIC_JWK)
-    now = database_now(session)
     signer = _find_signer(parsed, rows)
-    if signer is None:
-        return None
-    expires_at = _validate_claims(parsed.claims, audiences, to_unix_time(now))
-    if expires_at is None or not _consume_jti(
-        session, principal_id, parsed.claims["jti"], expires_at=expires_at
-    ):
+    if signer is None or not accept_claims(session, principal_id, parsed.claims, audiences):
         return None
     return AuthenticatedClient(signer.principal_id, signer.tenant_id, kind, signer.credential_id)
+
+
+def accept_claims(
+    session: Session,
+    signer_id: bytes,
+    claims: Mapping[str, Any],
+    audiences: Collection[str],
+    max_seconds: int = MAX_LIFETIME_SECONDS,
+) -> bool:
+    """Return whether the claims of a correctly signed assertion are valid, and use up its `jti`."""
+    end = _validate_claims(claims, audiences, to_unix_time(database_now(session)), max_seconds)
+    return end is not None and _consume_jti(session, signer_id, claims["jti"], expires_at=end)
 
 
 def _parse_assertion(assertion: str) -> _ParsedAssertion | None:
@@ -135,7 +144,7 @@ def _parse_assertion(assertion: str) -> _ParsedAssertion | None:
         return _ParsedAssertion(
             header, claims, f"{head}.{body}".encode("ascii"), decode_base64url(signature)
         )
-    except (*_INVALID_INPUT_ERRORS, AttributeError):
+    except INVALID_INPUT_ERRORS:
         return None
 
 
@@ -165,7 +174,7 @@ def _find_signer(
 def _is_signed_by(key: PublicKey, parsed: _ParsedAssertion) -> bool:
     try:
         verify_signature(key, parsed.signature, parsed.signed)
-    except _INVALID_INPUT_ERRORS:
+    except INVALID_INPUT_ERRORS:
         return False
     return True
 
@@ -181,7 +190,7 @@ def _dummy_keys() -> Mapping[str, PublicKey]:
 
 
 def _validate_claims(
-    claims: Mapping[str, Any], audiences: Collection[str], now: float
+    claims: Mapping[str, Any], audiences: Collection[str], now: float, max_seconds: int
 ) -> float | None:
     """Validate the claims and return their expiry as Unix time, or None if any is invalid."""
     try:
@@ -197,13 +206,13 @@ def _validate_claims(
             and all(isinstance(entry, str) and entry in audiences for entry in claimed_audiences)
             and isinstance(jti, str)
             and 0 < len(jti) <= _MAX_JTI_LENGTH
-            and now < expires <= now + MAX_LIFETIME_SECONDS + SKEW_SECONDS
-            and now - MAX_LIFETIME_SECONDS - SKEW_SECONDS <= issued <= now + SKEW_SECONDS
+            and now < expires <= now + max_seconds + SKEW_SECONDS
+            and now - max_seconds - SKEW_SECONDS <= issued <= now + SKEW_SECONDS
             # Both times come from the client's clock, so no skew is allowed between them.
-            and issued < expires <= issued + MAX_LIFETIME_SECONDS
+            and issued < expires <= issued + max_seconds
             and not_before <= now + SKEW_SECONDS
         )
-    except _INVALID_INPUT_ERRORS:
+    except INVALID_INPUT_ERRORS:
         return None
     return expires if is_valid else None
 

@@ -19,9 +19,9 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.auth.audiences import Audience
 from restante.auth.denials import record_token_denial
-from restante.auth.oauth.client_documents import get_document_host
 from restante.auth.oauth.consent import Approval
 from restante.auth.oauth.device_flow import NO_SCOPES_LEFT, find_remaining_scopes, sanitize_text
+from restante.auth.oauth.login_clients import get_document_host
 from restante.auth.oauth.redirect_uris import parse_redirect_uri
 from restante.auth.oauth.refresh_tokens import ApprovedDevice, LoginGrant, create_family
 from restante.session import Session

@@ -2,62 +2,91 @@
 
 Such a client uses an HTTPS URL as its `client_id`, and publishes its name and redirect URIs there.
 Anyone can publish a document, so it proves only that its author controls the URL.
+This module also fetches the keys of any client that has a `jwks_uri`.
 """
 
 from __future__ import annotations
 
 import logging
-from typing import Any
-from urllib.parse import unquote
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from sqlalchemy import select
 
 from restante.auth.access_tokens import parse_json_object
-from restante.auth.oauth.device_flow import sanitize_text
-from restante.auth.oauth.public_clients import PublicClient
+from restante.auth.oauth.login_clients import (
+    LoginClient,
+    build_client,
+    find_login_client,
+    get_document_host,
+    serialize_keys,
+)
+from restante.auth.rate_limits import limit_attempts
 from restante.egress.client import Egress
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.policy import MAX_RESPONSE_BYTES, Purpose
-from restante.egress.url import parse_url
+from restante.errors import RateLimited
+from restante.session import Session
+from restante.storage.tables.auth import authorization_code, refresh_family, refresh_token
+from restante.tokens import hash_secret
 
 log = logging.getLogger("restante.identity")
 
-MAX_URL_LENGTH = 512
 TIMEOUT_SECONDS = 5.0
-_MAX_NAME_LENGTH = 80
+T = TypeVar("T")
 
 
-def get_document_host(client_id: str) -> str | None:
-    """Return the host and port of a client id that is a metadata document's URL, or else None.
-
-    The URL must use https and have a path without dot segments.
-    """
-    if len(client_id) > MAX_URL_LENGTH or not client_id.startswith("https://"):
-        return None
-    try:
-        target = parse_url(client_id)
-    except EgressRefused:
-        return None
-    path = unquote(target.path.partition("?")[0])
-    return None if path == "/" or {".", ".."} & set(path.split("/")) else target.authority
-
-
-def fetch_client(egress: Egress, client_id: str) -> PublicClient | None:
+def fetch_client(egress: Egress, client_id: str) -> LoginClient | None:
     """Fetch the document at `client_id`. Call this only for an administrator, outside a transaction.
 
     Returns:
         The client, or None if the document is unavailable or invalid. The reason is only logged,
         because it would let a tenant scan the server's network.
     """
+    return _fetch(egress, client_id, lambda document: _parse_document(client_id, document))
+
+
+def allow_key_fetch(session: Session, client_id: str, grant: str) -> str | None:
+    """Count a fetch of a client's `jwks_uri` and return that URL, or None if no fetch is allowed.
+
+    `grant` must be a code or refresh token of the client, so a stranger cannot cause a request.
+    """
+    client = find_login_client(session, client_id)
+    if client is None or client.jwks_uri is None:
+        return None
+    code, family, hashed = authorization_code.c, refresh_family.c, hash_secret(grant)
+    agent = session.scalar(
+        select(code.principal_id).where(code.code_hash == hashed, code.client == client_id)
+    ) or session.scalar(
+        select(family.principal_id)
+        .join(refresh_token, refresh_token.c.family_id == family.family_id)
+        .where(refresh_token.c.token_hash == hashed, family.client == client_id)
+    )
+    if agent is not None:
+        with suppress(RateLimited):  # The keys of the last fetch still apply.
+            limit_attempts(session, f"keys:{agent.hex()}:{client_id}")
+            return client.jwks_uri
+    return None
+
+
+def fetch_keys(egress: Egress, url: str) -> str | None:
+    """Fetch a key set as JSON text. If it is unavailable or invalid, log why and return None."""
+    return _fetch(egress, url, serialize_keys)
+
+
+def _fetch(egress: Egress, url: str, parse: Callable[[dict[str, Any]], T]) -> T | None:
     try:
-        return _parse_document(client_id, _download(egress, client_id))
+        return parse(_download(egress, url))
     except (EgressRefused, CallFailed) as error:
         reason = error.note
     except ValueError as error:
         reason = str(error)
     log.warning(
-        "Could not use the metadata document of an OAuth client.",
+        "Could not use the metadata document or the keys of an OAuth client.",
         extra={
             "verb": "client_document_refused",
-            "host": get_document_host(client_id),
+            "host": get_document_host(url),
             "cause": reason,
         },
     )
@@ -83,21 +112,12 @@ def _download(egress: Egress, url: str) -> dict[str, Any]:
         raise ValueError("the document is not a JSON object with unique fields") from None
 
 
-def _parse_document(url: str, document: dict[str, Any]) -> PublicClient:
+def _parse_document(url: str, document: dict[str, Any]) -> LoginClient:
     if document.get("client_id") != url:
         raise ValueError("the document's client_id differs from its URL")
     uris = document.get("redirect_uris")
     if not isinstance(uris, list) or not all(isinstance(uri, str) for uri in uris):
         raise ValueError("the document's redirect_uris is not a list of strings")
-    if "client_secret" in document or not _can_be_public(document):
-        raise ValueError("the client needs authentication, but only public clients are supported")
-    name = document.get("client_name")
-    name = sanitize_text(name, _MAX_NAME_LENGTH) if isinstance(name, str) else None
-    return PublicClient(url, name or "Unnamed client", tuple(uris))
-
-
-def _can_be_public(document: dict[str, Any]) -> bool:
-    alternatives = document.get("token_endpoint_auth_methods_supported")
-    return document.get("token_endpoint_auth_method", "none") == "none" or (
-        isinstance(alternatives, list) and "none" in alternatives
-    )
+    if "client_secret" in document:
+        raise ValueError("the document is public, so it must not have a client_secret")
+    return build_client(document)

@@ -18,7 +18,7 @@ from restante.auth.oauth.device_approval import (
     check_selected_scopes,
     require_agent,
 )
-from restante.auth.oauth.public_clients import PublicClient
+from restante.auth.oauth.login_clients import APPROVED_LIFETIME, LoginClient, keep_client
 from restante.auth.oauth.redirect_uris import parse_redirect_uri
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction
@@ -33,7 +33,7 @@ _SUGGESTED_ACTIONS = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, 
 class LoginRequest:
     """A client's validated request. `scopes` is empty if the client leaves them to the operator."""
 
-    client: PublicClient
+    client: LoginClient
     redirect_uri: str
     scopes: Sequence[str]
     audience: Audience
@@ -120,6 +120,7 @@ def approve_login(
     """
     offer, chosen = offer_scopes(session, admin, request, principal_id), sorted(set(scopes))
     check_selected_scopes(chosen, offer.scopes)
+    keep_client(session, request.client.client_id, APPROVED_LIFETIME)
     reason = f"{request.describe()}: {' '.join(chosen)}"
     admin.record(session, Action.CLIENT_APPROVE, offer.agent_id, reason=reason)
     return Approval(request, admin.tenant_id, principal_id, chosen, operator_id)

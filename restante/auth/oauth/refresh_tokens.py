@@ -4,8 +4,8 @@ A device login or browser login starts a family of refresh tokens. The family is
 Revoking it ends its refresh tokens and all access tokens that they obtained.
 
 Each refresh token works once, and reusing one revokes the family (RFC 9700, section 4.14.2). There
-is one exception, because a response can be lost and two processes can refresh at once. For ten
-seconds, a used token returns the same successor again, provided that the successor is still unused.
+is one exception, because a response can be lost and two processes can refresh at once. For a
+grace period, a used token returns the same successor again, provided that the successor is unused.
 """
 
 from __future__ import annotations
@@ -140,6 +140,8 @@ def _derive_child(key: bytes, parent: str) -> str:
 
 
 REUSE_GRACE = timedelta(seconds=10)
+BROWSER_REUSE_GRACE = timedelta(minutes=5)
+"""The sessions of an MCP client share one login, and unlike our SDK they refresh without a lock."""
 
 
 def rotate_refresh_token(
@@ -179,7 +181,7 @@ def rotate_refresh_token(
         )
         return None
     if family.client != client or (
-        token.used_at is not None and not _is_within_grace(session, token, now)
+        token.used_at is not None and not _is_within_grace(session, family, token, now)
     ):
         mark_revoked(session, credential.c.credential_id == family.family_id, now)
         reason = (
@@ -251,9 +253,10 @@ def find_family(session: Session, family_id: bytes) -> Any:
     return session.execute(query).one_or_none()
 
 
-def _is_within_grace(session: Session, token: Any, now: datetime) -> bool:
+def _is_within_grace(session: Session, family: Any, token: Any, now: datetime) -> bool:
     """Return whether the token was used within the grace period and its successor is unused."""
-    if token.child_hash is None or now - token.used_at > REUSE_GRACE:
+    grace = REUSE_GRACE if family.audience == Audience.API else BROWSER_REUSE_GRACE
+    if token.child_hash is None or now - token.used_at > grace:
         return False
     child = session.execute(
         select(refresh_token.c.token_hash).where(

@@ -6,7 +6,7 @@ tokens, signing keys and used nonces.
 
 from __future__ import annotations
 
-from sqlalchemy import CheckConstraint, Column, Index, SmallInteger, String, Table, Text
+from sqlalchemy import Boolean, CheckConstraint, Column, Index, SmallInteger, String, Table, Text
 
 from restante.storage import types
 
@@ -100,15 +100,29 @@ device_authorization = Table(
     **types.TABLE_OPTIONS,
 )
 
-# One registered OAuth client that logs in through a browser. It belongs to no tenant.
+# One OAuth client that logs in through a browser. It belongs to no tenant.
 oauth_client = Table(
     "restante_oauth_client",
     types.metadata,
-    Column("client_id", types.Id, primary_key=True),
+    Column("row_id", types.Id, primary_key=True),
+    # "cli_…", or the URL of the client's metadata document.
+    Column("client_id", types.ascii_text(512), nullable=False),
     Column("name", String(190), nullable=False),
     # JSON: a list of URLs.
     Column("redirect_uris", Text, nullable=False),
+    Column("is_public", Boolean, nullable=False),
+    Column("secret_hash", types.Hash, nullable=True),
+    Column("jwks", Text, nullable=True),
+    Column("jwks_uri", types.ascii_text(512), nullable=True),
+    # Where the client registered itself from. NULL once an admin has opened its consent page.
+    Column("network", types.ascii_text(45), nullable=True),
     Column("created_at", types.Instant, nullable=False),
+    # NULL if the server's administrator registered the client.
+    Column("expires_at", types.Instant, nullable=True),
+    # Counts the unused clients of each network.
+    Index(None, "network", "row_id"),
+    # Finds rows to prune.
+    Index(None, "expires_at"),
     **types.TABLE_OPTIONS,
 )
 
@@ -141,6 +155,7 @@ authorization_code = Table(
 used_assertion = Table(
     "restante_used_assertion",
     types.metadata,
+    # An agent, a service, or the row of an OAuth client.
     Column("principal_id", types.Id, primary_key=True),
     Column("jti_hash", types.Hash, primary_key=True),
     Column("expires_at", types.Instant, nullable=False),

@@ -220,7 +220,7 @@ POLICIES: Mapping[Table, Policy] = {
     auth.refresh_token: Policy(_via(auth.refresh_family.c.family_id), Job.CLEANUP, SHORT_ROWS),
     auth.device_authorization: Policy(_TENANT, Job.CLEANUP, _SHORT_LIVED),
     auth.authorization_code: Policy(_TENANT, Job.CLEANUP, _SHORT_LIVED),
-    auth.oauth_client: Policy(_NO_TENANT, _CONFIGURATION, _SETTINGS),
+    auth.oauth_client: Policy(_NO_TENANT, Job.CLEANUP, _SETTINGS),
     auth.used_assertion: Policy(_CLIENT, Job.CLEANUP, SHORT_ROWS),
     auth.revoked_token: Policy(_CLIENT, Job.CLEANUP, SHORT_ROWS),
     auth.signing_key: Policy(

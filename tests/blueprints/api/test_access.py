@@ -17,6 +17,7 @@ from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 PUBLIC = {
     "/",
     "/.well-known/oauth-authorization-server",
+    "/.well-known/oauth-protected-resource",
     "/.well-known/oauth-protected-resource/a2a",
     "/.well-known/oauth-protected-resource/mcp",
     "/a2a/<agent_id>/",
@@ -36,6 +37,7 @@ PUBLIC = {
     "/oauth/device_authorization",
     "/oauth/introspect",
     "/oauth/jwks.json",
+    "/oauth/register",
     "/oauth/revoke",
     "/oauth/token",
     "/problems",

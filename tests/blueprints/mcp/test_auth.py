@@ -60,7 +60,7 @@ def test_mcp_token_is_valid_only_at_mcp_whether_or_not_it_is_cached(
 
 
 def test_other_resources_are_invalid_targets(world: World, alice: Caller, resource: str) -> None:
-    for other in (f"{resource}/", f"{resource}#a", "/mcp", "https://evil.example/mcp", "é"):
+    for other in (f"{resource}/x", f"{resource}#a", "/mcp", "https://evil.example/mcp", "é"):
         assert request_token(alice, other).json["error"] == "invalid_target"
     form = {"client_id": alice.id, "resource": resource}
     response = world.client.post("/oauth/device_authorization", data=form)

@@ -87,7 +87,7 @@ def test_initialize_agrees_on_a_supported_revision(alice: Caller) -> None:
         agreed = requested if requested in OLDER else "2025-11-25"
         assert result["protocolVersion"] == agreed
         validate_server_result("initialize", agreed, result)
-    proposal = initialize(alice, "2025-03-26", **{"MCP-Protocol-Version": "2025-03-26"})
+    proposal = initialize(alice, "2024-11-05", **{"MCP-Protocol-Version": "2024-11-05"})
     assert outcome(proposal) == (200, None)
     for invalid in (None, 7, ["2025-06-18"], {}):
         assert outcome(initialize(alice, invalid)) == (200, -32602)
@@ -145,7 +145,11 @@ INVALID_BODIES = {
     b'"tools/call"': -32600,
     b"{}": -32600,
     b"[]": -32600,
-    b'[{"jsonrpc": "2.0", "id": 1, %b}]' % CALL: -32600,
+    **{
+        b'[{"jsonrpc": "2.0", "id": 1, %b}, %b]' % (CALL, rest): -32600
+        for rest in (b"7", b"{}", b'{"jsonrpc": "2.0", "id": 2, "method": "initialize"}')
+    },
+    json.dumps([PING] * 21).encode(): -32600,
     b'{"id": 1, %b}' % CALL: -32600,
     b'{"jsonrpc": "1.0", "id": 1, %b}' % CALL: -32600,
     b'{"jsonrpc": 2.0, "id": 1, %b}' % CALL: -32600,
@@ -247,6 +251,53 @@ def test_foreign_origin_gets_403_with_or_without_a_token(world: World, alice: Ca
     for host, origin in ((AUTHORITY, f"https://{AUTHORITY}"), ("[::1]:80", "http://[::1]:80")):
         response = alice.post("/mcp", PING, headers={"Host": host, "Origin": origin})
         assert outcome(response) == (200, None), origin
+
+
+@pytest.mark.parametrize(
+    "settings", [{"mcp_allowed_origins": "https://a.example, https://claude.ai"}]
+)
+def test_listed_origin_can_log_in_and_call(world: World, alice: Caller) -> None:
+    shared = ("/mcp", "/oauth/register", "/oauth/token", "/.well-known/oauth-authorization-server")
+    for origin, status in (("https://claude.ai", 200), ("https://claude.ai.evil.example", 403)):
+        assert initialize(alice, OLDER[0], Origin=origin).status_code == status
+        headers = {"Origin": origin, "Access-Control-Request-Method": "POST"}
+        for path in (*shared, "/oauth/authorize", "/api/v1/events", f"/a2a/{alice.id}"):
+            expected = origin if status == 200 and path in shared else None
+            preflight = world.client.options(path, headers=headers)
+            response = world.client.post(path, headers=headers)
+            assert preflight.access_control_allow_origin == expected
+            assert response.access_control_allow_origin == expected
+            if expected:
+                assert "mcp-protocol-version" in preflight.access_control_allow_headers
+                assert "www-authenticate" in response.access_control_expose_headers
+                assert "origin" in response.vary
+                assert not response.access_control_allow_credentials
+
+
+def test_pasted_url_may_end_with_a_slash(world: World, alice: Caller) -> None:
+    assert outcome(alice.post("/mcp/", PING)) == (200, None)
+    for suffix in ("", "/mcp", "/mcp/"):
+        metadata = world.client.get(f"/.well-known/oauth-protected-resource{suffix}").json
+        assert metadata["resource"] == f"https://{AUTHORITY}/mcp"
+
+
+def test_only_the_oldest_revision_has_batches(alice: Caller) -> None:
+    notification = {"jsonrpc": "2.0", "method": "notifications/initialized"}
+    call = {**PING, "id": "}{", "method": "tools/call", "params": {"name": "agents"}}
+    batch = [call, notification, {**PING, "method": "unknown"}, {**call, "id": 3}]
+    first, unknown, last = alice.post("/mcp", batch).json
+    assert (first["id"], unknown["error"]["code"], last["id"]) == ("}{", -32601, 3)
+    assert first["result"]["isError"] is last["result"]["isError"] is False
+    assert alice.post("/mcp", [notification]).status_code == 202
+    for version in VERSIONS[:-1]:
+        response = alice.post("/mcp", batch, headers={"MCP-Protocol-Version": version})
+        assert outcome(response) == (400, -32600)
+
+
+@pytest.mark.parametrize("settings", [{"rate_limit_per_second": 0.001}])
+def test_each_request_of_a_batch_counts_against_the_rate_limit(alice: Caller) -> None:
+    first, second = alice.post("/mcp", [PING, {**PING, "id": 2}]).json
+    assert (first["result"], second["error"]["code"]) == ({}, -32000)
 
 
 def test_body_must_be_json(alice: Caller) -> None:

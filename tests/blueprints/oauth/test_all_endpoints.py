@@ -33,8 +33,9 @@ def send(world: World, path: str, form: dict[str, str], auth: Any = None, number
 
 def test_every_endpoint_is_covered_and_allows_only_post(world: World) -> None:
     there = {r.rule for r in world.app.url_map.iter_rules() if r.rule.startswith("/oauth/")}
-    assert there - FORMS.keys() == {"/oauth/jwks.json", "/oauth/authorize"}, "add these to FORMS"
-    for path in FORMS:
+    without_form = {"/oauth/jwks.json", "/oauth/authorize", "/oauth/register"}
+    assert there - FORMS.keys() == without_form, "add these to FORMS"
+    for path in (*FORMS, "/oauth/register"):
         for method in ("GET", "PUT", "PATCH", "DELETE"):
             response = world.client.open(path, method=method)
             assert (response.status_code, response.headers["Allow"]) == (405, "POST"), (

@@ -13,7 +13,7 @@ from werkzeug.test import TestResponse
 
 from restante.accounts.approved_logins import revoke_approved_logins
 from restante.audit.entries import IN_PROCESS
-from restante.auth.oauth.public_clients import delete_registered_client
+from restante.auth.oauth.login_clients import delete_registered_client
 from restante.operations.restore import end_logins
 from restante.permissions.roles import Role
 from restante.storage.tables.accounts import operator, principal
@@ -145,3 +145,21 @@ def test_access_token_can_be_introspected_and_revoked(
     assert introspect()["aud"] == f"{world.state.settings.public_url}/mcp"
     client.post("/oauth/revoke", token=tokens["access_token"])
     assert (introspect(), list_tools(alice, tokens)) == ({"active": False}, 401)
+
+
+@pytest.mark.parametrize("end", ["five minutes pass", "the successor is used"])
+def test_two_sessions_share_a_login_within_the_grace_period(
+    world: World, client: McpClient, alice: Caller, end: str
+) -> None:
+    first = second = client.log_in(alice)
+    for gap_seconds in (15, 240):
+        used, first = first, client.refresh(first).json
+        world.pass_time(gap_seconds)
+        second = client.refresh(second).json
+        assert list_tools(alice, first) == list_tools(alice, second) == 200
+    if end == "five minutes pass":
+        world.pass_time(61)
+    else:
+        first = client.refresh(first).json
+    assert get_error(client.refresh(used)) == (400, "invalid_grant")
+    assert list_tools(alice, first) == 401

@@ -38,15 +38,16 @@ def test_metadata_lists_exactly_the_supported_features(server: Server) -> None:
         "urn:ietf:params:oauth:grant-type:device_code",
         "authorization_code",
     ]
-    methods = ["client_secret_basic", "private_key_jwt", "none"]
+    methods = ["client_secret_basic", "private_key_jwt", "none", "client_secret_post"]
     assert reported["token_endpoint_auth_methods_supported"] == methods
     assert reported["revocation_endpoint_auth_methods_supported"] == methods
     assert reported["introspection_endpoint_auth_methods_supported"] == methods[:2]
     algorithms = [value for name, value in reported.items() if "_alg_" in name]
-    assert algorithms == [["EdDSA", "ES256", "PS512"]] * 3
+    of_agents = ["EdDSA", "ES256", "PS512"]
+    assert algorithms == [[*of_agents, "PS256", "RS256"]] * 2 + [of_agents]
     endpoints = {name: url for name, url in reported.items() if name.endswith("_endpoint")}
     assert endpoints.pop("authorization_endpoint") == f"{ISSUER}/oauth/authorize"
-    assert len(endpoints) == 4
+    assert len(endpoints) == 5
     for url in endpoints.values():
         response = server.client.post(
             url.removeprefix(ISSUER), data={"grant_type": "x", "token": "x"}

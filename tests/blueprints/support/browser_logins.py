@@ -11,7 +11,7 @@ from authlib.oauth2.rfc7636 import create_s256_code_challenge
 from werkzeug.test import TestResponse
 
 from restante.audit.entries import IN_PROCESS
-from restante.auth.oauth.public_clients import register_client
+from restante.auth.oauth.login_clients import register_client
 from restante.egress.client import Egress
 from tests.blueprints.console.support.browser import Browser
 from tests.blueprints.support.callbacks import http

@@ -11,7 +11,7 @@ from tests.blueprints.support.world import Caller
 MAX_TOOL_LIST_BYTES = 14_000
 
 CURRENT = "2026-07-28"
-VERSIONS = (CURRENT, "2025-11-25", "2025-06-18")
+VERSIONS = (CURRENT, "2025-11-25", "2025-06-18", "2025-03-26")
 
 
 def build_request(

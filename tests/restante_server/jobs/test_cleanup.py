@@ -33,6 +33,11 @@ ROWS: dict[str, dict[str, Any]] = {
         "audience": "mcp",
         "granted_scopes": "",
     },
+    "restante_oauth_client": {
+        "row_id": bytes(16),
+        "is_public": True,
+        **dict.fromkeys(("client_id", "name", "redirect_uris"), "x"),
+    },
     "restante_used_assertion": {"principal_id": bytes(16), "jti_hash": bytes(32)},
     "restante_revoked_token": {"principal_id": bytes(16), "token_id": "j"},
     "restante_signature_nonce": {"key_id": bytes(16), "nonce_hash": bytes(32)},

@@ -10,7 +10,7 @@ from restante.audit.entries import MAX_REASON_CHARACTERS
 from restante.auth.audiences import Audience
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.auth.oauth.consent import LoginRequest
-from restante.auth.oauth.public_clients import PublicClient
+from restante.auth.oauth.login_clients import LoginClient
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import (
     Browser,
@@ -271,7 +271,7 @@ def test_error_for_a_document_client_is_a_link_instead_of_an_open_redirect(
 
 def test_long_client_id_leaves_room_for_the_host_and_scopes_in_the_audit_log() -> None:
     uri = f"https://{'a.' * 110}evil.example/done"
-    client = PublicClient("https://client.example/" + "a" * 480, "Assistant", [uri])
+    client = LoginClient("https://client.example/" + "a" * 480, "Assistant", [uri])
     text = LoginRequest(client, uri, [], Audience.MCP).describe()
     assert text.startswith("https://client.example/")
     assert text.endswith(".evil.example")

@@ -17,7 +17,7 @@ from restante_agent.version import __version__
 
 log = logging.getLogger("restante_agent")
 
-HANDSHAKE_VERSIONS = ("2025-11-25", "2025-06-18")
+HANDSHAKE_VERSIONS = ("2025-11-25", "2025-06-18", "2025-03-26")
 _SAVED_FIELDS = ("instructions", "tools")
 _NO_INSTRUCTIONS = "You have a Restante inbox. Its tools appear when its server can be reached."
 

@@ -1,0 +1,268 @@
+"""Store the OAuth clients that log in through a browser.
+
+A client is registered by the server's administrator, registers itself (RFC 7591), or is copied from
+its metadata document (see `client_documents`). The last two kinds are unverified, and expire.
+
+A client belongs to no tenant, and its row grants nothing. It only says where authorization codes
+may be sent, and how the client authenticates when it redeems them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from datetime import timedelta
+from typing import Any
+from urllib.parse import unquote
+
+import orjson
+from sqlalchemy import Update, delete, func, insert, or_, select, update
+
+from restante.accounts.approved_logins import list_client_logins, revoke_logins
+from restante.accounts.names import check_name
+from restante.audit.chain import record
+from restante.audit.entries import Action, AuditContext
+from restante.auth.oauth.device_flow import sanitize_text
+from restante.auth.oauth.redirect_uris import matches_redirect_uri, parse_redirect_uri
+from restante.auth.rate_limits import get_network, limit_attempts
+from restante.egress.errors import EgressRefused
+from restante.egress.url import parse_url
+from restante.errors import NotFound, ValidationFailed
+from restante.session import Session
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.loading import RowLoader
+from restante.storage.pagination import Page, fetch_page
+from restante.storage.tables.auth import authorization_code, oauth_client
+from restante.storage.transaction import retry_on_duplicate
+from restante.tokens import hash_secret
+
+MAX_REDIRECT_URIS = 20
+MAX_URL_LENGTH = 512
+MAX_REGISTRATIONS_PER_MINUTE = 60
+MAX_UNUSED_CLIENTS = 1_000
+UNUSED_LIFETIME = timedelta(days=1)
+APPROVED_LIFETIME = timedelta(days=365)
+"""This outlasts a login, because a client reuses its ID for the next one."""
+_MAX_NAME_LENGTH = 80
+
+
+@dataclass(frozen=True, slots=True)
+class LoginClient:
+    """A client that logs in through a browser.
+
+    Attributes:
+        client_id: `cli_…` for a registered client, or the URL of the client's metadata document.
+        name: The name to display. It is untrusted unless `is_verified` is set.
+        is_verified: Whether the server's administrator registered the client.
+        is_public: Whether the client may redeem codes and refresh tokens without credentials.
+        jwks: The client's public keys as JSON. With `jwks_uri`, they are the last ones fetched.
+    """
+
+    client_id: str
+    name: str
+    redirect_uris: tuple[str, ...]
+    is_verified: bool = False
+    is_public: bool = True
+    secret_hash: bytes | None = None
+    jwks: str | None = None
+    jwks_uri: str | None = None
+
+    def allows_redirect(self, uri: str) -> bool:
+        """Return whether an authorization response may be sent to this URI."""
+        return any(matches_redirect_uri(uri, registered) for registered in self.redirect_uris)
+
+
+_CLIENTS = RowLoader(LoginClient, oauth_client, is_verified=oauth_client.c.expires_at.is_(None))
+_VERIFIED = _CLIENTS.select().where(oauth_client.c.expires_at.is_(None))
+
+
+def get_document_host(client_id: str) -> str | None:
+    """Return the host and port of a client id that is a metadata document's URL, or else None.
+
+    The URL must use https and have a path without dot segments.
+    """
+    if len(client_id) > MAX_URL_LENGTH or not client_id.startswith("https://"):
+        return None
+    try:
+        target = parse_url(client_id)
+    except EgressRefused:
+        return None
+    path = unquote(target.path.partition("?")[0])
+    return None if path == "/" or {".", ".."} & set(path.split("/")) else target.authority
+
+
+def get_row_id(client_id: str) -> bytes:
+    """Return the 16 bytes under which a client is stored."""
+    return decode_id(Prefix.CLIENT, client_id) or hash_secret(client_id)[:16]
+
+
+def check_redirect_uris(uris: object) -> tuple[str, ...]:
+    """Return the distinct redirect URIs in a list. Raises ValidationFailed."""
+    if not isinstance(uris, list | tuple) or not 1 <= len(uris) <= MAX_REDIRECT_URIS:
+        raise ValidationFailed.at("/redirect_uris", f"must list 1 to {MAX_REDIRECT_URIS} URLs")
+    for index, uri in enumerate(uris):
+        try:
+            parse_redirect_uri(uri if isinstance(uri, str) else "")
+        except ValueError as error:
+            raise ValidationFailed.at(f"/redirect_uris/{index}", str(error)) from None
+    return tuple(dict.fromkeys(uris))
+
+
+def build_client(metadata: dict[str, Any]) -> LoginClient:
+    """Build an unverified client from its metadata (RFC 7591, section 2).
+
+    Raises:
+        ValueError: The keys are invalid, or the client has no way to authenticate.
+    """
+    name, secret, keys, url = map(
+        metadata.get, ("client_name", "client_secret", "jwks", "jwks_uri")
+    )
+    alternatives = metadata.get("token_endpoint_auth_methods_supported")
+    methods = alternatives if isinstance(alternatives, list) else []
+    preferred = metadata.get("token_endpoint_auth_method", None if methods else "none")
+    is_public = "none" in (preferred, *methods)
+    if url is not None and not (isinstance(url, str) and get_document_host(url)):
+        raise ValueError("jwks_uri must be an https URL with a path")
+    if not (is_public or secret or keys or url):
+        raise ValueError("token_endpoint_auth_method must be none, unless jwks or jwks_uri is set")
+    return LoginClient(
+        metadata["client_id"],
+        sanitize_text(name if isinstance(name, str) else "", _MAX_NAME_LENGTH) or "Unnamed client",
+        tuple(filter(str.isascii, metadata["redirect_uris"])),
+        is_public=is_public,
+        secret_hash=hash_secret(secret) if secret else None,
+        jwks=serialize_keys(keys) if keys else None,
+        jwks_uri=url,
+    )
+
+
+def serialize_keys(jwks: Any) -> str:
+    """Return a key set (RFC 7517) as JSON text. Raises ValueError unless it has only public keys."""
+    with suppress(TypeError, KeyError, AttributeError):
+        if not any(key.keys() & {"d", "k"} for key in jwks["keys"]):
+            return orjson.dumps(jwks).decode()
+    raise ValueError("jwks must be an object whose field keys lists public keys")
+
+
+def register_client(
+    session: Session, name: str, redirect_uris: Sequence[str], *, audit: AuditContext
+) -> LoginClient:
+    """Register a client. Raises ValidationFailed if the name or a redirect URI is invalid."""
+    check_name(name)
+    uris = check_redirect_uris(redirect_uris)
+    client = LoginClient(encode_id(Prefix.CLIENT, new_id()), name, uris, is_verified=True)
+    _insert(session, client)
+    reason = f"{name}: {' '.join(uris)}"
+    record(session, None, audit, Action.CLIENT_CREATE, client.client_id, reason=reason)
+    return client
+
+
+def save_self_registered(session: Session, client: LoginClient, address: str | None) -> None:
+    """Store a client that registered itself. Raises RateLimited.
+
+    Refusing clients when there are too many would let a flood lock everyone out. Instead, the
+    network with the most unused clients loses its oldest ones.
+    """
+    network, column = get_network(address), oauth_client.c.network
+    limit_attempts(session, f"register:{network}", limit=MAX_REGISTRATIONS_PER_MINUTE)
+    counts = session.execute(
+        select(column, func.count())
+        .where(column.is_not(None))
+        .group_by(column)
+        .order_by(func.count().desc(), func.min(oauth_client.c.row_id))
+    ).all()
+    if (excess := sum(count for _, count in counts) + 1 - MAX_UNUSED_CLIENTS) > 0:
+        row_id, is_busiest = oauth_client.c.row_id, column == counts[0].network
+        oldest = session.scalars(select(row_id).where(is_busiest).order_by(row_id).limit(excess))
+        session.execute(delete(oauth_client).where(is_busiest, row_id.in_(oldest.all())))
+    # One caller can own thousands of IPv6 networks, so here a whole /32 counts as one.
+    _insert(session, client, network=":".join(network.split(":")[:2]))
+
+
+def save_document(session: Session, client: LoginClient) -> None:
+    """Store or update the copy of a client's metadata document."""
+    values = _serialize(client)
+    if client.jwks_uri is not None:
+        del values["jwks"]  # Other logins still need the keys that were fetched last.
+    if not session.execute(_update(client.client_id).values(values)).rowcount:
+        with retry_on_duplicate():
+            _insert(session, client)
+
+
+def save_keys(session: Session, client_id: str, jwks: str) -> None:
+    """Store the keys that were fetched from a client's `jwks_uri`."""
+    session.execute(_update(client_id).values(jwks=jwks))
+
+
+def keep_client(session: Session, client_id: str, lifetime: timedelta) -> None:
+    """Keep an unverified client for at least `lifetime`, however many others register."""
+    until = database_now(session) + lifetime
+    statement = _update(client_id).where(oauth_client.c.expires_at <= until)
+    session.execute(statement.values(expires_at=until, network=None))
+
+
+def _update(client_id: str) -> Update:
+    return update(oauth_client).where(oauth_client.c.row_id == get_row_id(client_id))
+
+
+def _serialize(client: LoginClient) -> dict[str, Any]:
+    values = {name: value for name, value in asdict(client).items() if name in oauth_client.c}
+    return values | {"redirect_uris": orjson.dumps(client.redirect_uris).decode()}
+
+
+def _insert(session: Session, client: LoginClient, network: str | None = None) -> None:
+    now = database_now(session)
+    session.execute(
+        insert(oauth_client).values(
+            **_serialize(client),
+            row_id=get_row_id(client.client_id),
+            network=network,
+            created_at=now,
+            expires_at=None if client.is_verified else now + UNUSED_LIFETIME,
+        )
+    )
+
+
+def find_login_client(session: Session, client_id: str) -> LoginClient | None:
+    """Return the client with this id, or None if it is unknown or has expired."""
+    if decode_id(Prefix.CLIENT, client_id) is None and get_document_host(client_id) is None:
+        return None
+    row = oauth_client.c
+    is_live = or_(row.expires_at.is_(None), row.expires_at > database_now(session))
+    query = _CLIENTS.select().where(row.row_id == get_row_id(client_id), row.client_id == client_id)
+    return _CLIENTS.first(session, query.where(is_live))
+
+
+def find_registered_client_by_name(session: Session, name: str) -> LoginClient | None:
+    """Return the oldest verified client with this name, or None."""
+    query = _VERIFIED.where(oauth_client.c.name == check_name(name))
+    return _CLIENTS.first(session, query.order_by(oauth_client.c.row_id).limit(1))
+
+
+def list_registered_clients(
+    session: Session, *, limit: int, token: str | None = None
+) -> Page[LoginClient]:
+    """Return a page of verified clients, oldest first. Raises PageTokenInvalid."""
+    list_key = ("oauth_clients",)
+    page = fetch_page(
+        session, _VERIFIED, list_key, by=oauth_client.c.row_id, limit=limit, token=token
+    )
+    return page.map(_CLIENTS.build)
+
+
+def delete_registered_client(session: Session, client_id: str, *, audit: AuditContext) -> int:
+    """Delete a client, revoke its logins in all tenants, and return their number.
+
+    Raises:
+        NotFound: No registered client has this id.
+    """
+    client = find_login_client(session, client_id)
+    if client is None or get_document_host(client_id):
+        raise NotFound(f"No client has the ID {client_id!r}. Run `restante client list`.")
+    session.execute(delete(oauth_client).where(oauth_client.c.row_id == get_row_id(client_id)))
+    session.execute(delete(authorization_code).where(authorization_code.c.client == client_id))
+    record(session, None, audit, Action.CLIENT_REMOVE, client_id, reason=client.name)
+    logins = list_client_logins(session, client_id)
+    return len(revoke_logins(session, logins, f"of the deleted client {client_id}", audit=audit))
