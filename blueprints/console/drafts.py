@@ -25,7 +25,7 @@ _SAVABLE_FIELDS = frozenset(
     {
         *("why", "name", "email", "role", "scope", "more", "unsigned", "step", "form_key"),
         *("change", "agent", "grant", "shown", "alone", "agents", "from", "project", "template"),
-        *("new_project", "keep_payloads", "capabilities", "next", "requested", "client", "had"),
+        *("new_project", "capabilities", "next", "requested", "client", "had"),
         *(f"{column}-{row}" for column in ("pattern", "verb") for row in range(100)),
     }
 )

@@ -46,7 +46,12 @@ class TenantProjectRow(NamedTuple):
 
 
 def create_project(
-    session: Session, tenant_id: bytes, slug: str, *, audit: AuditContext = IN_PROCESS
+    session: Session,
+    tenant_id: bytes,
+    slug: str,
+    *,
+    keep_payload_seconds: int = 0,
+    audit: AuditContext = IN_PROCESS,
 ) -> Project:
     """Create a project, without a permission check. Raises ValidationFailed if the slug is taken."""
     check_slug(slug)
@@ -56,13 +61,14 @@ def create_project(
             "/slug", f"must be unique, but the project {slug!r} already exists"
         )
     reserve_object(session, tenant_id, Quota.PROJECTS)
-    created = Project(new_id(), slug)
+    created = Project(new_id(), slug, keep_payload_seconds=keep_payload_seconds)
     with retry_on_duplicate():
         session.execute(
             insert(project).values(
                 project_id=created.id,
                 tenant_id=tenant_id,
                 slug=slug,
+                keep_payload_seconds=keep_payload_seconds,
                 created_at=database_now(session),
             )
         )
@@ -165,6 +171,8 @@ class OnQuarantine(StrEnum):
 OPERATORS = "operators"
 MAX_UNREAD_SECONDS = 30 * 86_400
 MAX_HOPS = 1_000_000
+SUGGESTED_KEEP_PAYLOAD_SECONDS = 7 * 86_400
+"""The setting of projects that `init`, the demo and the console create. The API's default is 0."""
 MAX_KEEP_PAYLOAD_SECONDS = 365 * 86_400
 
 
@@ -207,9 +215,9 @@ def add_project(
 ) -> ProjectSettings:
     """Create a project on behalf of an administrator, or raise ValidationFailed."""
     admin.require(Permission.AGENTS_WRITE)
-    create_project(session, admin.tenant_id, slug, audit=admin.audit)
-    if keep_payload_seconds:
-        return change_project(session, admin, slug, {"keep_payload_seconds": keep_payload_seconds})
+    create_project(
+        session, admin.tenant_id, slug, keep_payload_seconds=keep_payload_seconds, audit=admin.audit
+    )
     return _find_settings(session, admin, slug)
 
 
@@ -304,7 +312,7 @@ def _column_value(name: str, value: Any) -> Any:
     if name == "keep_payload_seconds":
         if not 0 <= value <= MAX_KEEP_PAYLOAD_SECONDS:
             raise ValidationFailed.at(
-                f"/{name}", f"must be between 0 and {MAX_KEEP_PAYLOAD_SECONDS} (365 days)"
+                f"/{name}", f"must be between 0 and {MAX_KEEP_PAYLOAD_SECONDS} seconds (365 days)"
             )
         return value
     if name != "unread_escalate_to":

@@ -41,11 +41,16 @@ _RESERVED_TYPE = re.compile(rf'"type"\s*+:\s*+"(?:{_NAMES})'.encode())
 _ESCAPED_CHARACTER = re.compile(rb"\\u00(?:[67]|2[eE]|32|5[fF])")
 
 
+def is_server_type(name: str) -> bool:
+    """Return whether only the server may publish events of this type."""
+    return name in SERVER_TYPES or name.startswith(SERVER_TYPE_PREFIX)
+
+
 def check_type(name: object, pointer: str, *, server_type: str | None = None) -> None:
     """Raise ValidationFailed at `pointer` if `name` is a reserved type other than `server_type`."""
     if not isinstance(name, str) or name == server_type:
         return
-    if name in SERVER_TYPES or name.startswith(SERVER_TYPE_PREFIX):
+    if is_server_type(name):
         raise ValidationFailed.at(
             pointer,
             f"is {name[:128]!r}, which is reserved for events that the server creates. "

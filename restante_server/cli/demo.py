@@ -10,7 +10,7 @@ from pathlib import Path
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.operators import find_operator, invite_operator
-from restante.accounts.projects import create_project
+from restante.accounts.projects import SUGGESTED_KEEP_PAYLOAD_SECONDS, create_project
 from restante.accounts.services import create_service
 from restante.accounts.tenants import create_tenant, find_tenant, lookup_tenant
 from restante.auth.login.links import LinkPurpose, create_link
@@ -80,7 +80,9 @@ def _create_demo_tenant(session: Session) -> tuple[EnrolledClient, EnrolledClien
     if lookup_tenant(session, TENANT) is not None:
         return None
     tenant = create_tenant(session, TENANT, require_signatures=False)
-    project = create_project(session, tenant.id, PROJECT)
+    project = create_project(
+        session, tenant.id, PROJECT, keep_payload_seconds=SUGGESTED_KEEP_PAYLOAD_SECONDS
+    )
     grants = [f"agent:{PROJECT}:{action}" for action in ("read", "claim", "publish", "memory")]
     agent = create_agent(session, tenant.id, name=AGENT, grants=grants)
     scopes = [TenantScope.EVENTS_PUBLISH.value]

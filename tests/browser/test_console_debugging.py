@@ -108,7 +108,7 @@ def test_exchange_between_agents_appears_live(
 ) -> None:
     (_, planner), (_, pricer) = create_agent(server, "planner"), create_agent(server, "pricer")
     page.goto("/projects/support")
-    page.get_by_label("Seconds to keep payloads").fill("3600")
+    page.get_by_label("Keep payloads for").fill("1")
     page.get_by_role("button", name="Save").click()
 
     def price(delivery: Delivery) -> Any:

@@ -20,7 +20,7 @@ from restante.accounts.projects import load_projects
 from restante.accounts.tenants import load_redacted_paths
 from restante.errors import EventFinal, NotFound, RepublishRefused, RestanteError
 from restante.inbox.cancel import cancel_as_administrator
-from restante.inbox.provenance import WORK_ASSIGNMENT
+from restante.inbox.provenance import WORK_ASSIGNMENT, is_server_type
 from restante.lifecycle import FINAL_STATUSES, Status
 from restante.permissions.roles import Permission, PermissionDenied
 from restante.quarantine.listing import COUNT_CAP, count_by_cause
@@ -205,6 +205,10 @@ def _render_event(
             session, current_user.operator.id, decode_id(Prefix.AGENT, event.recipient_id)
         ),
         answer=load_answer(session, raw_id) if raw_id and event.result_bytes else None,
+        may_send_again=current_user.can(Permission.EVENTS_SEND)
+        and event.status is Status.COMPLETED
+        and event.payload_bytes is not None
+        and not is_server_type(event.type),
         may_erase=current_user.can(Permission.DATA_ERASE) and not event.erased,
         may_cancel=current_user.can(Permission.EVENTS_CANCEL)
         and not quarantined

@@ -22,12 +22,11 @@ from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_slugs
 from blueprints.console.new_secrets import redirect_with_secret
 from blueprints.console.responses import NEXT_FIELD, match_rule, redirect, safe_next_url
-from blueprints.console.tenant.projects import read_payload_retention
 from blueprints.console.user import current_user
 from restante.accounts.agents import add_agent
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.grants import ALL_PROJECTS, MAX_GRANTS
-from restante.accounts.projects import add_project
+from restante.accounts.projects import SUGGESTED_KEEP_PAYLOAD_SECONDS, add_project
 from restante.accounts.scope_templates import ScopeTemplate, list_templates
 from restante.errors import QuotaExceeded, ValidationFailed
 from restante.notifications.console_feed import Topic
@@ -132,7 +131,7 @@ def _prepare_scopes(session: Session, choices: Choices, project: str) -> list[Pr
     if project not in choices.slugs:
         if request.form.get("project"):
             raise ValidationFailed.at("/project", "does not exist. Choose a project from the list")
-        seconds = read_payload_retention()
+        seconds = SUGGESTED_KEEP_PAYLOAD_SECONDS
         add_project(session, current_user.admin, project, keep_payload_seconds=seconds)
     return _expand_template(choices.templates, project, {*choices.slugs, project})
 

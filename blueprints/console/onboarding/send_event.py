@@ -1,4 +1,4 @@
-"""The form that sends a test event to an agent."""
+"""The form that sends an agent a test event, or a copy of a completed event."""
 
 from __future__ import annotations
 
@@ -28,8 +28,9 @@ from restante.inbox.publishing.operators import publish_as_operator
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
+from restante.reporting.event_detail import EventDetail, inspect_event, read_payload
 from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.ids import Prefix, decode_id, encode_id
 from restante_server.extensions import app_state, get_db_session
 
 blueprint = SectionBlueprint("test_event", __name__, section="events")
@@ -64,6 +65,11 @@ class EventForm(EditForm):
     correlation_id = TextField(optional=True)
     ordering_key = TextField(optional=True)
     delay_seconds = DelayField(optional=True)
+    copy_of = TextField(optional=True)
+
+    def validate_copy_of(self, field: TextField) -> None:
+        if field.data and _load_event(get_db_session(), field.data).erased:
+            raise ValidationError("The original event was erased, so you cannot send it again.")
 
     def validate_recipient(self, field: TextField) -> None:
         field.data = _find_recipient(get_db_session(), field.data)
@@ -112,6 +118,25 @@ def create(session: Session) -> Response:
     if (event_id := form.create(partial(_publish, session))) is None:
         return _render_form(session, form)
     return redirect(url_for("console.events.show", event_id=encode_id(Prefix.EVENT, event_id)))
+
+
+@blueprint.post("/events/<event_id>/again")
+@permission_required(Permission.EVENTS_SEND, changes=Affects.EVENTS)
+def copy(session: Session, event_id: str) -> Response:
+    """Show the form, filled in from an event. As a POST, no other site can cause the audited read."""
+    event = _load_event(session, event_id)
+    payload = read_payload(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
+    if payload is None:  # The event's page says whether it was erased or is no longer kept.
+        return redirect(url_for("console.events.show", event_id=event_id, _anchor="payload"))
+    names = ("project", "type", "correlation_id", "ordering_key")
+    values = {name: event.envelope.get(name) for name in names}
+    agent = read_client(session, current_user.admin, PrincipalKind.AGENT, event.recipient_id)
+    form = EventForm(recipient=agent.name, payload=payload.decode(), copy_of=event_id, **values)
+    return _render_form(session, form)
+
+
+def _load_event(session: Session, event_id: str) -> EventDetail:
+    return inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
 
 
 def _find_recipient(session: Session, address: str) -> Client | None:

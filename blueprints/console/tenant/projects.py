@@ -43,13 +43,13 @@ class PolicyField(EditField):
 
 
 class DurationField(WholeNumberField):
-    """A number of seconds, entered in the unit that the control `unit` selects."""
+    """A number of seconds, entered in the unit that the control `NAME_unit` selects."""
 
     max_digits = 9
 
     def process_formdata(self, valuelist: list[str]) -> None:
         if valuelist:
-            self.unit = request.form.get("unit", "s")
+            self.unit = request.form.get(f"{self.name}_unit", "s")
         super().process_formdata(valuelist)
 
     def parse(self, text: str) -> int:
@@ -58,11 +58,11 @@ class DurationField(WholeNumberField):
         return super().parse(text) * UNIT_SECONDS[self.unit]
 
     def describe(self, value: int | None) -> str:
-        return " ".join(_split_duration(value)) if value else "never"
+        return " ".join(_split_duration(value)) if value is not None else "never"
 
     def process_data(self, value: int | None) -> None:
         self.data = value
-        self.text, self.unit = _split_duration(value) if value else ("", "h")
+        self.text, self.unit = _split_duration(value) if value is not None else ("", "h")
 
 
 class EscalationField(EditField):
@@ -87,7 +87,7 @@ class ProjectForm(EditForm):
     unread_after_seconds = DurationField(optional=True)
     unread_escalate_to = EscalationField()
     max_hops = WholeNumberField()
-    keep_payload_seconds = WholeNumberField()
+    keep_payload_seconds = DurationField()
 
     empty_label = "members"  # Only `unread_escalate_to` can be empty.
 
@@ -111,7 +111,10 @@ def create(session: Session) -> Response:
     slug = request.form.get("slug", "").strip()
     try:
         project = projects.add_project(
-            session, current_user.admin, slug, keep_payload_seconds=read_payload_retention()
+            session,
+            current_user.admin,
+            slug,
+            keep_payload_seconds=projects.SUGGESTED_KEEP_PAYLOAD_SECONDS,
         )
     except ValidationFailed as error:
         return _render_list(session, FormError(errors=field_errors(error)))
@@ -135,11 +138,6 @@ def update(session: Session, slug: str) -> Response:
     if form.save(partial(projects.change_project, session, current_user.admin, slug)):
         return redirect(url_for(".show", slug=project.slug, set="yes"))
     return _render_project(session, project, form)
-
-
-def read_payload_retention() -> int:
-    """Return the seconds for which a new project keeps payloads, from the form's checkbox."""
-    return 7 * UNIT_SECONDS["d"] if request.form.get("keep_payloads") == "yes" else 0
 
 
 def _render_list(session: Session, error: FormError | None = None) -> Response:

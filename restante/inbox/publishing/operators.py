@@ -28,6 +28,7 @@ def publish_as_operator(
     correlation_id: str | None = None,
     ordering_key: str | None = None,
     delay_seconds: float | None = None,
+    copy_of: str | None = None,
 ) -> Published:
     """Publish one event, and record it in the audit log without its contents.
 
@@ -36,6 +37,7 @@ def publish_as_operator(
 
     Args:
         payload: The text of a valid JSON object within the size limit. It is stored byte for byte.
+        copy_of: The public id of the event that the operator started from, for the audit log.
 
     Raises:
         ValidationFailed: A field is invalid, the project is unknown, or the type is reserved.
@@ -58,7 +60,7 @@ def publish_as_operator(
     producer = build_operator_principal(session, admin)
     [event] = publish(session, producer, [publication])
     write_events(session)  # A full inbox must fail here and not at the commit.
-    reason = f"to {recipient} in {project}"
+    reason = f"to {recipient} in {project}" + (f", based on {copy_of}" if copy_of else "")
     admin.record(session, Action.EVENT_SEND, event.public_id, reason=reason)
     return event
 

@@ -91,16 +91,24 @@ def test_concurrent_project_edits_merge_or_conflict(
     path = "/projects/main"
     for browser in (first_tab, other):
         browser.get(path)
-    other.send(path, unread_after_seconds="90", unit="min", unread_escalate_to="alice")
-    assert first_tab.send(path, on_quarantine="hold", unit="h").status_code == 303
+    other.send(
+        path, unread_after_seconds="90", unread_after_seconds_unit="min", unread_escalate_to="alice"
+    )
+    assert (
+        first_tab.send(path, on_quarantine="hold", unread_after_seconds_unit="h").status_code == 303
+    )
     now = read_saved_values(other, path)
     assert (now["unread_after_seconds"], now["unread_escalate_to"]) == ("90", "alice")
     assert now["on_quarantine"] == "hold"
     before = len(audit_entries(world))
     first_tab.get(path)
     other.get(path)
-    other.send(path, unread_after_seconds="2", unit="h", on_quarantine="skip")
-    changed = {"unread_after_seconds": "3", "unit": "d", "on_quarantine": "hold"}
+    other.send(path, unread_after_seconds="2", unread_after_seconds_unit="h", on_quarantine="skip")
+    changed = {
+        "unread_after_seconds": "3",
+        "unread_after_seconds_unit": "d",
+        "on_quarantine": "hold",
+    }
     response = first_tab.send(path, unread_escalate_to="", **changed)
     assert response.status_code == 409
     assert "It is now: 2 h" in first_tab.page.one("p", id="error-unread_after_seconds").text

@@ -205,6 +205,7 @@ class AwkwardTenant:
             for url, fields in forms:
                 target = self._submit(role, url, **fields).headers["Location"]
                 yield f"GET {url} {fields} as {role}", partial(self._browsers[role].get, target)
+        yield "send again", partial(self._submit, Role.TENANT_ADMIN, f"/events/{event_id}/again")
         editor = partial(self._submit, Role.TENANT_ADMIN, f"/events/{event_id}/amend")
         yield "amend editor", editor
         yield "amend diff", partial(editor, step="check", payload=next(self._payloads))

@@ -174,19 +174,3 @@ def test_invalid_project_and_name_are_reported_together(world: World, admin: Bro
     assert "The project's name must be" in admin.page.text
     assert create(admin, project="", new_project="a b").status_code == 422
     assert read_grants(world) is None
-
-
-@pytest.mark.parametrize(("typed", "seconds"), [({}, 0), ({"keep_payloads": "yes"}, 7 * 86_400)])
-def test_new_projects_keep_payloads_only_on_request(
-    world: World, admin: Browser, typed: dict[str, str], seconds: int
-) -> None:
-    for path in ("/projects", PATH):
-        admin.get(path)
-        assert "checked" not in admin.page.one("input", name="keep_payloads").attributes
-    create(admin, project="", new_project="shop", **typed)
-    create(admin, name="other", project="main", **typed)
-    admin.get("/projects")
-    admin.send("/projects", 0, slug="depot", **typed)
-    projects = world.state.database.run(lambda s: load_projects(s, world.tenants["acme"]))
-    kept = [projects[slug].keep_payload_seconds for slug in ("shop", "depot", "main")]
-    assert kept == [seconds, seconds, 0]

@@ -32,7 +32,11 @@ def test_project_is_created_and_configured(world: World, admin: Browser, alice: 
     response = admin.send("/projects", slug="third")
     assert (response.status_code, response.headers["Location"]) == (303, "/projects/third")
     admin.get("/projects/main")
-    form = {"unread_after_seconds": "90", "unit": "min", "unread_escalate_to": "alice"}
+    form = {
+        "unread_after_seconds": "90",
+        "unread_after_seconds_unit": "min",
+        "unread_escalate_to": "alice",
+    }
     response = admin.send("/projects/main", on_quarantine="hold", max_hops="7", **form)
     assert response.status_code == 303
     assert actions(world)[-1] == ("project.update", "done")
@@ -64,10 +68,12 @@ def test_invalid_project_input_returns_422(world: World, admin: Browser) -> None
         ("unread_after_seconds", "99999999"),
         ("unread_escalate_to", "nobody"),
     ):
-        response = admin.post("/projects/main", {**good, "unit": "d", field: typed})
+        response = admin.post(
+            "/projects/main", {**good, "unread_after_seconds_unit": "d", field: typed}
+        )
         assert response.status_code == 422, field
         assert admin.page.one("p", id=f"error-{field}").text, field
-    unknown_unit = {**good, "unread_after_seconds": "2", "unit": "weeks"}
+    unknown_unit = {**good, "unread_after_seconds": "2", "unread_after_seconds_unit": "weeks"}
     assert admin.post("/projects/main", unknown_unit).status_code == 422
     assert len(audit_entries(world)) == before
 
