@@ -8,7 +8,6 @@ cancels it. The event id therefore ties an answer to the payload that the person
 from __future__ import annotations
 
 import hashlib
-import json
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
@@ -37,7 +36,13 @@ from restante.lifecycle import LockedEvent, State, Trigger, effective_state, has
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import PermissionDenied
 from restante.questions.answerers import build_consumer, is_answerer
-from restante.questions.payload import QuestionContent, decode_string, parse_question
+from restante.questions.payload import (
+    QuestionContent,
+    decode_string,
+    edit_fields,
+    encode_string,
+    parse_question,
+)
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -98,11 +103,13 @@ class Reply:
         text: For `respond`, the response. For `edit`, the new text if the proposal is a string, and
             otherwise JSON.
         choice: For `respond`, the index of a choice, which takes the place of `text`.
+        fields: For `edit`, a text for each of the proposal's `plain_fields`, in place of `text`.
     """
 
     decision: Decision
     text: str = ""
     choice: int | None = None
+    fields: tuple[str, ...] = ()
 
     @property
     def fingerprint(self) -> bytes:
@@ -298,23 +305,20 @@ def _build_value(session: Session, content: QuestionContent, reply: Reply) -> by
         case Decision.RESPOND if reply.choice is not None:
             if not 0 <= reply.choice < len(content.choices):
                 raise ValidationFailed.at("/choice", "Select one of the question's choices")
-            return _encode_string(content.choices[reply.choice])
+            return encode_string(content.choices[reply.choice])
         case Decision.RESPOND:
             if not reply.text.strip():
                 raise ValidationFailed.at("/response", "Enter a response")
-            return _check_size(session, _encode_string(reply.text), "/response")
+            return _check_size(session, encode_string(reply.text), "/response")
+        case Decision.EDIT if reply.fields:
+            return _check_size(session, edit_fields(content.plain_fields, reply.fields), "/fields")
         case Decision.EDIT if content.proposed_text is not None:
-            return _check_size(session, _encode_string(reply.text), "/proposal")
+            return _check_size(session, encode_string(reply.text), "/proposal")
         case Decision.EDIT if content.proposal is not None:
             return _check_size(session, _check_json(reply.text), "/proposal")
     raise ValidationFailed.at(
         "/decision", f"The question has no proposal to {reply.decision}. Respond or decline instead"
     )
-
-
-def _encode_string(text: str) -> bytes:
-    # A lone surrogate becomes a `\udXXX` escape, which means the same in JSON.
-    return json.dumps(text, ensure_ascii=False).encode(errors="backslashreplace")
 
 
 def _check_json(text: str) -> bytes:

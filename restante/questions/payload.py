@@ -3,14 +3,22 @@
 from __future__ import annotations
 
 import json
+import math
+import re
+from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import islice
 
+from restante.errors import ValidationFailed
 from restante.inbox.json_text import Member, iter_members
 
 MAX_SUMMARY_LENGTH = 200
 MAX_CHOICES = 1_000
 MAX_FIELDS = 1_000
+MAX_PLAIN_FIELDS = 50
+_NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
+_LINE_BREAK = re.compile(r"\r\n?")
+_LOST_IN_FORMS = re.compile(r"[\0\ud800-\udfff]")
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +40,22 @@ class QuestionContent:
     def proposed_text(self) -> str | None:
         """The proposal if it is a string, and otherwise None."""
         return decode_string(self.proposal)
+
+    @property
+    def plain_fields(self) -> list[Member]:
+        """The fields of a flat proposal, or none if the proposal can be edited only as a whole."""
+        if self.proposal is None or not self.proposal.startswith(b"{"):
+            return []
+        try:
+            fields = list(islice(iter_members(self.proposal), MAX_PLAIN_FIELDS + 1))
+        except (ValueError, RecursionError):
+            return []
+        names = {
+            name
+            for name, value, _ in fields
+            if not isinstance(value, dict | list) and not _LOST_IN_FORMS.search(f"{name}{value}")
+        }
+        return fields if len(names) == len(fields) <= MAX_PLAIN_FIELDS else []
 
     @property
     def can_accept(self) -> bool:
@@ -82,6 +106,40 @@ def parse_question(payload: bytes) -> QuestionContent:
     )
 
 
+def encode_string(text: str) -> bytes:
+    """Return the JSON text of a string. A lone surrogate becomes an escape, which means the same."""
+    return json.dumps(text, ensure_ascii=False).encode(errors="backslashreplace")
+
+
+def edit_fields(fields: Sequence[Member], texts: Sequence[str]) -> bytes:
+    """Return a flat proposal with one typed text for each field, or raise ValidationFailed.
+
+    Each value keeps its type, except that text can replace null. Unchanged values keep their bytes.
+    """
+    if len(texts) != len(fields):
+        raise ValidationFailed.at("/proposal", "Send one value for each field of the proposal")
+    edited = (
+        field._replace(text=_edit_value(field, texts[index], f"/field-{index}"))
+        for index, field in enumerate(fields)
+    )
+    return b"{%b}" % b",".join(map(_serialize_member, edited))
+
+
+def _edit_value(field: Member, text: str, pointer: str) -> bytes:
+    if isinstance(field.value, bool):
+        if text not in ("true", "false"):
+            raise ValidationFailed.at(pointer, "Select Yes or No")
+        return text.encode()
+    if isinstance(field.value, str | None):
+        # Browsers send every line break as CRLF.
+        original, text = field.value or "", _LINE_BREAK.sub("\n", text)
+        if text == _LINE_BREAK.sub("\n", original):
+            return field.text
+        return encode_string(text.replace("\n", "\r\n") if "\r\n" in original else text)
+    if not _NUMBER.fullmatch(text.strip()) or math.isinf(float(text.strip())):
+        raise ValidationFailed.at(pointer, "Enter a number, such as 1200 or 99.50")
+    return text.strip().encode()
+
+
 def _serialize_member(member: Member) -> bytes:
-    name = json.dumps(member.name, ensure_ascii=False).encode(errors="backslashreplace")
-    return name + b":" + member.text
+    return encode_string(member.name) + b":" + member.text

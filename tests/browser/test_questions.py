@@ -37,7 +37,15 @@ def test_person_answers_each_question_in_turn_on_a_phone(browser: Browser, tmp_p
         change(administrator(world, TENANT), inbox, answered_by=["operator@example.com"])
         payloads = [
             {"text": "Send this letter?", "proposal": "A long line. " * 400},
-            {"text": "Refund this order?", "proposal": {"amount": 80}},
+            {
+                "text": "Refund this order?",
+                "proposal": {
+                    "amount": 80,
+                    "body": '\nHi "Jo",\n\nSorry.',
+                    "notify": True,
+                    "cc": None,
+                },
+            },
             {"text": "Which carrier?", "choices": ["Rail", "Road"]},
         ]
         ids = [ask(asker, inbox, payload, project="billing") for payload in payloads]
@@ -56,10 +64,14 @@ def test_person_answers_each_question_in_turn_on_a_phone(browser: Browser, tmp_p
         expect(page.get_by_text("Refund this order?")).to_be_visible()
         page.get_by_text("Edit proposal").tap()
         expect(page.get_by_role("button", name="Accept")).to_be_hidden()
-        page.get_by_label("Edited proposal").fill('{"amount": }')
+        body = page.get_by_label("body", exact=True)
+        body.fill(f"{body.input_value()}\nRegards")
+        page.get_by_label("notify", exact=True).select_option("No")
+        page.get_by_label("amount", exact=True).fill("forty")
         page.get_by_role("button", name="Send edited proposal").tap()
-        expect(page.get_by_text("line 1, column 12")).to_be_in_viewport()
-        page.get_by_label("Edited proposal").fill('{"amount": 40}')
+        expect(page.get_by_text("Enter a number")).to_be_in_viewport()
+        assert not list(found_by(page, ()))
+        page.get_by_label("amount", exact=True).fill("40")
         page.get_by_role("button", name="Send edited proposal").tap()
 
         expect(page.get_by_text("Which carrier?")).to_be_visible()
@@ -68,4 +80,10 @@ def test_person_answers_each_question_in_turn_on_a_phone(browser: Browser, tmp_p
         expect(page.get_by_role("heading", name="No open questions")).to_be_visible()
         context.close()
         values = [asker.get(f"events/{event_id}").json["result"]["value"] for event_id in ids]
-        assert values == [payloads[0]["proposal"], {"amount": 40}, "Road"]
+        edited = {
+            "amount": 40,
+            "body": '\nHi "Jo",\n\nSorry.\nRegards',
+            "notify": False,
+            "cc": None,
+        }
+        assert values == [payloads[0]["proposal"], edited, "Road"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from itertools import count, takewhile
 from typing import Any
 
 from flask import Response, request, url_for
@@ -97,10 +98,18 @@ def _parse_reply() -> answering.Reply:
     if form["decision"] not in list(answering.Decision):
         raise ValidationFailed.at("/decision", "Select Accept, Edit, Respond or Decline")
     decision = answering.Decision(form["decision"])
+    if decision is answering.Decision.EDIT and (fields := _read_fields()):
+        return answering.Reply(decision, fields=fields)
     field = "proposal" if decision is answering.Decision.EDIT else "response"
     if decision is answering.Decision.EDIT and field not in form:
         raise ValidationFailed.at("/proposal", "Enter the edited proposal")
     return answering.Reply(decision, form.get(field, "").replace("\r\n", "\n"))
+
+
+def _read_fields() -> tuple[str, ...]:
+    """Return the submitted values of a flat proposal, in the order of its fields."""
+    names = takewhile(request.form.__contains__, (f"field-{index}" for index in count()))
+    return tuple(request.form[name] for name in names)
 
 
 def _load_question(session: Session, event_id: str) -> answering.Question:
@@ -161,6 +170,7 @@ def _render_question(
         error=error,
         question=question,
         edited_proposal=typed.get("proposal", proposal or ""),
+        typed_fields=_read_fields(),
         typed_response=typed.get("response", ""),
         was_refused=error is not None and error.status == 409,
         sent=_load_sent_answer(session),

@@ -229,7 +229,7 @@ def test_wu_040_unknown_form_fields_are_ignored(world: World) -> None:
     rival_tenant = world.tenant("rival", "main")
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     dock = world.agent("acme", "dock", verbs("main"))
-    waiting = device(world, dock.id)
+    waiting = device(world, dock.id, requested_scope="agent:main:claim agent:main:read")
     form = {
         "csrf": browser.token(),
         "user_code": waiting.user_code,

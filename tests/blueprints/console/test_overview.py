@@ -182,6 +182,7 @@ def test_incident_banner_shows_on_other_pages_until_it_ends(
     link = browser.page.one("aside", id="incident").one("a").attributes["href"]
     for path in ("/overview", "/quarantine", link):
         assert read_banner(path) == (True, ""), path  # These pages already show the incident.
+    assert read_banner("/questions") == (True, "")
     world.pass_time(90)
     assert "rising" not in read_banner("/inboxes")[1]
     world.pass_time(SPIKE_WINDOW.total_seconds())
