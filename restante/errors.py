@@ -199,8 +199,12 @@ class CallbackConflict(RestanteError):
     """The request conflicts with the webhook's status or with another webhook of the agent."""
 
 
+class ScheduleExists(RestanteError):
+    """You already have a schedule with this name."""
+
+
 class SourceSignatureInvalid(RestanteError):
-    """The signature does not match. Check that the provider and the source have the same secret."""
+    """The signature does not match. Check that the provider and Restante have the same secret."""
 
 
 class CursorGone(RestanteError):

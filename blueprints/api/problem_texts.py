@@ -173,6 +173,10 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "publish to another agent. If the event is quarantined, redrive it instead.",
         {"reason": "already_republished", "republished_as": "evt_0198c5b27c417d518e0b1c2d3e4f5061"},
     ),
+    "schedule-exists": ProblemText(
+        "You already have a schedule with this name. `schedule_id` is its ID. Nothing was changed.",
+        "Change that schedule with `PATCH /api/v1/schedules/{schedule_id}`, or use another name.",
+    ),
     "callback-conflict": ProblemText(
         "The request conflicts with the current state of the agent's webhooks. The webhook's "
         "status may not allow the action, another request may have changed the webhook, or the "

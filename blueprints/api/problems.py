@@ -178,6 +178,7 @@ PROBLEM_TYPES: dict[type[errors.RestanteError], ProblemType] = {
         "idempotency-in-flight", 409, "Original request still in progress"
     ),
     errors.CallbackConflict: ProblemType("callback-conflict", 409, "Webhook conflict"),
+    errors.ScheduleExists: ProblemType("schedule-exists", 409, "Schedule already exists"),
     errors.TurnConflict: ProblemType("turn-conflict", 409, "Turn failed"),
     errors.CursorGone: ProblemType("cursor-gone", 410, "Cursor no longer valid"),
     errors.VersionConflict: ProblemType("version-conflict", 412, "Version conflict"),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import Annotated, Any, Literal
 
 from orjson import Fragment
@@ -21,7 +21,7 @@ from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
 from blueprints.api.responses import NextPageToken, PageItems, PublicId, ResponseModel, UtcTimestamp
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.schemas import AddressedPublication, build_publications, list_addresses
-from restante.errors import PayloadTooLarge, RecipientRefused, ValidationFailed
+from restante.errors import PayloadTooLarge, RecipientRefused, ScheduleExists, ValidationFailed
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.scopes import ScopeAction, TenantScope
@@ -70,7 +70,7 @@ class CreateScheduleRequest(RequestModel):
     """A schedule to create."""
 
     name: Annotated[PrintableText, Field(min_length=1, max_length=190)] = Field(
-        description="A label for people. It does not have to be unique."
+        description="A name that none of your other schedules has."
     )
     cron: str = Field(
         description="A cron expression with five fields: minute, hour, day of month, month and "
@@ -89,9 +89,12 @@ class CreateScheduleRequest(RequestModel):
 
 
 class UpdateScheduleRequest(RequestModel):
-    """A change to a schedule."""
+    """A change to a schedule. Send at least one field. The others keep their values."""
 
-    paused: bool = Field(description="True pauses the schedule, and false resumes it.")
+    cron: str | None = Field(None, description="The new cron expression.")
+    timezone: str | None = Field(None, description="The new IANA time zone.")
+    event: RecurringPublication | None = Field(None, description="Replaces the whole event.")
+    paused: bool | None = Field(None, description="True pauses the schedule, and false resumes it.")
 
 
 class CreatedSchedule(ResponseModel):
@@ -191,7 +194,7 @@ SCHEDULE_EXAMPLE = {**SUMMARY_EXAMPLE, "event": EVENT_EXAMPLE}
     examples={"weekdays": {**TIMING_EXAMPLE, "event": EVENT_EXAMPLE}},
     response_examples={"created": {"schedule_id": SCHEDULE_ID, "next_at": NEXT_AT}},
     status=201,
-    problems=(RecipientRefused, PayloadTooLarge, *IDEMPOTENCY_PROBLEMS),
+    problems=(RecipientRefused, PayloadTooLarge, ScheduleExists, *IDEMPOTENCY_PROBLEMS),
     idempotent=True,
 )
 def create_schedule(
@@ -201,12 +204,7 @@ def create_schedule(
     creator = call.principal
 
     def create() -> dict[str, Any]:
-        addresses = list_addresses([body.event], None)
-        agent_ids = resolve_addresses(session, creator.tenant_id, addresses)
-        with _point_into_event(), report_addresses_as_given(agent_ids):
-            (publication,) = build_publications(
-                body.event, app_state().settings, agent_ids, path_agent_id=None, traceparent=None
-            )
+        with _build_event(session, call, body.event) as publication:
             schedule_id = manage.create_schedule(
                 session,
                 creator,
@@ -251,19 +249,29 @@ def get_schedule(session: Session, call: ApiRequest, schedule_id: str) -> ApiRes
 @router.patch(
     "/schedules/<schedule_id>",
     access=PUBLISH_ACCESS,
-    summary="Pause or resume a schedule",
+    summary="Change, pause or resume a schedule",
     description="A paused schedule publishes nothing. Resuming clears `paused_reason` and "
-    "continues with the next occurrence in the future. To change anything else, create a new "
-    "schedule and delete this one.",
-    examples={"pause": {"paused": True}},
+    "continues with the next occurrence in the future. Other changes are checked like a new "
+    "schedule, and do not resume it. An occurrence that is already due is still published.",
+    body_limit=BodyLimit.PAYLOAD,
+    problems=(RecipientRefused, PayloadTooLarge),
+    examples={"pause": {"paused": True}, "change the time": {"cron": "0 10 * * MON-FRI"}},
     response_examples={"paused": {**SCHEDULE_EXAMPLE, "paused": True, "next_at": None}},
 )
 def update_schedule(
     session: Session, call: ApiRequest, schedule_id: str, body: UpdateScheduleRequest
 ) -> ApiResponse[Schedule]:
-    """Pause or resume a schedule."""
-    change = manage.pause_schedule if body.paused else manage.resume_schedule
-    changed = change(session, call.principal, call.audit, decode_id(Prefix.SCHEDULE, schedule_id))
+    """Change, pause or resume a schedule."""
+    target = (session, call.principal, call.audit, decode_id(Prefix.SCHEDULE, schedule_id))
+    if (body.cron, body.timezone, body.event) != (None, None, None):
+        with _build_event(session, call, body.event) if body.event else nullcontext() as event:
+            changed = manage.update_schedule(
+                *target, cron=body.cron, timezone=body.timezone, publication=event
+            )
+    elif body.paused is None:
+        raise ValidationFailed.at("", "must have cron, timezone, event or paused")
+    if body.paused is not None:
+        changed = (manage.pause_schedule if body.paused else manage.resume_schedule)(*target)
     return ApiResponse(_serialize_schedule(session, changed))
 
 
@@ -283,15 +291,21 @@ def delete_schedule(session: Session, call: ApiRequest, schedule_id: str) -> Del
 
 
 @contextmanager
-def _point_into_event() -> Iterator[None]:
-    """Make the errors of the publish checks point at the fields below `/event`."""
+def _build_event(
+    session: Session, call: ApiRequest, event: RecurringPublication
+) -> Iterator[Publication]:
+    """Yield the publication, and make the errors of the publish checks point below `/event`."""
 
     def move(pointer: str) -> str:
         is_own = pointer in ("/cron", "/timezone")
         return pointer if is_own else "/event" + pointer.removeprefix("/events/0")
 
+    agent_ids = resolve_addresses(session, call.principal.tenant_id, list_addresses([event], None))
     try:
-        yield
+        with report_addresses_as_given(agent_ids):
+            yield build_publications(
+                event, app_state().settings, agent_ids, path_agent_id=None, traceparent=None
+            )[0]
     except (ValidationFailed, PayloadTooLarge) as error:
         for item in error.members.get("errors", [error.members]):
             if "pointer" in item:

@@ -982,6 +982,7 @@ def create_schedule_tables() -> None:
         sa.Column("paused_reason", sa.String(500)),
         sa.Column("delayed_reason", sa.String(500)),
         sa.CheckConstraint("(next_at IS NULL) = (due_at IS NULL)", name="paused_has_no_timer"),
+        sa.UniqueConstraint("created_by", "name"),
         sa.Index(None, "created_by", "schedule_id"),
         sa.Index(None, "due_at"),
         sa.Index(None, "tenant_id", "next_at"),

@@ -103,6 +103,7 @@ class Action(StrEnum):
     QUESTION_ANSWER = "question.answer"
     ASSIGNMENT_REASSIGN = "assignment.reassign"
     SCHEDULE_CREATE = "schedule.create"
+    SCHEDULE_UPDATE = "schedule.update"
     SCHEDULE_PAUSE = "schedule.pause"
     SCHEDULE_RESUME = "schedule.resume"
     SCHEDULE_DELETE = "schedule.delete"

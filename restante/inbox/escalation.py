@@ -25,7 +25,7 @@ from restante.inbox.read_marks import BUFFERED_FOR, may_have_buffered_marks, rea
 from restante.inbox.reports import build_server_event, server_envelope
 from restante.lifecycle import PENDING_STATES, effective_state
 from restante.session import Session
-from restante.storage.clock import database_now, format_timestamp
+from restante.storage.clock import CLOCK_TOLERANCE, database_now, format_timestamp
 from restante.storage.ids import Prefix, encode_id, new_ids
 from restante.storage.tables.inbox import (
     agent_inbox,
@@ -68,7 +68,8 @@ def inboxes_due_for_escalation(
             "tenant": policy.tenant_id,
             "project": policy.project_id,
             "after": after,
-            "cutoff": database_now(session) - policy.after,
+            "cutoff": (now := database_now(session)) - policy.after,
+            "horizon": now + CLOCK_TOLERANCE,
             "max_rows": limit,
         },
     )
@@ -98,7 +99,8 @@ def escalate(session: Session, policy: EscalationPolicy, recipient_id: bytes) ->
         cutoff -= BUFFERED_FOR
     overdue = []
     for row in rows:
-        if row.available_at > cutoff:
+        # An event from a clock that was ahead counts as overdue, or it would hold up all later ones.
+        if cutoff < row.available_at <= now + CLOCK_TOLERANCE:
             examined = row.sequence_number - 1
             break
         examined = row.sequence_number
@@ -210,7 +212,7 @@ def _build_payload(row: UnreadEventRow, envelope: dict[str, Any], now: datetime)
             "event_type": envelope["type"],
             "priority": envelope["priority"],
             "available_at": format_timestamp(row.available_at),
-            "unread_seconds": int((now - row.available_at).total_seconds()),
+            "unread_seconds": max(0, int((now - row.available_at).total_seconds())),
         }
     )
 
@@ -238,7 +240,7 @@ _DUE_INBOXES: Select[Any] = (
         inbox.c.tenant_id == bindparam("tenant"),
         inbox.c.recipient_id > bindparam("after"),
         inbox.c.head > _CHECKPOINT,
-        (bindparam("cutoff") < _FIRST_AVAILABLE_AT).is_not(True),
+        _FIRST_AVAILABLE_AT.between(bindparam("cutoff"), bindparam("horizon")).is_not(True),
     )
     .order_by(inbox.c.recipient_id)
     .limit(bindparam("max_rows"))

@@ -129,7 +129,7 @@ RULES: Mapping[Permission, PermissionRule] = {
         scope=TenantScope.EVENTS_PUBLISH,
     ),
     Permission.SCHEDULES_READ: PermissionRule("view schedules", _TENANT_ROLES),
-    Permission.SCHEDULES_MANAGE: PermissionRule("pause, resume and delete schedules", _ADMIN),
+    Permission.SCHEDULES_MANAGE: PermissionRule("edit, pause, resume and delete schedules", _ADMIN),
     Permission.DEVICES_APPROVE: PermissionRule(
         "approve or deny device logins for agents",
         _ADMIN,

@@ -12,7 +12,7 @@ from restante.accounts.operators import Administrator
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import SAMPLE_EVENTS
 from restante.quarantine.jobs import JOBS, QUARANTINE_ACTIONS, TriageJob
-from restante.quarantine.selection import FailureFilter
+from restante.quarantine.selection import FailureFilter, was_quarantined_by
 from restante.session import Session
 from restante.storage.tables.quarantine import event_failure, triage_item, triage_job
 
@@ -103,7 +103,7 @@ def _load_progress(
             func.count(event_failure.c.message.distinct()).label("messages"),
         )
         .join(next_items, next_items.c.event_id == event_failure.c.event_id)
-        .where(event_failure.c.quarantined_at <= job.created_at)
+        .where(was_quarantined_by(session, job.created_at))
         .group_by(event_failure.c.failure_signature)
     )
     if isinstance(target, FailureFilter):

@@ -29,6 +29,7 @@ from restante.lifecycle import FINAL_STATES, State
 from restante.quarantine import amend, redrive
 from restante.quarantine.jobs import JobState, TriageAction, build_end_values
 from restante.quarantine.remaining import close_resolved_jobs
+from restante.quarantine.selection import was_quarantined_by
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.loading import count_rows
@@ -276,7 +277,7 @@ def _lock_eligible(session: Session, job: Any, event_ids: Sequence[bytes]) -> li
     if job.action == TriageAction.CANCEL:
         return list(event_ids)
     query = select(event_failure.c.event_id).where(
-        event_failure.c.event_id.in_(event_ids), event_failure.c.quarantined_at <= job.created_at
+        event_failure.c.event_id.in_(event_ids), was_quarantined_by(session, job.created_at)
     )
     quarantined = set(session.execute(query).scalars())
     return [event_id for event_id in event_ids if event_id in quarantined]

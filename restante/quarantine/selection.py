@@ -21,6 +21,7 @@ from restante.inbox.ordering import select_open_positions
 from restante.lifecycle import State
 from restante.quarantine.redrive import DEDUP_HORIZON
 from restante.session import Session
+from restante.storage.clock import CLOCK_TOLERANCE, database_now
 from restante.storage.numbering import Numbering
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox, event_content, inbox, ordering_key
@@ -301,3 +302,12 @@ def _find_late_events(
             if key.ordering_sequence - row.ordering_sequence > after:
                 late.add(row.event_id)
     return late
+
+
+def was_quarantined_by(session: Session, moment: datetime) -> ColumnElement[bool]:
+    """Build the condition that an event has not been quarantined again since `moment`.
+
+    A time in the future comes from a clock that was ahead, and not from a new failure.
+    """
+    at = event_failure.c.quarantined_at
+    return (at <= moment) | (at > database_now(session) + CLOCK_TOLERANCE)

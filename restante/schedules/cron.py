@@ -25,6 +25,8 @@ import tzdata
 from cronsim import CronSim, CronSimError
 
 from restante.errors import ValidationFailed
+from restante.schedules.dialects import translate_expression
+from restante.storage.clock import CLOCK_TOLERANCE
 
 MAX_EXPRESSION_CHARACTERS = 255
 SEARCH_YEARS = 50
@@ -46,15 +48,6 @@ _FIELDS = (
     CronField("month", "1 to 12 or JAN to DEC", 12),
     CronField("day of week", "0 to 7 or SUN to SAT", 7),
 )
-_MACROS = {
-    "@yearly": "0 0 1 1 *",
-    "@annually": "0 0 1 1 *",
-    "@monthly": "0 0 1 * *",
-    "@weekly": "0 0 * * 0",
-    "@daily": "0 0 * * *",
-    "@midnight": "0 0 * * *",
-    "@hourly": "0 * * * *",
-}
 _FORMAT = (
     "Use five fields: minute, hour, day of month, month and day of week, such as '0 9 * * MON'."
 )
@@ -81,6 +74,19 @@ class Recurrence:
         found = (self._search(zone, start, after) for start in starts)
         return min(filter(None, found), default=None)
 
+    def find_unpublished(self, now: datetime, published_at: datetime | None) -> datetime | None:
+        """Return the next occurrence, given that the last one was published at `published_at`.
+
+        If the clock has stepped back by a few minutes or over a single occurrence, nothing is
+        repeated. After a larger step, waiting for the clock would stop the schedule.
+        """
+        first = self.find_next(now)
+        if first is None or published_at is None or published_at < first:
+            return first
+        later = self.find_next(published_at)
+        is_near = published_at <= now + CLOCK_TOLERANCE or later == self.find_next(first)
+        return later if is_near else first
+
     def list_from(self, first: datetime, count: int) -> list[datetime]:
         """Return up to `count` consecutive occurrences, of which `first` is the first."""
         times = [first]
@@ -91,7 +97,7 @@ class Recurrence:
     def _search(self, zone: ZoneInfo, start: datetime, after: datetime) -> datetime | None:
         """Return the first instant later than `after` of a wall-clock time later than `start`."""
         follows_clock = any(field.startswith("*") for field in self.cron.split()[:2])
-        for wall_time in CronSim(self.cron, start):
+        for wall_time in _parse(self.cron, start):
             if wall_time.year > start.year + SEARCH_YEARS:
                 break
             instants = _list_instants(wall_time, zone)
@@ -130,7 +136,7 @@ def parse_recurrence(cron: str, timezone: str, now: datetime) -> tuple[Recurrenc
 
 def explain_expression(cron: str) -> str:
     """Describe a valid expression in English, such as `At 09:00 on Monday through Friday`."""
-    return CronSim(cron, _ANY_TIME).explain()
+    return _parse(cron, _ANY_TIME).explain()
 
 
 @cache
@@ -138,6 +144,13 @@ def load_zone(name: str) -> ZoneInfo:
     """Load a time zone that `parse_recurrence` has accepted."""
     with files(tzdata).joinpath("zoneinfo", name).open("rb") as file:
         return ZoneInfo.from_file(file, key=name)
+
+
+def _parse(cron: str, start: datetime) -> CronSim:
+    """Parse an expression. cronsim needs a 7 for the Sunday at the end of a range."""
+    *fields, days = cron.upper().split()
+    days = re.sub(r"\b(?!SUN|0+-)(\w+)-(SUN|0)\b", r"\1-7", days)
+    return CronSim(" ".join([*fields, days]), start)
 
 
 def _get_passes(local: datetime) -> tuple[datetime, datetime]:
@@ -168,11 +181,21 @@ def _check_expression(cron: str) -> str | None:
             f"has {len(cron)} characters, and the limit is {MAX_EXPRESSION_CHARACTERS}. "
             "Use ranges and steps instead of long lists."
         )
-    if replacement := _MACROS.get(cron.strip().lower()):
-        return f"is {cron!r}, but macros are not supported. Write '{replacement}' instead."
+    problem = _check_fields(cron)
+    if problem and not _check_fields(replacement := translate_expression(cron)):
+        return f"{problem} Write '{replacement}' instead."
+    return problem
+
+
+def _check_fields(cron: str) -> str | None:
+    if cron.lstrip().startswith(("@", "rate(")):
+        return f"is {cron!r}, but macros are not supported. {_FORMAT}"
+    if "TZ=" in cron:
+        return f"is {cron!r}, but the time zone belongs in the timezone field."
     texts = cron.split()
     if len(texts) != len(_FIELDS):
         note = " Seconds and years are not supported." if len(texts) > len(_FIELDS) else ""
+        note += " Give days of the week as names." if "?" in cron else ""
         count = "1 field" if len(texts) == 1 else f"{len(texts)} fields"
         return f"is {cron!r}, which has {count}.{note} {_FORMAT}"
     return next(filter(None, map(_check_field, range(len(texts)), texts)), None)
@@ -197,7 +220,7 @@ def _check_field(position: int, text: str) -> str | None:
 def _is_valid_field(position: int, text: str) -> bool:
     alone = " ".join(text if index == position else "*" for index in range(len(_FIELDS)))
     try:
-        CronSim(alone, _ANY_TIME)
+        _parse(alone, _ANY_TIME)
     except CronSimError:
         return False
     return text.isascii()

@@ -1,4 +1,4 @@
-"""Create, list, pause, resume and delete schedules.
+"""Create, list, update, pause, resume and delete schedules.
 
 An operator sees all of the tenant's schedules, and a tenant admin can change them.
 
@@ -11,7 +11,7 @@ publish in the project. All other callers get NotFound.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
 
 from sqlalchemy import ColumnElement, Select, delete, insert, select, update
@@ -24,7 +24,7 @@ from restante.accounts.quotas.limits import Quota
 from restante.accounts.quotas.volume import Growth
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
-from restante.errors import NotFound, Unauthenticated
+from restante.errors import NotFound, ScheduleExists, Unauthenticated
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import prepare_batch
 from restante.permissions.principal import Principal
@@ -39,6 +39,7 @@ from restante.storage.loading import RowLoader, fetch_one
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import project
 from restante.storage.tables.schedules import schedule
+from restante.storage.transaction import retry_on_duplicate
 
 Caller = Principal | Administrator
 
@@ -56,6 +57,7 @@ class Schedule:
         project: The project's slug.
         created_by: The public id of the agent or service that is the producer of the events.
         next_at: The earliest occurrence that is not published yet, or None while paused.
+        due_at: When the server next tries to publish that occurrence.
         paused_reason: Why the schedule paused itself. It is None if a caller paused it.
         delayed_reason: Why the occurrence at `next_at` could not be published yet.
     """
@@ -70,6 +72,7 @@ class Schedule:
     created_by: str
     created_at: datetime
     next_at: datetime | None
+    due_at: datetime | None
     last_published_at: datetime | None
     paused_reason: str | None
     delayed_reason: str | None
@@ -105,7 +108,7 @@ def create_schedule(
     timezone: str = "UTC",
     coalesce: bool = True,
 ) -> bytes:
-    """Create a schedule and return its id. The name is a label and need not be unique.
+    """Create a schedule and return its id.
 
     The publication passes all checks of `publish`, except that a recipient's inbox may be full.
 
@@ -113,33 +116,41 @@ def create_schedule(
         InsufficientScope: The creator may not publish in the project.
         RecipientRefused: A recipient or the `reply_to` agent is unknown or lacks the project.
         ValidationFailed: The expression, the time zone or the publication is invalid.
+        ScheduleExists: The creator already has a schedule with this name.
         QuotaExceeded: The tenant has reached its quota of schedules or of stored bytes.
     """
     batch = prepare_batch(session, creator, [publication])
     now = batch.now
     recurrence, next_at = parse_recurrence(cron, timezone, now)
+    namesake = select(schedule.c.schedule_id).filter_by(created_by=creator.public_id, name=name)
+    if existing := session.scalar(namesake):
+        public_id = encode_id(Prefix.SCHEDULE, existing)
+        raise ScheduleExists(
+            f"You already have a schedule named {name!r}. To change it, run `restante-agent "
+            f"schedule update` or send PATCH /api/v1/schedules/{public_id}.",
+            schedule_id=public_id,
+        )
     size = len(publication.payload)
     Growth(creator.tenant_id, size=size, quotas=batch.recipients.quotas).check(session)
     reserve_object(session, creator.tenant_id, Quota.SCHEDULES)
     _lock_active_creator(session, creator)
     schedule_id = new_id()
-    session.execute(
-        insert(schedule),
-        {
-            "schedule_id": schedule_id,
-            "tenant_id": creator.tenant_id,
-            "project_id": creator.projects[publication.project].id,
-            "created_by": creator.public_id,
-            "created_at": now,
-            "name": name,
-            "cron": recurrence.cron,
-            "timezone": recurrence.timezone,
-            "coalesces": coalesce,
-            "next_at": next_at,
-            "due_at": next_at,
-            **dump_template(publication),
-        },
-    )
+    row = {
+        "schedule_id": schedule_id,
+        "tenant_id": creator.tenant_id,
+        "project_id": creator.projects[publication.project].id,
+        "created_by": creator.public_id,
+        "created_at": now,
+        "name": name,
+        "cron": recurrence.cron,
+        "timezone": recurrence.timezone,
+        "coalesces": coalesce,
+        "next_at": next_at,
+        "due_at": next_at,
+        **dump_template(publication),
+    }
+    with retry_on_duplicate():
+        session.execute(insert(schedule), row)
     reason = f"{name}: {recurrence.cron} ({recurrence.timezone})"
     record_change(session, creator.tenant_id, audit, Action.SCHEDULE_CREATE, schedule_id, reason)
     return schedule_id
@@ -178,6 +189,58 @@ def list_self_paused(session: Session, caller: Caller, *, limit: int) -> list[Sc
     return _SCHEDULES.all(session, query.order_by(schedule.c.schedule_id).limit(limit))
 
 
+def lock_schedule(session: Session, caller: Caller, schedule_id: bytes | None) -> Schedule:
+    """Lock and return a schedule that the caller may change. Raises NotFound."""
+    found = _get_for_change(session, caller, schedule_id)
+    if isinstance(caller, Principal):
+        _lock_active_creator(session, caller)
+    session.execute(select(schedule.c.name).filter_by(schedule_id=found.id).with_for_update())
+    return _get_for_change(session, caller, schedule_id)
+
+
+def update_schedule(
+    session: Session,
+    caller: Caller,
+    audit: AuditContext,
+    schedule_id: bytes | None,
+    *,
+    cron: str | None = None,
+    timezone: str | None = None,
+    publication: Publication | None = None,
+) -> Schedule:
+    """Change the given parts of a schedule, with the checks of `create_schedule`, and return it.
+
+    A paused schedule stays paused, and an occurrence that is already due is still published. Only
+    the creator can replace the publication, because it is the sender of the events.
+    """
+    found = lock_schedule(session, caller, schedule_id)
+    now = database_now(session)
+    recurrence, _ = parse_recurrence(
+        found.cron if cron is None else cron, found.timezone if timezone is None else timezone, now
+    )
+    values: dict[str, Any] = {"cron": recurrence.cron, "timezone": recurrence.timezone}
+    reason = f"{found.name}: {recurrence.cron} ({recurrence.timezone})"
+    if publication is not None:
+        if not isinstance(caller, Principal):
+            raise TypeError("Only the creator of a schedule can replace its publication.")
+        prepare_batch(session, caller, [publication])
+        added = len(publication.payload) - len(load_publication(session, found).payload)
+        Growth(caller.tenant_id, size=added).check(session)
+        values.update(
+            dump_template(publication), project_id=caller.projects[publication.project].id
+        )
+        reason += ", event replaced"
+    if found.next_at is not None and found.next_at > now:
+        next_at = recurrence.find_unpublished(now, found.last_published_at)
+        values.update(next_at=next_at, due_at=next_at)
+    if found.due_at is not None and values.get("next_at", found.next_at) == found.next_at:
+        # One of the times must differ, so that a job that has read the old row rolls back.
+        values["due_at"] = found.due_at + timedelta(microseconds=1)
+    session.execute(update(schedule).filter_by(schedule_id=found.id).values(values))
+    record_change(session, caller.tenant_id, audit, Action.SCHEDULE_UPDATE, found.id, reason)
+    return get_schedule(session, caller, schedule_id)
+
+
 def pause_schedule(
     session: Session, caller: Caller, audit: AuditContext, schedule_id: bytes | None
 ) -> Schedule:
@@ -195,14 +258,10 @@ def resume_schedule(
 
     If the cause of a `paused_reason` remains, the schedule pauses again at its next occurrence.
     """
-    found = _get_for_change(session, caller, schedule_id)
-    if isinstance(caller, Principal):
-        _lock_active_creator(session, caller)
-    # Continue after the last published occurrence, even if the clock has stepped back since.
-    query = select(schedule.c.last_published_at).where(schedule.c.schedule_id == found.id)
-    last_published_at = session.execute(query.with_for_update()).scalar()
+    found = lock_schedule(session, caller, schedule_id)
     now = database_now(session)
-    _, next_at = parse_recurrence(found.cron, found.timezone, max(now, last_published_at or now))
+    recurrence, _ = parse_recurrence(found.cron, found.timezone, now)
+    next_at = recurrence.find_unpublished(now, found.last_published_at)
     if _set_next_at(session, found, next_at):
         record_change(
             session, caller.tenant_id, audit, Action.SCHEDULE_RESUME, found.id, found.name

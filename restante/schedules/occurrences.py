@@ -2,7 +2,7 @@
 
 An occurrence's events and the change of its schedule's `next_at` commit together. The change
 applies only if the row is still as it was read. If another process has published the occurrence,
-or the schedule was paused or deleted, the transaction rolls back. Each occurrence is therefore
+or the schedule was updated, paused or deleted, the transaction rolls back. Each occurrence is therefore
 published exactly once. The new `next_at` is computed from the current time, so one occurrence
 stands for all that were missed.
 
@@ -32,7 +32,7 @@ from restante.schedules.cron import Recurrence
 from restante.schedules.manage import record_change
 from restante.schedules.template import load_template
 from restante.session import Session
-from restante.storage.clock import database_now
+from restante.storage.clock import CLOCK_TOLERANCE, database_now
 from restante.storage.tables.schedules import schedule
 from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import RetryTransaction, retry_count
@@ -158,6 +158,25 @@ def record_failure(session: Session, occurrence: Occurrence, error: Exception) -
         record_metric(session, EngineMetric.SCHEDULE_TRIED, "delayed")
 
 
+def correct_schedules(session: Session, after: bytes, limit: int) -> tuple[int, bytes]:
+    """Check up to `limit` schedules, and correct those that are due later than their expression allows.
+
+    Returns:
+        The number of corrected schedules, and the next `after`, which is empty after the last one.
+    """
+    query = select(*schedule.c[(*Occurrence._fields, "cron", "timezone", "last_published_at")])
+    query = query.where(schedule.c.schedule_id > after).order_by(schedule.c.schedule_id)
+    rows = session.execute(query.limit(limit)).all()
+    now, corrected = database_now(session), 0
+    for row in [row for row in rows if row.due_at and row.due_at > now + CLOCK_TOLERANCE]:
+        expected = Recurrence(row.cron, row.timezone).find_unpublished(now, row.last_published_at)
+        next_at = min(row.next_at, expected or row.next_at)
+        if row.due_at > next_at + MAX_RETRY_DELAY:
+            statement = _UPDATE_UNCHANGED.values(next_at=next_at, due_at=next_at)
+            corrected += session.execute(statement, _identify(Occurrence(*row[:4]))).rowcount
+    return corrected, rows[-1].schedule_id if len(rows) == limit else b""
+
+
 def _load_unchanged(
     session: Session, occurrences: Sequence[Occurrence]
 ) -> dict[Occurrence, Row[Any]]:
@@ -221,13 +240,15 @@ def _explain(error: Exception) -> str:
         case errors.RecipientRefused():
             return (
                 "A recipient or the reply_to agent is removed or has no access to the project: "
-                f"{_list_agents(error)}. Restore its access and resume the schedule, or delete the "
-                "schedule."
+                f"{_list_agents(error)}. Restore its access and resume the schedule, or change the "
+                "schedule's event first."
             )
         case errors.ValidationFailed():
             problem = error.members["errors"][0]
             field = problem["pointer"].removeprefix("/events/0/")
-            return f"The event is no longer valid, so create a new schedule. {field} {problem['detail']}"
+            return (
+                f"The event is no longer valid, so update the schedule. {field} {problem['detail']}"
+            )
         case errors.InboxFull() if error.members["recipients"]:
             return (
                 f"A recipient's inbox is full: {_list_agents(error)}. The occurrence is published "

@@ -19,6 +19,9 @@ from restante.session import Session
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.types import Instant
 
+CLOCK_TOLERANCE = timedelta(minutes=5)
+"""If the clock steps back by less than this, work waits for it and stored times are not corrected."""
+
 
 class ClockRow(NamedTuple):
     """The database's current time in UTC."""

@@ -44,6 +44,7 @@ from restante_server.extensions import AppState, make_egress
 from restante_server.jobs import passes, stats, streams
 from restante_server.jobs.base import Job, JobGroup, JobResult, log
 from restante_server.jobs.cleanup import delete_expired_rows
+from restante_server.jobs.clock import ClockChecker
 from restante_server.jobs.due_work import DueWorkPoller
 from restante_server.jobs.notifications import HostPolling, NotificationPollJob
 from restante_server.jobs.occurrences import publish_due_occurrences
@@ -66,6 +67,7 @@ def make_maintenance_jobs(database: Database, relay: Relay | None = None) -> lis
     job, indexer = partial(Job, database), SearchIndexer()
     measure_usage = partial(stats.measure_usage, meter=UsageMeter(database))
     jobs = [
+        job("clock", 10.0, ClockChecker().run),
         job("timers", 1.0, passes.run_inbox_timers, due_columns=TIMER_COLUMNS),
         job("retention", 5.0, apply_retention),
         job("pruner", 10.0, partial(delete_expired_rows, notifications=NotificationPruner())),

@@ -95,9 +95,14 @@ def test_schedules_progress_errors_and_patches_count(
         assert caller.post(path, body).status_code < 300, path
         assert measure(world, meter)["stored_bytes"] >= before + 1_000, path
     set_quotas(world, stored_bytes=measure(world, meter)["stored_bytes"] + 500)
-    assert {get_refusal(admin_service.post(*request)) for request in (schedule, patch)} == {
-        "stored_bytes"
-    }
+    for request in (("schedules", {**schedule[1], "name": "second"}), patch):
+        assert get_refusal(admin_service.post(*request)) == "stored_bytes"
+    path = f"schedules/{admin_service.get('schedules').json['schedules'][0]['schedule_id']}"
+    larger = {**event, "payload": {"text": "x" * 2_000}}
+    assert get_refusal(admin_service.call("PATCH", path, json={"event": larger})) == "stored_bytes"
+    assert (
+        admin_service.call("PATCH", path, json={"event": {**event, "type": "b"}}).status_code == 200
+    )
 
 
 def test_claims_stop_once_results_are_far_beyond_the_quota(

@@ -10,7 +10,7 @@ import pytest
 from restante.accounts.clients import ClientStatus, set_status
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
-from restante.errors import NotFound, Unauthenticated
+from restante.errors import NotFound, ScheduleExists, Unauthenticated
 from restante.inbox.publishing.append import lock_inboxes
 from restante.permissions.scopes import TenantScope
 from restante.schedules import occurrences
@@ -19,6 +19,7 @@ from restante.schedules.manage import (
     delete_schedule,
     pause_schedule,
     resume_schedule,
+    update_schedule,
 )
 from restante.schedules.occurrences import BatchResult, Occurrence, list_due, publish_occurrences
 from restante.session import Session
@@ -63,7 +64,13 @@ def test_occurrence_is_published_after_another_process_rolls_back(
 
 
 @pytest.mark.parametrize(
-    "changes", [[pause_schedule], [delete_schedule], [pause_schedule, resume_schedule]]
+    "changes",
+    [
+        [pause_schedule],
+        [delete_schedule],
+        [pause_schedule, resume_schedule],
+        [partial(update_schedule, cron="0 1 * * *")],
+    ],
 )
 def test_change_that_commits_first_stops_the_occurrence(
     inbox: AgentInbox,
@@ -157,3 +164,15 @@ def test_client_that_is_being_disabled_cannot_leave_a_running_schedule(inbox: Ag
     disabling.commit()
     with pytest.raises(Unauthenticated):
         creating.answer()
+
+
+def test_two_requests_cannot_create_the_same_name(inbox: AgentInbox) -> None:
+    def create(session: Session) -> bytes:
+        event = inbox.publication()
+        return create_schedule(session, inbox.agent, IN_PROCESS, event, name="a", cron="* * * * *")
+
+    first = Player(inbox.database, create, holding=True)
+    second = Player(inbox.database, create)
+    second.wait_until_blocked()
+    with pytest.raises(ScheduleExists, match=first.commit().hex()):
+        second.answer()

@@ -46,6 +46,9 @@ def test_client_manages_a_schedule_although_responses_are_lost(real_server: Serv
         assert client.pause_schedule(found.schedule_id).paused
         assert client.resume_schedule(found.schedule_id).next_at == created.next_at
         assert client.schedule(found.schedule_id).event["payload"] == event.payload
+        tock = Publication(recipients=account.client_id, payload={"type": "tock"})
+        changed = client.update_schedule(found.schedule_id, timezone="UTC", event=tock)
+        assert (changed.cron, changed.timezone, changed.type) == (CRON, "UTC", "tock")
         assert client.delete_schedule(found.schedule_id).schedule_id == found.schedule_id
         with pytest.raises(NotFound):
             client.delete_schedule(found.schedule_id)
@@ -94,10 +97,13 @@ def test_schedule_commands(real_server: Server, tmp_path: Path) -> None:
     kept = json.loads(run(*create, CRON, "--if-missing", "--json"))
     assert (kept["schedule_id"], kept["created"]) == (schedule_id, False)
     assert run("pause", "leap") == f"Paused {schedule_id}.\n"
-    assert f"also used by {schedule_id}" in run(*create, CRON)
-    assert "2 schedules are named 'leap'" in run("delete", "leap", code=2)
+    assert "schedule update" in run(*create, CRON, code=3)
+    assert "Nothing to change" in run("update", "leap", code=2)
+    assert "is paused" in run("update", "leap", "--cron", "0 10 * * *")
+    changed = json.loads(run("update", "leap", '{"type": "tock"}', "--json"))
+    assert changed["cron"] == "0 10 * * *"
+    assert changed["event"] == found["event"] | {"type": "tock", "payload": {"type": "tock"}}
     assert run("delete", schedule_id) == f"Deleted {schedule_id}.\n"
     assert "Only its creator" in run("show", schedule_id, code=3)
-    run("delete", "leap")
     assert "only the schedules that it created" in run("show", "leap", code=2)
     assert run("list").startswith("No schedules.\nA client sees only")

@@ -1,4 +1,4 @@
-"""The tenant's schedules. Agents and services create them, and tenant admins can stop them."""
+"""The tenant's schedules. Agents and services create them, and tenant admins can manage them."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 
 from flask import Response, request, url_for
 
+from blueprints.console.edit_form import EditForm, TextField
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
@@ -23,6 +24,14 @@ blueprint = SectionBlueprint("schedules", __name__, section="schedules")
 
 PAGE_SIZE = 50
 OCCURRENCES_SHOWN = 5
+
+
+class TimeForm(EditForm):
+    """The times at which a schedule publishes."""
+
+    error_format = "The {label} {problem}"
+    cron = TextField("Expression")
+    timezone = TextField("Time zone")
 
 
 @blueprint.get("/schedules")
@@ -58,6 +67,17 @@ def show_payload(session: Session, schedule_id: str) -> Response:
     return _render_schedule(session, schedule_id, payload=payload)
 
 
+@blueprint.post("/schedules/<schedule_id>/time")
+@permission_required(Permission.SCHEDULES_MANAGE)
+def change_time(session: Session, schedule_id: str) -> Response:
+    """Save the edited expression and time zone."""
+    admin, audit, raw_id = current_user.admin, current_user.origin, _decode(schedule_id)
+    form = TimeForm(manage.lock_schedule(session, admin, raw_id))
+    if form.save(lambda edits: manage.update_schedule(session, admin, audit, raw_id, **edits)):
+        return redirect(url_for(".show", schedule_id=schedule_id))
+    return _render_schedule(session, schedule_id, form)
+
+
 @blueprint.post("/schedules/<schedule_id>/pause")
 @permission_required(Permission.SCHEDULES_MANAGE)
 def pause(session: Session, schedule_id: str) -> Response:
@@ -87,7 +107,11 @@ def _decode(schedule_id: str) -> bytes | None:
 
 
 def _render_schedule(
-    session: Session, schedule_id: str, *, payload: RedactedJson | None = None
+    session: Session,
+    schedule_id: str,
+    form: TimeForm | None = None,
+    *,
+    payload: RedactedJson | None = None,
 ) -> Response:
     admin = current_user.admin
     schedule = manage.get_schedule(session, admin, _decode(schedule_id))
@@ -96,6 +120,8 @@ def _render_schedule(
     return render_page(
         "publishing/schedule.html",
         session,
+        form=form or TimeForm(schedule),
+        error=form.error if form else None,
         schedule=schedule,
         explanation=explain_expression(schedule.cron),
         occurrences=[

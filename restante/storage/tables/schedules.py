@@ -2,7 +2,16 @@
 
 from __future__ import annotations
 
-from sqlalchemy import Boolean, CheckConstraint, Column, Index, Integer, String, Table
+from sqlalchemy import (
+    Boolean,
+    CheckConstraint,
+    Column,
+    Index,
+    Integer,
+    String,
+    Table,
+    UniqueConstraint,
+)
 
 from restante.storage import types
 
@@ -31,7 +40,7 @@ schedule = Table(
     Column("occurrence_bytes", Integer, nullable=False),
     # The earliest occurrence that is not published yet. NULL means that the schedule is paused.
     Column("next_at", types.Instant, nullable=True),
-    # When to try to publish it. This is later than next_at after a failed attempt.
+    # When to try to publish it. This is later than next_at after a failed attempt or an update.
     Column("due_at", types.Instant, nullable=True),
     Column("last_published_at", types.Instant, nullable=True),
     # Set if the schedule paused itself.
@@ -39,6 +48,7 @@ schedule = Table(
     # Set after a failed attempt, until the occurrence is published.
     Column("delayed_reason", String(500), nullable=True),
     CheckConstraint("(next_at IS NULL) = (due_at IS NULL)", name="paused_has_no_timer"),
+    UniqueConstraint("created_by", "name"),
     # Finds the schedules that are due.
     Index(None, "due_at"),
     # Lists a tenant's schedules.

@@ -273,6 +273,15 @@ export class Client {
     return requestSchedule(this.core, "GET", scheduleId, undefined, options);
   }
 
+  async updateSchedule(scheduleId, { event, ...changes }, { project } = {}) {
+    if (event) {
+      changes.event = { ...event, project: event.project ?? project ?? (await getDefaultProject(this.core)) };
+      // A move needs the scopes of both projects.
+      project = event.project && event.project !== project ? undefined : changes.event.project;
+    }
+    return requestSchedule(this.core, "PATCH", scheduleId, omitNulls(changes), { project });
+  }
+
   async pauseSchedule(scheduleId, options) {
     return requestSchedule(this.core, "PATCH", scheduleId, { paused: true }, options);
   }

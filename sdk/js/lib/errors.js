@@ -138,6 +138,9 @@ export class StaleClaim extends Conflict {
 }
 export class EventFinal extends Conflict {}
 
+/** This client already has a schedule with this name. Use `updateSchedule`. */
+export class ScheduleExists extends Conflict {}
+
 export class IdempotencyInFlight extends Conflict {
   retryable = true;
 }

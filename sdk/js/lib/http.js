@@ -19,6 +19,7 @@ const ERROR_BY_SLUG = {
   "insufficient-scope": errors.InsufficientScope,
   "not-found": errors.NotFound,
   "stale-claim": errors.StaleClaim,
+  "schedule-exists": errors.ScheduleExists,
   "event-final": errors.EventFinal,
   "turn-conflict": errors.TurnConflict,
   "cursor-gone": errors.CursorGone,

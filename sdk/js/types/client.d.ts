@@ -306,6 +306,8 @@ export class Client {
   schedules(options?: InProject): Promise<wire.ScheduleSummary[]>;
   /** Return a schedule with its event. Throws NotFound, also if another client created it. */
   schedule(scheduleId: string, options?: InProject): Promise<wire.Schedule>;
+  /** Change the given parts of a schedule. `event` replaces the whole event. A paused schedule stays paused. */
+  updateSchedule(scheduleId: string, changes: Partial<Pick<wire.NewSchedule, "cron" | "timezone" | "event">>, options?: InProject): Promise<wire.Schedule>;
   /** Stop a schedule from publishing until it is resumed. */
   pauseSchedule(scheduleId: string, options?: InProject): Promise<wire.Schedule>;
   /** Resume a schedule with its next occurrence in the future, and clear `paused_reason`. */

@@ -109,6 +109,8 @@ export class StaleClaim extends Conflict {
 }
 /** 409: The event has already reached a final status. */
 export class EventFinal extends Conflict {}
+/** This client already has a schedule with this name. Use `updateSchedule`. */
+export class ScheduleExists extends Conflict {}
 /** 409: The first request with this idempotency key is still running. */
 export class IdempotencyInFlight extends Conflict {}
 /** 409: A part of the turn failed, so none of it was applied. */

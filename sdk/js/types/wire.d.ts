@@ -291,7 +291,7 @@ export type RecurringPublication = { recipients: string[] } & Omit<
 >;
 
 export interface NewSchedule {
-  /** A label. It does not have to be unique. */
+  /** A name that none of this client's other schedules has. */
   name: string;
   /** Minute, hour, day of month, month and day of week, such as "0 9 * * MON-FRI". */
   cron: string;

@@ -292,6 +292,10 @@ class StaleClaim(Conflict):
         return generation
 
 
+class ScheduleExists(Conflict):
+    """This client already has a schedule with this name (409). Use `update_schedule`."""
+
+
 class EventFinal(Conflict):
     """409: The event is in a final state, so it cannot be cancelled."""
 
@@ -445,6 +449,7 @@ _BY_SLUG: dict[str, type[ApiError]] = {
     "insufficient-scope": InsufficientScope,
     "not-found": NotFound,
     "stale-claim": StaleClaim,
+    "schedule-exists": ScheduleExists,
     "event-final": EventFinal,
     "turn-conflict": TurnConflict,
     "cursor-gone": CursorGone,

@@ -34,6 +34,7 @@ LARGER = {
     ("PATCH", f"{A}/memory/<project>/<key:key>"): PAYLOAD,
     ("POST", "/api/v1/assignments"): PAYLOAD,
     ("POST", "/api/v1/schedules"): PAYLOAD,
+    ("PATCH", "/api/v1/schedules/<schedule_id>"): PAYLOAD,
     ("POST", "/api/v1/rooms/<room_id>/posts"): PAYLOAD,
     ("POST", "/api/v1/a2a/notifications"): PAYLOAD,
     ("POST", "/in/<source_id>"): 25 * 1024 * 1024,

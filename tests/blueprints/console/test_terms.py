@@ -18,6 +18,7 @@ def list_texts(template: str) -> Iterator[str]:
     markup = " ".join(value for _, kind, value in tokens if kind == "data")
     yield re.sub(r"(?s)<(code|pre)\b.*?</\1>|<.*?>", " ", markup)
     yield from re.findall(r'(?:title|aria-label|placeholder)="(.*?)"', markup)
+    yield from re.findall(r"plural\('(.*?)'", template)
     yield from (v for _, kind, v in tokens if kind == "string" and (" " in v or v[1].isupper()))
 
 

@@ -122,14 +122,14 @@ def test_creating_needs_the_publish_scope_but_no_room_in_the_inbox(
     assert "inbox is full" in found["delayed_reason"]
 
 
-def test_idempotency_key_replays_and_names_may_repeat(alice: Caller) -> None:
+def test_idempotency_key_replays_and_lists_have_pages(alice: Caller) -> None:
     body, headers = {"name": "tick", "cron": HOURLY, "event": EVENT}, {"Idempotency-Key": "once"}
     first, again = (alice.post("schedules", body, headers=headers) for _ in range(2))
     assert (again.status_code, again.json) == (201, first.json)
     assert again.headers["Idempotency-Replayed"] == "true"
     changed = alice.post("schedules", body | {"name": "other"}, headers=headers)
     assert changed.json["type"] == "/problems/idempotency-key-reused"
-    ids = [first.json["schedule_id"], create(alice).json["schedule_id"]]
+    ids = [first.json["schedule_id"], create(alice, {"name": "b"}).json["schedule_id"]]
     page = alice.get("schedules?limit=1").json
     last = alice.get(f"schedules?limit=1&page_token={page['next_page_token']}").json
     assert [item["schedule_id"] for item in page["schedules"] + last["schedules"]] == ids
@@ -258,3 +258,68 @@ def test_disabling_or_removing_the_creator_pauses_its_schedules(
     assert not alice.call("PATCH", path, json={"paused": False}).json["paused"]
     assert admin.post(f"admin/agents/{alice.id}/remove").status_code == 200
     assert len(admin.get("admin/audit?action=schedule.pause").json["entries"]) == 2
+
+
+def test_name_is_unique_for_its_creator(alice: Caller, bob: Caller) -> None:
+    path, again = create_path(alice), create(alice)
+    assert (again.status_code, f"schedules/{again.json['schedule_id']}") == (409, path)
+    assert f"PATCH /api/v1/{path}" in again.json["detail"]
+    create_path(bob)
+    alice.call("DELETE", path)
+    create_path(alice)
+
+
+def test_patch_changes_the_time_and_leaves_a_paused_schedule_paused(alice: Caller) -> None:
+    path = create_path(alice)
+    for body, ending in (
+        ({"cron": "0 0 29 2 *"}, "-29T00:00:00.000000Z"),
+        ({"timezone": "Asia/Tokyo"}, "-28T15:00:00.000000Z"),
+        ({"paused": True}, "None"),
+        ({"cron": "0 1 29 2 *"}, "None"),
+        ({"paused": False, "timezone": "UTC"}, "-29T01:00:00.000000Z"),
+    ):
+        found = alice.call("PATCH", path, json=body).json
+        assert found.items() >= body.items()
+        assert str(found["next_at"]).endswith(ending)
+
+
+def test_patch_replaces_the_event_and_keeps_a_due_occurrence(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    path, payload = create_path(alice, priority=3), {"text": "x" * 200_000}
+    world.pass_time(3600)
+    alice.call("PATCH", path, json={"cron": "0 0 29 2 *", "event": EVENT | {"payload": payload}})
+    run_job(world.state.database)
+    assert [(event["payload"], event["priority"]) for event in bob.claim()] == [(payload, 0)]
+    assert "-02-29T" in alice.get(path).json["next_at"]
+
+
+def test_patch_refuses_what_creation_refuses(alice: Caller) -> None:
+    path = create_path(alice)
+    before = alice.get(path).json
+    bodies: list[dict[str, Any]] = [
+        {"cron": ""},
+        {"timezone": "Europe"},
+        {"event": EVENT | {"project": "other"}},
+        {"event": EVENT | {"recipients": ["nobody"]}},
+        {"event": EVENT | {"type": "delivery_report"}},
+        {"event": EVENT | {"delay_seconds": 1}},
+        {"event": EVENT | {"payload": {"text": "x" * 256 * 1024}}},
+    ]
+    for body in bodies:
+        patched = alice.call("PATCH", path, json=body | {"paused": True}).json
+        created = create(alice, body | {"name": "new"}).json
+        assert patched["status"] >= 400
+        for field in ("status", "detail", "errors"):
+            assert patched.get(field) == created.get(field)
+    assert alice.call("PATCH", path, json={}).status_code == 422
+    assert alice.get(path).json == before
+
+
+def test_moving_to_another_project_needs_both_scopes(world: World) -> None:
+    both = world.agent("acme", "both", [*verbs("main"), *verbs("other")])
+    path, body = create_path(both), {"event": EVENT | {"project": "other", "recipients": ["both"]}}
+    for project, status in (("main", 403), ("other", 404)):
+        narrowed = world.narrowed(both, verbs(project))
+        assert narrowed.call("PATCH", path, json=body).status_code == status
+    assert both.call("PATCH", path, json=body).json["project"] == "other"

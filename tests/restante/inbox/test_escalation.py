@@ -287,3 +287,14 @@ def test_escalation_is_not_postponed_for_an_agent_that_read_long_ago(
     inbox.publish()
     pass_time(inbox.database, 3)
     assert run_escalations(tenant)["escalated"] == 1
+
+
+def test_event_from_a_clock_that_was_ahead_holds_up_no_alerts(
+    tenant: Tenant, inbox: AgentInbox
+) -> None:
+    set_policy(tenant, None)
+    for days in (30, -30):
+        pass_time(inbox.database, days=days)
+        inbox.publish()
+    pass_time(inbox.database, 61)
+    assert run_escalations(tenant)["escalated"] == 2

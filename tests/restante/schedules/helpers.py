@@ -12,6 +12,7 @@ from restante.audit.entries import IN_PROCESS
 from restante.permissions.principal import Principal
 from restante.schedules.manage import Schedule, create_schedule, get_schedule
 from restante.storage.clock import database_now
+from restante.storage.ids import new_id
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox
 from tests.support.jobs import make_job
@@ -37,7 +38,9 @@ def add_schedule(
     """Create a schedule for this inbox. The default creator is the tenant's service."""
     by, event = creator or inbox.tenant.service, inbox.publication(**fields)
     timing: dict[str, Any] = {"cron": cron, "timezone": timezone, "coalesce": coalesce}
-    return inbox.run(lambda s: create_schedule(s, by, IN_PROCESS, event, name="tick", **timing))
+    return inbox.run(
+        lambda s: create_schedule(s, by, IN_PROCESS, event, name=new_id().hex(), **timing)
+    )
 
 
 def load_schedule(inbox: AgentInbox, schedule_id: bytes) -> Schedule:

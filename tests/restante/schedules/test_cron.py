@@ -37,6 +37,7 @@ def get_problem(cron: str, zone: str = "UTC") -> tuple[str, str]:
     [
         ("", "has 0 fields"),
         ("* * * *", "has 4 fields"),
+        ("0 0 9 ? * 2-6", "days of the week as names"),
         ("0 * * * * *", "has 6 fields. Seconds and years are not supported"),
         ("@daily", "Write '0 0 * * *' instead"),
         ("@reboot", "Use five fields"),
@@ -187,3 +188,48 @@ def test_occurrences_match_croniter(cron: str, zone: str) -> None:
     other = croniter(cron, NOW.replace(tzinfo=UTC).astimezone(load_zone(zone)))
     expected = [other.get_next(datetime).astimezone(UTC).replace(tzinfo=None) for _ in range(15)]
     assert list_occurrences(cron, zone, NOW, 15) == expected
+
+
+@pytest.mark.parametrize(
+    ("days", "same"),
+    [
+        ("SAT-SUN", "6,0"),
+        ("mon-sun", "*"),
+        ("5-0,2", "5,6,0,2"),
+        ("SUN-SUN", "0"),
+        ("MON-SUN/3", "1,4,0"),
+    ],
+)
+def test_range_of_days_may_end_on_sunday(days: str, same: str) -> None:
+    found, expected = (list_occurrences(f"0 9 * * {d}", "UTC", NOW, 9) for d in (days, same))
+    assert found == expected
+
+
+@pytest.mark.parametrize(
+    ("cron", "replacement"),
+    [
+        ("0 9 * * FRI-MON", "0 9 * * 5,6,0,1"),
+        ("0 22-4/2 * NOV-FEB *", "0 22,0,2,4 * 11,12,1,2 *"),
+        ("0 9 ? January Monday-Friday", "0 9 * JAN MON-FRI"),
+        ("0 9 * * MON, THURS", "0 9 * * MON,THU"),
+        ("0 9 * * FRIL", "0 9 * * 5L"),
+        ("0 30 9 * * 1-5", "30 9 * * 1-5"),
+        ("0 30 9 ? * MON#2 *", "30 9 * * MON#2"),
+        ("cron(0 9 ? * MON-FRI *)", "0 9 * * MON-FRI"),
+        ("0 9 * * ? *", "0 9 * * *"),
+        ("H/15 H * * THU", "*/15 0 * * THU"),
+        ("@every 5m", "*/5 * * * *"),
+        ("rate(2 hours)", "0 */2 * * *"),
+        ("CRON_TZ=Asia/Tokyo 0 9 * * *", "0 9 * * *"),
+    ],
+)
+def test_syntax_of_other_schedulers_gets_a_replacement(cron: str, replacement: str) -> None:
+    assert f"Write '{replacement}' instead" in get_problem(cron)[1]
+
+
+@pytest.mark.parametrize(
+    "cron",
+    ["*/5 * * * * *", "0 0 9 ? * 2", "0 0 9 * * ? 2031", "@every 7m", "@every 0m", "70-1 * * * *"],
+)
+def test_no_replacement_is_given_that_would_fire_at_other_times(cron: str) -> None:
+    assert "Write '" not in get_problem(cron)[1]

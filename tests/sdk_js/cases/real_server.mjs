@@ -259,6 +259,8 @@ test("a schedule is created and deleted once although responses are lost", async
   assert.equal((await client.pauseSchedule(schedule_id)).paused, true);
   assert.equal((await client.resumeSchedule(schedule_id)).next_at, next_at);
   assert.deepEqual((await client.schedule(schedule_id)).event.payload, event.payload);
+  const changed = await client.updateSchedule(schedule_id, { cron: "0 1 29 2 *", event: { ...event, priority: 2 } });
+  assert.deepEqual([changed.cron, changed.event.priority], ["0 1 29 2 *", 2]);
   assert.deepEqual(await client.deleteSchedule(schedule_id), { schedule_id, deleted: true });
   await assert.rejects(client.deleteSchedule(schedule_id), NotFound);
   assert.deepEqual([...lost], ["POST", "GET", "PATCH", "DELETE"]);

@@ -208,16 +208,17 @@ def pass_connection(command: Callable[..., None]) -> Callable[..., None]:
     return wrapper
 
 
-def event_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the payload and the options that `publish` and `schedule create` share."""
+def event_options(command: Callable[..., None], *, required: bool = True) -> Callable[..., None]:
+    """Add the payload and the options that `publish` and the `schedule` commands share."""
+    optional_payload = click.argument("payload", type=json_object, required=False)
     decorators = [
-        json_argument("payload", json_object),
+        json_argument("payload", json_object) if required else optional_payload,
         click.option(
             "--to",
             "--recipient",
             "recipients",
             multiple=True,
-            required=True,
+            required=required,
             help="Name or ID of an agent. Can be repeated.",
         ),
         publish_project_option,

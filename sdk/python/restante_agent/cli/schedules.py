@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 import click
@@ -27,14 +28,17 @@ from restante_agent.cli.output import (
     to_json_text,
 )
 from restante_agent.client import Client
+from restante_agent.errors import ScheduleExists
 
 ONLY_CREATOR = "A client sees only the schedules that it created. The console lists all of them."
 schedule_argument = click.argument("reference", metavar="SCHEDULE")
 
 
-def _require_quoted(_context: click.Context, _parameter: click.Parameter, cron: str) -> str:
+def _require_quoted(
+    _context: click.Context, _parameter: click.Parameter, cron: str | None
+) -> str | None:
     """Reject a single word, which is what remains of an expression without quotes."""
-    if len(cron.split()) == 1 and not cron.startswith("@"):
+    if cron and len(cron.split()) == 1 and not cron.startswith("@"):
         raise click.BadParameter(
             f"Expected five fields, but got {cron!r}. Put the expression in quotes, as in "
             "--cron '0 9 * * *', or the shell splits it and replaces each * with file names."
@@ -50,7 +54,7 @@ def schedule() -> None:
 @schedule.command("create")
 @pass_connection
 @json_option
-@click.option("--name", required=True, help="Label for the schedule.")
+@click.option("--name", required=True, help="Name that none of your other schedules has.")
 @click.option(
     "--cron",
     required=True,
@@ -82,25 +86,58 @@ def create_schedule(
     event = Publication(**fields)
     with connection.client() as client:
         warn_if_report_is_ignored(client, event.report)
-        namesakes = _find_by_name(client, name, event.project)
-        if if_missing and namesakes:
+        try:
+            created = client.create_schedule(name, cron, event, **options)
+        except ScheduleExists:
+            if not if_missing or not (namesakes := _find_by_name(client, name, None)):
+                raise
             existing = namesakes[0]
             connection.print_result(
                 {key: existing.raw[key] for key in ("schedule_id", "next_at")} | {"created": False},
                 f"Schedule {name} already exists and was not changed: {existing.schedule_id}",
             )
             return
-        created = client.create_schedule(name, cron, event, **options)
     connection.print_result(
         {**created.raw, "created": True} if if_missing else created.raw,
         f"Created {created.schedule_id}. The first occurrence is at {_format(created.next_at)}.",
     )
-    if others := [s.schedule_id for s in namesakes if s.schedule_id != created.schedule_id]:
-        print_text(
-            f"Warning: the name {name!r} is also used by {', '.join(others)}. Each schedule "
-            "publishes its own events. To avoid a duplicate, pass --if-missing.",
-            stderr=True,
-        )
+
+
+@schedule.command("update")
+@pass_connection
+@json_option
+@schedule_argument
+@click.option("--cron", callback=_require_quoted, is_eager=True, help="New cron expression.")
+@click.option("--timezone", help="New IANA time zone.")
+@partial(event_options, required=False)
+def update_schedule(
+    connection: Connection, reference: str, project: str | None, **fields: Any
+) -> None:
+    """Change a schedule's time or event. Whatever you leave out keeps its value.
+
+    SCHEDULE is the schedule's name or ID. PAYLOAD is a JSON object, @file, or - for stdin.
+    --to replaces all recipients. The schedule stays in its project.
+    """
+    given = {name: value for name, value in fields.items() if value not in (None, (), [])}
+    if not given:
+        raise click.UsageError("Nothing to change. Pass a payload or an option such as --cron.")
+    changes = {name: given.pop(name, None) for name in ("cron", "timezone")}
+    with connection.client() as client:
+        warn_if_report_is_ignored(client, given.get("report"))
+        found = client.schedule(_resolve_id(client, reference, project), project=project)
+        if given:
+            event = dict(found.event or {})
+            event |= {f"backoff_{name}": value for name, value in event.pop("backoff", {}).items()}
+            if event["type"] == event["payload"].get("type"):  # The type follows the payload.
+                event["type"] = given.get("payload", {}).get("type", event["type"])
+            changes["event"] = Publication(**event | given)
+        updated = client.update_schedule(found.schedule_id, project=found.project, **changes)
+    state = (
+        "It is paused"
+        if updated.paused
+        else f"The next occurrence is at {_format(updated.next_at)}"
+    )
+    connection.print_result(updated.raw, f"Updated {updated.schedule_id}. {state}.")
 
 
 @schedule.command("list")
@@ -210,16 +247,12 @@ def _find_by_name(client: Client, name: str, project: str | None) -> list[Schedu
 
 
 def _resolve_id(client: Client, reference: str, project: str | None) -> str:
-    """Return the ID of the schedule that `reference` names. A name must be unambiguous."""
+    """Return the ID of the schedule that `reference` names."""
     if reference.startswith("sch_"):
         return reference
     ids = [found.schedule_id for found in _find_by_name(client, reference, project)]
     if not ids:
         raise click.UsageError(f"You have no schedule named {reference!r}. {ONLY_CREATOR}")
-    if len(ids) > 1:
-        raise click.UsageError(
-            f"{len(ids)} schedules are named {reference!r}. Pass one of their IDs: {', '.join(ids)}."
-        )
     return ids[0]
 
 

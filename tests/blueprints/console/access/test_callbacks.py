@@ -127,11 +127,14 @@ def test_overview_reports_pending_and_suspended_callbacks(setup: CallbackSetup) 
         return {words: leads for words, leads in steps.items() if "webhook" in words}
 
     suspended = "/callbacks?state=suspended"
-    assert told() == {"1 webhook is pending approval": "/callbacks?state=pending_approval"}
+    assert told() == {"1 outbound webhook is pending approval": "/callbacks?state=pending_approval"}
     asks = browser.page.one("ol", **{"class": "alerts"}).text
     assert "hooks.example.com for " in asks, "the alert names the agent and the host"
     assert "Oldest: " in asks
-    for step, then in (("approve", {}), ("suspend", {"1 webhook is suspended": suspended})):
+    for step, then in (
+        ("approve", {}),
+        ("suspend", {"1 outbound webhook is suspended": suspended}),
+    ):
         setup.page(callback_id)
         setup.does(callback_id, step)
         assert told() == then

@@ -111,7 +111,7 @@ def test_grants_and_callbacks_tabs_show_only_this_agent(world: World, admin: Bro
     (review,) = admin.page.one("div", id="callbacks").all("a", **{"class": "button"})
     assert review.text.startswith("Review one.example.com")
     assert "2 scopes" in open_tab(admin, agent, "grants")
-    assert "read, callback" in admin.page.text
+    assert "read, webhook" in admin.page.text
     assert admin.page.one("a", href=f"/scopes/{agent.id}").text == "Edit scopes"
 
 

@@ -7,7 +7,12 @@ import pytest
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
 from restante.permissions.roles import PermissionDenied, Role
-from restante.schedules.manage import delete_schedule, pause_schedule, resume_schedule
+from restante.schedules.manage import (
+    delete_schedule,
+    pause_schedule,
+    resume_schedule,
+    update_schedule,
+)
 from restante.storage.ids import Prefix, decode_id
 from tests.blueprints.console.inboxes.test_redaction import IBAN, set_redacted_paths
 from tests.blueprints.console.support.browser import audit_entries, signed_in
@@ -57,7 +62,7 @@ def test_operator_cannot_change_a_schedule(world: World, alice: Caller, bob: Cal
     assert not browser.page.one("div", id="actions").all("form")
     operator = Administrator(world.tenants["acme"], IN_PROCESS, role=Role.OPERATOR)
     raw_id = decode_id(Prefix.SCHEDULE, schedule_id)
-    for change in (pause_schedule, resume_schedule, delete_schedule):
+    for change in (pause_schedule, resume_schedule, update_schedule, delete_schedule):
         with pytest.raises(PermissionDenied):
             world.state.database.run(lambda s, c=change: c(s, operator, IN_PROCESS, raw_id))
 
@@ -93,3 +98,18 @@ def test_only_a_schedule_that_paused_itself_is_an_alert(
     for path in ("/overview", "/schedules", f"/schedules/{broken}"):
         browser.get(path)
         assert reason[:100] in browser.page.text
+
+
+def test_admin_changes_the_time(world: World, alice: Caller, bob: Caller) -> None:
+    path = f"/schedules/{make_schedule(bob, alice)}"
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
+    browser.get(path)
+    assert browser.send(f"{path}/time", cron="@daily").status_code == 422
+    assert "Write '0 0 * * *' instead" in browser.page.text
+    bob.call("PATCH", path[1:], json={"cron": "0 8 * * *"})
+    assert browser.send(f"{path}/time", cron="0 10 * * SAT-SUN").status_code == 409
+    browser.send(f"{path}/time")
+    browser.follow()
+    assert "At 10:00 on Saturday" in browser.page.text
+    entry = audit_entries(world)[-1]
+    assert (entry.action, entry.actor_kind) == ("schedule.update", "operator")

@@ -1,8 +1,9 @@
-"""Create, read, pause and delete schedules."""
+"""Create, read, update, pause and delete schedules."""
 
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 from restante_agent.api_types.publishing import Publication
 from restante_agent.api_types.schedules import CreatedSchedule, DeletedSchedule, Schedule
@@ -41,7 +42,7 @@ class ScheduleCalls(CallBuilder):
         """Publish an event again and again, at the times that a cron expression gives.
 
         Args:
-            name: A label. It does not have to be unique.
+            name: A name that none of this client's other schedules has.
             cron: Minute, hour, day of month, month and day of week, such as ``0 9 * * MON-FRI``.
             event: The event and its recipients. It cannot have `idempotency_key`, `supersedes_key`,
                 `available_at`, `delay_seconds` or `expires_at`, and has no default `causation_id`.
@@ -51,6 +52,7 @@ class ScheduleCalls(CallBuilder):
 
         Raises:
             ValidationFailed: The expression, the time zone or the event is invalid.
+            ScheduleExists: The name is in use.
             RecipientRefused: A recipient is unknown or not in the project.
 
         """
@@ -80,13 +82,38 @@ class ScheduleCalls(CallBuilder):
         call = Call(build_get(_schedule_path(schedule_id)), build_parser(Schedule))
         return replace(with_publish_scope(call, project), accepts_read_scope=True)
 
+    def update_schedule(
+        self,
+        schedule_id: str,
+        *,
+        cron: str | None = None,
+        timezone: str | None = None,
+        event: Publication | None = None,
+        project: str | None = None,
+    ) -> Call[Schedule]:
+        """Change the given parts of a schedule, and return it. A paused schedule stays paused.
+
+        The arguments and errors are those of `create_schedule`. `event` replaces the whole event.
+        """
+        timing = {"cron": cron, "timezone": timezone}
+        if event is None:
+            return _patch(schedule_id, project, **timing)
+        if event.project not in (None, project):  # A move needs the scopes of both projects.
+            return _patch(schedule_id, None, **timing, event=event.as_json())
+
+        def build(slug: str | None) -> Call[Schedule]:
+            call = _patch(schedule_id, slug, **timing, event=replace(event, project=slug).as_json())
+            return replace(call, needs_publish_scopes=False, in_project=None if slug else build)
+
+        return build(project)
+
     def pause_schedule(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:
         """Stop a schedule from publishing until it is resumed."""
-        return _set_paused(schedule_id, project, paused=True)
+        return _patch(schedule_id, project, paused=True)
 
     def resume_schedule(self, schedule_id: str, *, project: str | None = None) -> Call[Schedule]:
         """Resume a schedule with its next occurrence in the future, and clear `paused_reason`."""
-        return _set_paused(schedule_id, project, paused=False)
+        return _patch(schedule_id, project, paused=False)
 
     def delete_schedule(
         self, schedule_id: str, *, project: str | None = None
@@ -105,6 +132,7 @@ def _schedule_path(schedule_id: str) -> str:
     return f"{SCHEDULES_PATH}/{quote_segment(schedule_id, 'schedule_id')}"
 
 
-def _set_paused(schedule_id: str, project: str | None, *, paused: bool) -> Call[Schedule]:
-    request = Request(method="PATCH", path=_schedule_path(schedule_id), body={"paused": paused})
+def _patch(schedule_id: str, project: str | None, **fields: Any) -> Call[Schedule]:
+    body = {name: value for name, value in fields.items() if value is not None}
+    request = Request(method="PATCH", path=_schedule_path(schedule_id), body=body)
     return with_publish_scope(Call(request, build_parser(Schedule)), project)
