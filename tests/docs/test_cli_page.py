@@ -35,5 +35,9 @@ def test_cli_page_lists_each_command_once() -> None:
 
 def test_options_on_the_cli_page_exist() -> None:
     for name, cell in read_rows():
-        options = {option for parameter in COMMANDS[name].params for option in parameter.opts}
+        options = {
+            option
+            for parameter in COMMANDS[name].params
+            for option in parameter.opts + parameter.secondary_opts
+        }
         assert set(re.findall(r"`(--[a-z-]+)`", cell)) <= options, name
