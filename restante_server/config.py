@@ -57,6 +57,7 @@ __all__ = ["PREFIX", "SettingsError"]  # Callers import these together with the 
 
 MIN_SECRET_LENGTH = 32
 DATABASE_FILE = "restante.db"
+PUBLIC_URL_FILE = "public-url.txt"
 MIN_RATE_PER_SECOND = 0.001
 MAX_SESSION_SECONDS = 30 * 86_400
 MAX_SHOWN_CHARACTERS = 40
@@ -65,8 +66,9 @@ DEFAULT_PUBLIC_URL = "http://127.0.0.1:8000"
 
 
 def default_instance_folder() -> Path:
-    """Return `instance/` in the checkout, or in the working directory if Restante is installed."""
-    return (APP_ROOT if IS_CHECKOUT else Path.cwd()) / "instance"
+    """Return `instance/` in the working directory. Without a database there, a checkout uses its own."""
+    is_set_up = os.path.lexists(Path("instance", DATABASE_FILE))
+    return (APP_ROOT if IS_CHECKOUT and not is_set_up else Path.cwd()) / "instance"
 
 
 _SWITCH_WORDS = dict.fromkeys(("true", "yes", "1"), "on") | dict.fromkeys(
@@ -167,6 +169,11 @@ class Settings(BaseSettings):
     def uses_default_database(self) -> bool:
         """Whether the database is the default SQLite file in the instance folder."""
         return self.embedded and self.database_file == self.instance / DATABASE_FILE
+
+    @property
+    def has_public_url(self) -> bool:
+        """Whether the public URL was chosen, with its variable or with `restante init`."""
+        return "public_url" in self.model_fields_set
 
     @property
     def secret_keys(self) -> tuple[str, ...]:
@@ -335,6 +342,20 @@ class Settings(BaseSettings):
                 f"is {file}, which contains no readable PEM certificate: {error}"
             ) from None
         return file
+
+    @model_validator(mode="after")
+    def _load_saved_public_url(self) -> Settings:
+        file = self.instance / PUBLIC_URL_FILE
+        if not self.has_public_url and os.path.lexists(file):
+            try:
+                url = check_origin(file.read_text(errors="replace").strip())
+            except OSError as error:
+                raise ValueError(describe_unusable_folder(self.instance, error)) from None
+            except ValueError as error:
+                raise ValueError(f"The text in {file} {error}") from None
+            object.__setattr__(self, "public_url", url)
+            self.model_fields_set.add("public_url")
+        return self
 
     @model_validator(mode="after")
     def _apply_defaults_and_validate(self) -> Settings:

@@ -1,58 +1,62 @@
-# docker compose --env-file deploy/docker/.env -f deploy/docker/compose.yaml up -d --build --wait
-# First create deploy/docker/.env with RESTANTE_SECRET_KEY, RESTANTE_PUBLIC_URL (the https URL that
-# agents use) and DATABASE_PASSWORD. The password is part of a URL, so use only letters and digits.
+# Restante on SQLite, behind Caddy, which obtains an HTTPS certificate. See docs/how-to/deploy.md.
+# Set PUBLIC_HOST and ADMIN_EMAIL in the file .env in this folder, and run:
+#   docker compose run --build --rm init
 name: restante
 
 x-restante: &restante
-  build: {context: ../.., dockerfile: deploy/docker/Dockerfile}
   image: restante
-  environment: &environment
-    RESTANTE_DATABASE_URL: mysql://restante:${DATABASE_PASSWORD:?}@database/restante
-    RESTANTE_SECRET_KEY: ${RESTANTE_SECRET_KEY:?set it to at least 32 random characters}
-    RESTANTE_PUBLIC_URL: ${RESTANTE_PUBLIC_URL:?set it to the https URL that agents use}
-    # Trust one reverse proxy, which terminates TLS. With 0, every client has the proxy's IP address.
+  # The migrate service builds the image. It is not in any registry.
+  pull_policy: never
+  environment:
+    RESTANTE_PUBLIC_URL: https://${PUBLIC_HOST:?set it to the host name of this server in .env}
+    # Trust Caddy's forwarded headers. With 0, every client has Caddy's IP address.
     RESTANTE_TRUSTED_PROXIES: "1"
+  # Holds the database and the secret key.
+  volumes: ["state:/var/lib/restante"]
   read_only: true
   tmpfs: [/tmp]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  # Each open stream uses a file descriptor.
-  ulimits: {nofile: 65536}
 
 services:
-  database:
-    image: mysql:8.4
-    environment:
-      MYSQL_DATABASE: restante
-      MYSQL_USER: restante
-      MYSQL_PASSWORD: ${DATABASE_PASSWORD:?}
-      MYSQL_RANDOM_ROOT_PASSWORD: "yes"
-    # MINIMAL shrinks the binary log by two thirds. MySQL's durability defaults are unchanged.
-    command: [--binlog-row-image=MINIMAL, --character-set-server=utf8mb4]
-    volumes: ["database:/var/lib/mysql"]
-    healthcheck:
-      test: [CMD, mysqladmin, ping, --silent, -h127.0.0.1]
-      interval: 5s
-      retries: 24
-
-  # Runs before each start. Migrations only add to the schema, so running servers keep working.
+  # Runs before each start. Migrations only add to the schema, so a running server keeps working.
   migrate:
     <<: *restante
+    build: {context: ../.., dockerfile: deploy/docker/Dockerfile}
     command: [db, upgrade]
-    depends_on: {database: {condition: service_healthy}}
 
+  # It publishes no port, so clients cannot bypass Caddy.
   restante:
     <<: *restante
-    # Listen on loopback only. Clients connect through a reverse proxy (see deploy/proxies).
-    ports: ["127.0.0.1:8000:8000"]
-    volumes: ["state:/var/lib/restante"]
-    depends_on:
-      database: {condition: service_healthy}
-      migrate: {condition: service_completed_successfully}
+    depends_on: {migrate: {condition: service_completed_successfully}}
     restart: unless-stopped
+    # Unlike the default driver, this one rotates its files.
+    logging: {driver: local}
+    # Each open stream uses a file descriptor.
+    ulimits: {nofile: 65536}
     # Shutdown takes 10 s to drain streams, and up to 30 s to finish requests.
     stop_grace_period: 60s
 
+  caddy:
+    image: caddy:2.11
+    environment:
+      PUBLIC_HOST: ${PUBLIC_HOST:?set it to the host name of this server in .env}
+      UPSTREAM: restante:8000
+    ports: ["80:80", "443:443", "443:443/udp"]
+    volumes: ["../proxies/Caddyfile:/etc/caddy/Caddyfile:ro,z", "certificates:/data"]
+    depends_on: {restante: {condition: service_healthy}}
+    restart: unless-stopped
+    logging: {driver: local}
+
+  # Starts the other services, creates the first admin and prints a sign-in link.
+  init:
+    <<: *restante
+    profiles: [commands]
+    command: [init, --email, "${ADMIN_EMAIL:?set it to your email address in .env}"]
+    depends_on: [caddy]
+    # The link is a credential, so it goes only to your terminal.
+    logging: {driver: none}
+
 volumes:
-  database:
+  certificates:
   state:

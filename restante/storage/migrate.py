@@ -48,8 +48,8 @@ def check(engine: Engine, migrations: Path) -> None:
     if found is None:
         raise SchemaError(
             f"The database {engine.url.database} has no Restante tables yet. If this is a new "
-            "installation, run `restante db upgrade` first. Otherwise, change to the server's "
-            "folder or set RESTANTE_DATABASE_URL."
+            "installation, run `restante init`, or `restante db upgrade` for only the tables. "
+            "Otherwise, change to the server's folder or set RESTANTE_DATABASE_URL."
         )
     raise SchemaError(
         f"The schema is at revision {found}, but this release needs {wanted}. "

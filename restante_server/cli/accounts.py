@@ -20,10 +20,16 @@ from restante.questions.answerers import change_agent_and_answerers, list_answer
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.pagination import Page
-from restante_server.cli.base import command, pagination_options, select_given, tenant_option
+from restante_server.cli.base import (
+    TENANT_HELP,
+    command,
+    pagination_options,
+    select_given,
+    tenant_option,
+)
 from restante_server.cli.output import format_cell, print_page, print_result, serialize_fields
 from restante_server.cli.public_url import load_public_url
-from restante_server.cli.transactions import run, run_as_admin
+from restante_server.cli.transactions import run, run_as_admin, select_tenant
 from restante_server.logs import escape_unprintable
 
 A2A_HELP = (
@@ -211,18 +217,15 @@ def list_services(tenant: str, status: str | None, **paging: Any) -> None:
 
 
 @command("list")
-@click.option(
-    "--tenant",
-    metavar="TENANT",
-    help="The tenant's ID or name. Omit it to list the platform administrators.",
-)
+@click.option("--tenant", metavar="TENANT", help=TENANT_HELP)
+@click.option("--platform", is_flag=True, help="List the platform admins, who have no tenant.")
 @pagination_options
-def list_operators(tenant: str | None, **paging: Any) -> None:
+def list_operators(tenant: str | None, *, platform: bool, **paging: Any) -> None:
     """List a tenant's members or the platform admins."""
-    if tenant is None:
+    if platform:
         page = run(list_platform_admins, **paging)
     else:
-        page = run_as_admin(tenant, list_members, **paging)
+        page = run_as_admin(select_tenant(tenant), list_members, **paging)
     columns = ("operator_id", "email", "role", "status", "signed_in_at")
     print_page("operators", page.map(_serialize_operator), columns, "members")
 

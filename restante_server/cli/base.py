@@ -11,6 +11,7 @@ Example:
 
 from __future__ import annotations
 
+import functools
 import re
 import sys
 from collections.abc import Callable, Sequence
@@ -23,10 +24,12 @@ from restante.accounts.grants import MAX_REASON_LENGTH
 from restante.accounts.names import REASON_MESSAGE, REASON_PATTERN
 from restante.errors import RestanteError, ValidationFailed
 from restante_server.cli.output import JSON_KEY
+from restante_server.cli.transactions import select_tenant
 from restante_server.config import SettingsError
 from restante_server.logs import escape_unprintable
 
 MAX_PAGE_SIZE = 1000
+TENANT_HELP = "The tenant's ID or name. Optional while there is only one tenant."
 
 Callback = Callable[..., None]
 Decorator = Callable[[Callback], Callback]
@@ -138,11 +141,19 @@ def reason_option(text: str = "An explanation for the audit log.", **options: An
     return click.option("--reason", metavar="TEXT", callback=_check_reason, help=text, **options)
 
 
+def tenant_option(callback: Callback) -> Callback:
+    """Add a `--tenant` option that defaults to the only tenant."""
+
+    @click.option("--tenant", metavar="TENANT", help=TENANT_HELP)
+    @functools.wraps(callback)
+    def call_with_tenant(tenant: str | None, **options: Any) -> None:
+        callback(tenant=select_tenant(tenant), **options)
+
+    return call_with_tenant
+
+
 json_option = click.option("--json", is_flag=True, help="Print the result as a JSON object.")
 """Every command gets this as its last option, unless the command places it elsewhere."""
-tenant_option = click.option(
-    "--tenant", required=True, metavar="TENANT", help="The tenant's ID or name."
-)
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation in a terminal.")
 pagination_options = combine_options(
     click.option(

@@ -57,7 +57,7 @@ def db_upgrade() -> None:
     """
     settings = load_settings()
     warn_if_default_database(settings)
-    revision = _upgrade_schema(settings)
+    revision = upgrade_schema(settings)
     with open_database():  # Raises if the database is an unfinished copy.
         pass
     url = settings.redacted_database_url
@@ -98,7 +98,7 @@ def db_restore(file: Path, *, yes: bool) -> None:
     database_file = settings.database_file.resolve()
     with sqlite_files.copy_backup(file, database_file) as restored:
         copy_settings = settings.model_copy(update={"database_url": f"sqlite:///{restored}"})
-        _upgrade_schema(copy_settings)
+        upgrade_schema(copy_settings)
         _check_secret_key(copy_settings)
         tenants = sqlite_files.list_tenants(restored)
         instance_dir.make_folder(database_file.parent)
@@ -223,7 +223,8 @@ def open_idle_database(settings: Settings, label: str) -> Iterator[Database]:
         yield database
 
 
-def _upgrade_schema(settings: Settings) -> str | None:
+def upgrade_schema(settings: Settings) -> str | None:
+    """Create or upgrade the tables, and return the schema revision."""
     if settings.embedded:
         instance_dir.make_database_file(settings.database_file)
     # Not open_engine(), whose check would time out behind another upgrade on SQLite. The upgrade

@@ -28,6 +28,7 @@ from restante_server.cli.db import db
 from restante_server.cli.doctor import Doctor
 from restante_server.cli.egress import egress
 from restante_server.cli.erasure import erase_agent, event
+from restante_server.cli.init import init
 from restante_server.cli.keys import keys, secrets
 from restante_server.cli.operators import operator
 from restante_server.cli.output import print_notice, print_result
@@ -76,9 +77,12 @@ SERVER_GROUPS = (audit, client, db, egress, keys, secrets)
 
 @click.group(
     cls=Group,
-    commands=[*TENANT_GROUPS, *SERVER_GROUPS, serve],
+    commands=[*TENANT_GROUPS, *SERVER_GROUPS, init, serve],
     epilog=format_examples(
-        "restante serve --demo", "restante doctor", "restante agent create --help"
+        "restante serve --demo",
+        "restante init --email you@example.com",
+        "restante doctor",
+        "restante agent create --help",
     ),
 )
 @click.version_option(__version__, prog_name="restante")

@@ -17,7 +17,7 @@ from restante.permissions.roles import Role
 from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante_server.cli.accounts import list_operators
-from restante_server.cli.base import Group
+from restante_server.cli.base import TENANT_HELP, Group
 from restante_server.cli.if_missing import (
     describe_creation,
     find_or_create,
@@ -26,7 +26,7 @@ from restante_server.cli.if_missing import (
 )
 from restante_server.cli.output import print_notice, print_result, serialize_fields
 from restante_server.cli.public_url import find_public_url
-from restante_server.cli.transactions import command_audit_context, run
+from restante_server.cli.transactions import command_audit_context, run, select_tenant
 from restante_server.config import DEFAULT_PUBLIC_URL
 
 T = TypeVar("T")
@@ -56,11 +56,7 @@ operator.add_command(list_operators)
         "restante operator invite --tenant acme --email ada@example.com\n--role tenant_admin"
     ],
 )
-@click.option(
-    "--tenant",
-    metavar="TENANT",
-    help="The tenant's ID or name. Required unless the role is platform_admin.",
-)
+@click.option("--tenant", metavar="TENANT", help=TENANT_HELP)
 @_email_option
 @click.option(
     "--role",
@@ -76,6 +72,8 @@ def operator_invite(tenant: str | None, email: str, role: str, *, if_missing: bo
     The link works once and is valid for three days. A platform_admin belongs to no tenant, even if
     --tenant is given.
     """
+    if role != Role.PLATFORM_ADMIN:
+        tenant = select_tenant(tenant)
 
     def find_owner(session: Session) -> bytes | None:
         tenant_id = _find_tenant_id(session, tenant)
@@ -85,8 +83,6 @@ def operator_invite(tenant: str | None, email: str, role: str, *, if_missing: bo
         tenant_id = find_owner(session)
         if role == Role.PLATFORM_ADMIN:
             lock_platform_chain(session)  # The unique index ignores rows without a tenant.
-        elif tenant_id is None:
-            return None  # `invite_operator` reports the missing tenant.
         return operators.lookup_operator(session, email, tenant_id)
 
     def invite(session: Session) -> tuple[operators.Operator, str]:

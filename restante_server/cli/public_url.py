@@ -16,9 +16,9 @@ def save_public_url(settings: Settings) -> None:
 
 
 def find_public_url() -> str | None:
-    """Return RESTANTE_PUBLIC_URL, or else the URL of the last local server on this database."""
+    """Return the configured URL, or else the URL of the last local server on this database."""
     settings = load_settings()
-    if "public_url" in settings.model_fields_set:
+    if settings.has_public_url:
         return settings.public_url
     try:
         return check_origin(_get_file(settings).read_text().strip())

@@ -16,6 +16,7 @@ import tempfile
 import time
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import click
 from sqlalchemy import Engine
@@ -36,11 +37,12 @@ from restante_server.cli.output import format_result
 from restante_server.cli.public_url import save_public_url
 from restante_server.config import PREFIX, Settings, SettingsError, is_loopback, load_settings
 from restante_server.connection_budget import DEFAULT_WORKERS, PoolSizes
-from restante_server.environment import FILE_SUFFIX, read_settings
+from restante_server.environment import FILE_SUFFIX
 from restante_server.logs import configure_logging
 from restante_server.run_dir import run_folder
 from restante_server.startup import check_environment
 
+DEFAULT_PORT = 8000
 PORT_WAIT_SECONDS = 5.0
 """How long to wait for the port. The workers of a killed server hold it for a moment."""
 _PORT_POLL_SECONDS = 0.1
@@ -93,17 +95,20 @@ def _build_host_error(host: str) -> SettingsError:
     )
 
 
-def load_serve_settings(host: str, port: int) -> Settings:
-    """Load the settings. On loopback, the public URL defaults to the address being served."""
-    if read_settings(os.environ, ["public_url"]):
-        return load_settings()
+def load_serve_settings(host: str, port: int | None) -> tuple[Settings, int]:
+    """Return the settings and the port. On loopback, the public URL and the port imply each other."""
+    settings = load_settings()
+    url = urlsplit(settings.public_url)
+    port = port or (url.port if url.scheme == "http" else None) or DEFAULT_PORT
+    if settings.has_public_url:
+        return settings, port
     if not is_loopback(host):
         raise SettingsError(
             f"RESTANTE_PUBLIC_URL is not set, but --host {host} accepts remote "
             "connections. Set RESTANTE_PUBLIC_URL to the https URL that clients use."
         )
     name = f"[{host}]" if ":" in host else host
-    return load_settings(public_url=f"http://{name}" + (f":{port}" if port != 80 else ""))
+    return load_settings(public_url=f"http://{name}" + (f":{port}" if port != 80 else "")), port
 
 
 @command(
@@ -122,10 +127,8 @@ def load_serve_settings(host: str, port: int) -> Settings:
 )
 @click.option(
     "--port",
-    default=8000,
-    show_default=True,
     type=click.IntRange(1, 65535),
-    help="The port to listen on.",
+    help=f"The port to listen on. The default is {DEFAULT_PORT}, or the port of a local http public URL.",
 )
 @click.option(
     "--workers",
@@ -137,13 +140,13 @@ def load_serve_settings(host: str, port: int) -> Settings:
     is_flag=True,
     help="Create the tables and a demo tenant before starting (SQLite only).",
 )
-def serve(host: str, port: int, *, workers: int | None, demo: bool) -> None:
+def serve(host: str, port: int | None, *, workers: int | None, demo: bool) -> None:
     """Start the HTTP server.
 
     The server also runs background maintenance, unless RESTANTE_MAINTENANCE is off.
     """
     host = normalize_host(host)
-    settings = load_serve_settings(host, port)
+    settings, port = load_serve_settings(host, port)
     configure_logging(settings.log_format)
     check_environment()
     workers = _count_workers(settings, workers)

@@ -14,7 +14,7 @@ import click
 from sqlalchemy import Engine
 
 from restante.accounts.operators import Administrator
-from restante.accounts.tenants import find_tenant
+from restante.accounts.tenants import find_tenant, load_tenant_page
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.operations import incarnation
 from restante.operations.instance_dir import make_database_file
@@ -51,6 +51,20 @@ def run_as_admin(
 ) -> T:
     """Like `run`, but pass an administrator of the tenant after the session."""
     return run(lambda session: work(session, get_administrator(session, tenant), *args, **kwargs))
+
+
+def select_tenant(tenant: str | None) -> str:
+    """Return the value of `--tenant`, or the ID of the only tenant if the option was omitted."""
+    if tenant is not None:
+        return tenant
+    found = run(load_tenant_page, limit=2, count_cap=1).items
+    if not found:
+        raise click.ClickException("There is no tenant yet. Run `restante init` first.")
+    if len(found) > 1:
+        raise click.UsageError(
+            "There are several tenants, so pass --tenant. `restante tenant list` shows them."
+        )
+    return found[0].tenant_id
 
 
 def get_administrator(session: Session, tenant: str) -> Administrator:

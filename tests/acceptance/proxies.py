@@ -156,7 +156,7 @@ class Caddy(Proxy):
             text,
             ("grace_period 60s", f"grace_period {LAST_SECONDS}s\n\tadmin off\n\tauto_https off"),
             (
-                "\nrestante.example.com {\n",
+                "\n{$PUBLIC_HOST:restante.example.com} {\n",
                 f"\nhttps://localhost:{self.port} {{\n\ttls {certificate} {certificate}\n",
             ),
         )

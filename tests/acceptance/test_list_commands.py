@@ -85,7 +85,7 @@ def test_operator_list_is_per_tenant_and_omits_sign_in_links(
         *("operator_id", "email", "role", "status"),
         *("created_at", "signed_in_at", "sessions"),
     }
-    (platform,) = sqlite_command.json("operator", "list")["operators"]
+    (platform,) = sqlite_command.json("operator", "list", "--platform")["operators"]
     assert (platform["operator_id"], platform["role"]) == (above, "platform_admin")
     assert sqlite_command.text("operator", "list", "--tenant", "other") == "No members.\n"
     first = sqlite_command.json("operator", "list", "--tenant", "acme", "--limit", "1")
@@ -95,7 +95,9 @@ def test_operator_list_is_per_tenant_and_omits_sign_in_links(
     assert [o["operator_id"] for o in rest["operators"]] == [bob]
     assert (
         "page_token"
-        in sqlite_command.run("operator", "list", "--page-token", first["next_page_token"]).stderr
+        in sqlite_command.run(
+            "operator", "list", "--platform", "--page-token", first["next_page_token"]
+        ).stderr
     )
 
 

@@ -84,14 +84,14 @@ def test_documented_commands_back_up_and_restore_sqlite(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(300)
-def test_documented_commands_create_the_first_tenant(
+def test_documented_commands_create_the_first_admin(
     installation: dict[str, str], tmp_path: Path
 ) -> None:
-    (commands,) = find_blocks("how-to/deploy", "Create the first tenant")
+    (commands,) = find_blocks("how-to/deploy", "Create the first admin")
     assert commands.count("/opt/restante/bin/") == len(commands.splitlines())
     output = run_shell(commands.replace("/opt/restante/bin/", ""), tmp_path, installation)
     assert "/sign-in/" in output
-    assert "rst_" in output
+    assert tenants(tmp_path / "instance" / "restante.db") == ["default"]
 
 
 @pytest.fixture

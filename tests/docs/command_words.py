@@ -39,12 +39,11 @@ def find_commands(page: Path) -> Iterator[tuple[str, list[str]]]:
 
 def _commands(line: str) -> Iterator[tuple[str, list[str]]]:
     line = re.sub(r"\bmcp add .*?( -- |$)", "", line)  # There, "restante" names a server.
+    line = line.replace("compose exec restante", "")  # There, it names a service.
     for program, rest in NAMED.findall(line):
         try:
             words = shlex.split(re.sub(r"[<>].*", "", rest))
         except ValueError:  # a quote that ends behind what was cut off
             words = shlex.split(re.sub(r"['\"].*", "text", rest))
-        if words[:1] == [program]:  # `docker compose exec restante restante …`: the service's name
-            words = words[1:]
         if words and re.fullmatch(r"(--)?[a-z][a-z-]*", words[0]):
             yield program, words

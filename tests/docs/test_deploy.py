@@ -133,24 +133,23 @@ def test_env_file_parses_the_same_in_shell_and_systemd(tmp_path: Path) -> None:
 
 
 def test_documented_commands_create_compose_variables(tmp_path: Path) -> None:
-    create, start = find_blocks("Run with Docker Compose", "sh")
-    # Compose reads compose.yaml and .env from the current directory.
-    assert start.startswith("cd deploy/docker\ndocker compose up -d --build --wait\n")
+    (commands,) = find_blocks("Start the server", "sh")
+    create, _, start = commands.rpartition("\n")
+    assert start == "docker compose run --build --rm init"
     assert ".env" in (ROOT / ".gitignore").read_text().splitlines()
     folder = tmp_path / "deploy" / "docker"
     folder.mkdir(parents=True)
-    contents = []
-    for _ in range(2):
-        subprocess.run(["sh", "-euc", create], cwd=tmp_path, check=True, timeout=60)
-        contents.append((folder / ".env").read_text())
-    assert contents[0] == contents[1], "A second run must keep the secrets."
-    variables = dict(line.split("=", 1) for line in contents[0].splitlines())
-    assert set(variables) == set(
-        re.findall(r"\$\{(\w+):\?", (DEPLOY / "docker" / "compose.yaml").read_text())
-    )
-    assert variables["DATABASE_PASSWORD"].isalnum()
-    assert len(variables["RESTANTE_SECRET_KEY"]) >= 32
-    assert (folder / ".env").stat().st_mode & 0o077 == 0
+    subprocess.run(["sh", "-euc", create], cwd=tmp_path, check=True, timeout=60)
+    variables = dict(line.split("=", 1) for line in (folder / ".env").read_text().splitlines())
+    assert set(variables) == set(re.findall(r"\$\{(\w+)", str(COMPOSE)))
+    assert set(variables) == {"PUBLIC_HOST", "ADMIN_EMAIL"}
+
+
+@pytest.mark.parametrize("start", ["Start the server", "Start without Docker"])
+def test_first_webhook_takes_at_most_five_commands(start: str) -> None:
+    headings = (start, "Log in an agent", "Receive a GitHub webhook")
+    text = "\n".join(block for heading in headings for block in find_blocks(heading, "sh"))
+    assert len(re.split(r"\n|&&|;", text)) <= 5
 
 
 def instructions() -> list[tuple[str, str]]:
@@ -198,26 +197,29 @@ def test_image_runs_as_non_root_and_receives_signals() -> None:
     }
 
 
-def test_compose_file_is_consistent() -> None:
-    services = COMPOSE["services"]
+def test_compose_files_are_consistent() -> None:
+    mysql = yaml.safe_load((DEPLOY / "docker" / "compose.mysql.yaml").read_text())
+    services = mysql["services"] | COMPOSE["services"]
     for name, service in services.items():
-        assert re.search(r":\d", service["image"]) or "build" in service, f"{name} has no version"
-        for other in service.get("depends_on", {}):
-            assert other in services
-        for volume in service.get("volumes", ()):
-            assert volume.partition(":")[0] in COMPOSE["volumes"]
-        for port in service.get("ports", ()):
-            assert port.startswith("127.0.0.1:"), "a proxy lets others in"
-    for name in ("migrate", "restante"):
-        assert set(services[name]["environment"]) <= SETTINGS
+        is_local = service.get("pull_policy") == "never"
+        assert re.search(r":\d", service["image"]) or is_local, f"{name} has no version"
+        assert set(service.get("depends_on", ())) <= set(services)
+        for volume in service["volumes"]:
+            source = volume.partition(":")[0]
+            is_file = (DEPLOY / "docker" / source).is_file()
+            assert is_file or source in COMPOSE["volumes"] | mysql["volumes"]
+        assert ("ports" in service) == (name == "caddy")
+    for name in ("migrate", "restante", "init"):
+        variables = services[name]["environment"] | mysql["services"][name]["environment"]
+        assert {variable.removesuffix("_FILE") for variable in variables} <= SETTINGS
         assert services[name]["read_only"]
-        assert services[name]["ulimits"]["nofile"] >= FILES
-    assert_parses(list(services["migrate"]["command"]))
+    for name in ("migrate", "init", "copy"):
+        assert_parses(list(services[name]["command"]))
+    for name in ("restante", "caddy", "database"):
+        assert services[name]["restart"] == "unless-stopped"
+    assert services["restante"]["ulimits"]["nofile"] >= FILES
     assert float(services["restante"]["stop_grace_period"].removesuffix("s")) > STOPPING_SECONDS
-    # Secrets have no defaults, and a missing one stops Compose before it starts.
-    text = (DEPLOY / "docker" / "compose.yaml").read_text()
-    for secret in ("RESTANTE_SECRET_KEY", "DATABASE_PASSWORD", "RESTANTE_PUBLIC_URL"):
-        assert re.search(rf"\$\{{{secret}:\?", text)
-        assert not re.search(rf"\$\{{{secret}(?!:\?)", text)
-    assert (DEPLOY / "docker" / services["restante"]["build"]["context"]).resolve() == ROOT
-    assert (ROOT / services["restante"]["build"]["dockerfile"]).is_file()
+    # Variables have no defaults, and a missing one stops Compose before it starts.
+    assert not re.search(r"\$\{\w+\b(?!:\?)", str([COMPOSE, mysql]))
+    assert (DEPLOY / "docker" / services["migrate"]["build"]["context"]).resolve() == ROOT
+    assert (ROOT / services["migrate"]["build"]["dockerfile"]).is_file()

@@ -31,6 +31,9 @@ END
 install -d -o mysql /run/mysqld
 exec mariadbd --user=mysql --bind-address=0.0.0.0 --skip-name-resolve --init-file=/run/init.sql "$@"
 """
+CADDY_ENTRYPOINT = """#!/bin/sh
+XDG_DATA_HOME=/data exec caddy run --config /etc/caddy/Caddyfile --adapter caddyfile
+"""
 
 
 class Buildah:
@@ -60,7 +63,7 @@ class Buildah:
 
 
 def build_images(folder: Path) -> None:
-    """Write restante.tar and database.tar to `folder`, for `docker load`."""
+    """Write restante.tar, database.tar and caddy.tar to `folder`, for `docker load`."""
     buildah = Buildah(folder)
     (base_name,) = set(re.findall(r"^FROM (\S+)", DOCKERFILE.read_text(), re.MULTILINE))
     assert base_name == f"python:3.13-slim-{SUITE}", "Update SUITE and its Python version."
@@ -80,13 +83,18 @@ def build_images(folder: Path) -> None:
         ROOT,
     )
 
-    database = buildah.create_debian_container(
-        "database", "mariadb-server", "mariadb-client-compat"
+    # One file system serves both of the other images.
+    services = buildah.create_debian_container(
+        "services", "mariadb-server", "mariadb-client-compat", "caddy"
     )
-    entrypoint = folder / "entrypoint"
-    entrypoint.write_text(DATABASE_ENTRYPOINT)
-    buildah("copy", "--chmod=755", database, entrypoint, "/entrypoint")
-    buildah("config", '--entrypoint=["/entrypoint"]', database)
-    name = yaml.safe_load(COMPOSE_FILE.read_text())["services"]["database"]["image"]
-    archive = f"docker-archive:{folder}/database.tar:{name}"
-    buildah("commit", "--rm", "--format=docker", database, archive)
+    for service, file, script in (
+        ("database", COMPOSE_FILE.with_name("compose.mysql.yaml"), DATABASE_ENTRYPOINT),
+        ("caddy", COMPOSE_FILE, CADDY_ENTRYPOINT),
+    ):
+        entrypoint = folder / "entrypoint"
+        entrypoint.write_text(script)
+        buildah("copy", "--chmod=755", services, entrypoint, "/entrypoint")
+        buildah("config", '--entrypoint=["/entrypoint"]', services)
+        name = yaml.safe_load(file.read_text())["services"][service]["image"]
+        archive = f"docker-archive:{folder}/{service}.tar:{name}"
+        buildah("commit", "--format=docker", services, archive)

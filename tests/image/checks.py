@@ -6,7 +6,8 @@ import http.client
 import json
 import os
 import resource
-import secrets
+import shlex
+import shutil
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -15,8 +16,10 @@ from typing import Any
 
 from testkit import debian
 from testkit.waiting import wait_until
-from tests.image.build import COMPOSE_FILE
+from tests.docs.test_deploy import find_blocks
+from tests.image.build import COMPOSE_FILE, ROOT
 
+AGENT = Path(sys.executable).with_name("restante-agent")
 URL = "http://127.0.0.1:8000"
 LOCKED_DOWN = ("--read-only", "--cap-drop=ALL", "--security-opt=no-new-privileges")
 PAGES = ("/sign-in", "/docs/how-to/deploy", "/api/docs", "/static/vendor/scalar-1.82.1.js")
@@ -49,21 +52,23 @@ def wait_until_healthy(container: str) -> None:
     wait_until(is_healthy, "a healthy container", timeout_seconds=STARTUP_SECONDS)
 
 
+def create_agent(container: str) -> None:
+    """Create the agent `packer`, and put its credentials in the environment."""
+    grants = [f"--grant=agent:main:{action}" for action in ("read", "claim", "publish")]
+    restante = ("docker", "exec", container, "restante")
+    created = json.loads(run(*restante, "agent", "create", "--name=packer", *grants, "--json"))
+    os.environ["RESTANTE_CLIENT_ID"] = created["client_id"]
+    os.environ["RESTANTE_CLIENT_SECRET"] = created["client_secret"]
+
+
 def use_server(container: str) -> None:
     """Provision a tenant, then publish, claim and acknowledge an event through the published port."""
     restante = ("docker", "exec", container, "restante")
-    run(*restante, "tenant", "create", "acme")
-    run(*restante, "project", "create", "--tenant=acme", "shop")
-    grants = [f"--grant=agent:shop:{action}" for action in ("read", "claim", "publish")]
-    created = json.loads(
-        run(*restante, "agent", "create", "--tenant=acme", "--name=packer", *grants, "--json")
-    )
-    os.environ["RESTANTE_CLIENT_ID"] = created["client_id"]
-    os.environ["RESTANTE_CLIENT_SECRET"] = created["client_secret"]
-    agent = Path(sys.executable).with_name("restante-agent")
-    run(agent, "publish", "--to=packer", "--type=order", '{"order": 1042}')
-    assert "1042" in run(agent, "listen", "--print", "--until-empty")
-    assert "1042" not in run(agent, "listen", "--print", "--until-empty")
+    run(*restante, "init", "--email=you@example.com", "--tenant=acme")
+    create_agent(container)
+    run(AGENT, "publish", "--to=packer", "--type=order", '{"order": 1042}')
+    assert "1042" in run(AGENT, "listen", "--print", "--until-empty")
+    assert "1042" not in run(AGENT, "listen", "--print", "--until-empty")
     for path in PAGES:
         connection = http.client.HTTPConnection("127.0.0.1", 8000, timeout=60)
         connection.request("GET", path)
@@ -120,27 +125,40 @@ def check_mistakes_get_one_line() -> None:
 
 
 def check_compose(program: Sequence[str], folder: Path) -> None:
-    variables = folder / "compose.env"
-    variables.write_text(
-        f"RESTANTE_SECRET_KEY={secrets.token_hex(32)}\nDATABASE_PASSWORD={secrets.token_hex(24)}\n"
-        f"RESTANTE_PUBLIC_URL={URL}\n"
-    )
-    compose = [*program, f"--env-file={variables}", f"--file={COMPOSE_FILE}"]
-    run(*compose, "config", "--quiet")
+    """Follow the deploy guide: start, back up, restore on a new server, and move to MySQL."""
+    project = shutil.copytree(ROOT / "deploy", folder / "deploy") / "docker"
     files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     if 0 < files < 65536:
         print(f"Lowering the Compose file's limit on open files to this machine's {files}.")
-        service = {"ulimits": {"nofile": files}}
-        override = folder / "override.json"
-        override.write_text(json.dumps({"services": {"migrate": service, "restante": service}}))
-        compose.append(f"--file={override}")
-    run(*compose, "up", "-d", "--no-build", "--wait")
-    use_server(run(*compose, "ps", "-q", "restante"))
-    run(*compose, "up", "-d", "--no-build", "--wait", "--force-recreate")
-    container = run(*compose, "ps", "-q", "restante")
-    assert "acme" in run("docker", "exec", container, "restante", "tenant", "list")
-    stop(container)
-    run(*compose, "down", "--volumes")
+        (project / "compose.yaml").write_text(COMPOSE_FILE.read_text().replace("65536", str(files)))
+
+    def shell(text: str, cwd: Path = project) -> str:
+        text = text.replace("docker compose", shlex.join(program)).replace(" --build", "")
+        text = text.replace("restante.example.com", "localhost")
+        return run("env", f"--chdir={cwd}", f"HOME={folder}", "sh", "-ec", text)
+
+    def run_agent(*words: str) -> str:
+        authority = folder / "root.crt"
+        shell(f"docker compose cp caddy:/data/caddy/pki/authorities/local/root.crt {authority}")
+        variables = ("RESTANTE_URL=https://localhost", f"RESTANTE_CA_FILE={authority}")
+        return run("env", *variables, AGENT, *words)
+
+    (start,) = find_blocks("Start the server", "sh")
+    assert "https://localhost/sign-in/rstl_" in shell(start, folder)
+    assert "rstl_" not in shell("docker compose logs")
+    create_agent(shell("docker compose ps -q restante"))
+    run_agent("publish", "--to=packer", "--type=order", '{"order": 1042}')
+    back_up, restore = find_blocks("Manage the server", "sh")
+    (move,) = find_blocks("Move to MySQL", "sh")
+    for commands in (back_up, "docker compose down --volumes", restore, move):
+        shell(commands)
+    assert "already set up.\nDatabase: mysql" in shell("docker compose run --rm init")
+    assert "1042" in run_agent("listen", "--print", "--until-empty")
+    assert "Self-test passed" in shell("docker compose exec restante restante doctor")
+    shell("docker compose up -d --wait --force-recreate")
+    assert "packer" in shell("docker compose exec restante restante agent list")
+    stop(shell("docker compose ps -q restante"))
+    shell("docker compose down --volumes")
 
 
 def start_engine(folder: Path) -> subprocess.Popen[bytes]:
@@ -164,7 +182,7 @@ def main(folder: Path, compose_root: Path) -> None:
     os.environ.update(RESTANTE_URL=URL, RESTANTE_STATE_DIR=str(folder / "agent"))
     engine = start_engine(folder)
     try:
-        for name in ("restante", "database"):
+        for name in ("restante", "database", "caddy"):
             run("docker", "load", f"--input={folder}/{name}.tar")
         for check in (
             check_default_user,

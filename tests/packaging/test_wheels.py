@@ -300,7 +300,7 @@ def test_commands_run_nothing_from_the_current_directory(installed: Path, tmp_pa
     for name in (".env", ".flaskenv"):
         (tmp_path / name).write_text("RESTANTE_LEASE_SECONDS=invalid\n")
     (tmp_path / "alembic.ini").write_text("[alembic]\nscript_location = migrations\n")
-    for words in ("db upgrade", "doctor", "maintain --once"):
+    for words in ("init --email you@example.com", "db upgrade", "doctor", "maintain --once"):
         run(installed, "restante", *words.split(), cwd=tmp_path)
     foreign = {
         "GUNICORN_CMD_ARGS": "--config gunicorn.conf.py --bind 127.0.0.1:1",

@@ -1,7 +1,7 @@
 """Sources, which turn inbound webhooks into events: their health, set-up and settings.
 
-These forms have no field for the secret, so they can be saved during re-authentication. The secret
-is a step of its own (`source_secrets`), because each provider issues it at a different time.
+These forms have no field for the secret, so they can be saved during re-authentication. A GitHub
+secret is generated with the source. Other providers issue their own (see `source_secrets`).
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names, load_slugs
+from blueprints.console.new_secrets import redirect_with_secret
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.names import find_agent_id_by_name
@@ -29,6 +30,7 @@ from restante.session import Session
 from restante.sources import manage
 from restante.sources.counts import REFUSALS
 from restante.sources.schemes import Scheme
+from restante.sources.secrets import generate_secret
 from restante_server.extensions import app_state, get_db_session
 
 blueprint = SectionBlueprint("sources", __name__, section="sources")
@@ -122,13 +124,17 @@ def new(session: Session) -> Response:
     max_bytes=MAX_FORM_BYTES,
 )
 def create(session: Session) -> Response:
-    """Create a source without a secret, and redirect to its set-up steps."""
+    """Create a source, and redirect to its generated secret or to its setup steps."""
     form, secrets = NewSourceForm(), app_state().source_secrets
+    secret = generate_secret(Scheme.GITHUB) if form.scheme.data == Scheme.GITHUB else None
     source = form.create(
-        partial(manage.create_source, session, current_user.admin, secrets, secret=None)
+        partial(manage.create_source, session, current_user.admin, secrets, secret=secret)
     )
     if source is None:
         return _render_form(session, form)
+    if secret is not None:
+        url = url_for("console.source_secrets.edit", source_id=source.public_id, new="secret")
+        return redirect_with_secret(session, url, secret)
     return redirect(url_for(".show", source_id=source.public_id))
 
 

@@ -8,6 +8,7 @@ import pytest
 from restante_server.cli.main import main
 
 COMMANDS = {
+    "init": ("--email", "--url", "--tenant"),
     "db upgrade": (),
     "db backup": (),
     "db restore": ("--yes",),

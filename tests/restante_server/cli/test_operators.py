@@ -56,7 +56,6 @@ def test_errors_exit_1_with_a_message_and_no_traceback(command: RestanteCommand)
     for words, expected in (
         ((*invite, "ops@example.com", "--tenant", "acme", "--role", "operator"), "already"),
         ((*invite, "nonsense", "--tenant", "acme", "--role", "operator"), "valid email address"),
-        ((*invite, "a@example.com", "--role", "operator"), "tenant"),
         ((*invite, "a@example.com", "--tenant", "nobody", "--role", "operator"), "No tenant"),
         (("operator", "link", "--email", "b@example.com"), "No member"),
         (("operator", "link", "--email", "ops@example.com"), "several tenants"),

@@ -25,9 +25,22 @@ def read_counts(browser: Browser) -> dict[str, str]:
 
 
 @pytest.mark.usefixtures("alice")
+def test_github_source_is_created_with_a_secret_that_is_shown_once(
+    world: World, admin: Browser
+) -> None:
+    admin.get(NEW)
+    location = admin.send(NEW, scheme="github", **FIELDS).headers["Location"]
+    admin.follow()
+    secret = admin.page.one("p", id="generated-secret").text
+    source_id = admin.page.one("p", id="url").text.rpartition("/")[2]
+    assert deliver(world, source_id, secret=secret).status_code == 200
+    assert secret not in location + admin.get(location).text
+
+
+@pytest.mark.usefixtures("alice")
 @pytest.mark.parametrize(
     ("scheme", "secret_step"),
-    [("github", 0), ("slack", 0), ("stripe", 1), ("standard_webhooks", 1)],
+    [("slack", 0), ("stripe", 1), ("standard_webhooks", 1)],
 )
 def test_new_source_shows_its_url_and_asks_for_the_secret_at_the_providers_step(
     world: World, admin: Browser, scheme: str, secret_step: int
@@ -74,8 +87,7 @@ def test_settings_forms_survive_reauthentication(world: World, alice: Caller) ->
         world.pass_time(601)
         browser.send(path, **{**FIELDS, "name": path, "types": "push\r\nissues"})
         reauthenticate(browser, who)
-        browser.send(path)
-        browser.follow()
+        browser.get(browser.send(path).headers["Location"].partition("/secret")[0])
         assert browser.heading.startswith(path)
         assert "push issues" in browser.page.one("section", id="settings").text
 
@@ -203,7 +215,8 @@ def test_names_and_event_types_are_escaped(world: World, alice: Caller, admin: B
 def test_lists_accept_commas_and_keep_a_name_that_has_one(world: World, admin: Browser) -> None:
     world.agent("acme", "Doe, Jo", verbs("main"))
     admin.get(NEW)
-    admin.send(NEW, **{**FIELDS, "recipients": "alice, bob,\nDoe, Jo", "types": "push, issues"})
+    lists = {"recipients": "alice, bob,\nDoe, Jo", "types": "push, issues"}
+    admin.send(NEW, scheme="stripe", **FIELDS | lists)
     admin.follow()
     assert "Recipients alice bob Doe, Jo Event types push issues" in admin.page.text
 

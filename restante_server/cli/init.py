@@ -1,0 +1,116 @@
+"""Implement `restante init`, which takes an empty folder to its first admin's sign-in link."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import click
+
+from restante.accounts import operators, projects, tenants
+from restante.accounts.names import check_name
+from restante.audit.chain import lock_platform_chain
+from restante.auth.login.links import LinkPurpose, create_link
+from restante.errors import NotFound
+from restante.operations.instance_dir import require_writable, write_private
+from restante.permissions.roles import Role
+from restante.session import Session
+from restante_server import config
+from restante_server.cli.base import command
+from restante_server.cli.db import upgrade_schema
+from restante_server.cli.output import print_notice, print_result
+from restante_server.cli.public_url import load_public_url
+from restante_server.cli.transactions import command_audit_context, run
+from restante_server.environment import read_settings
+
+DEFAULT_TENANT = "default"
+PROJECT = "main"
+
+
+@command(examples=["restante init --email you@example.com --url https://inbox.example.com"])
+@click.option("--email", required=True, metavar="EMAIL", help="The first admin's email address.")
+@click.option(
+    "--url",
+    metavar="PUBLIC_URL",
+    help="The URL that clients use. It is saved as the default for RESTANTE_PUBLIC_URL.",
+)
+@click.option(
+    "--tenant", "name", metavar="NAME", help=f"The tenant's name.  [default: {DEFAULT_TENANT}]"
+)
+def init(email: str, url: str | None, name: str | None) -> None:
+    """Set up a new server and print a sign-in link.
+
+    This creates the tables, the secret key, a tenant, the project main and a tenant admin. The
+    files go in instance/ under the current folder. Run the command again to finish an interrupted
+    setup, or to get a new link.
+    """
+    email = operators.check_email(email)
+    if name is not None:
+        check_name(name)
+    try:
+        url = None if url is None else config.check_origin(url.removesuffix("/"))
+    except ValueError as error:
+        raise click.ClickException(f"--url {error}.") from None
+    settings = _load_settings(url)
+    require_writable(settings.instance)
+    upgrade_schema(settings)
+    admin, secret, is_new = run(_set_up, email, name)
+    if url is not None:
+        write_private(settings.instance / config.PUBLIC_URL_FILE, url + "\n")
+    link, database = f"{load_public_url()}/sign-in/{secret}", settings.redacted_database_url
+    if link.startswith("https:") and not settings.trusted_proxies:
+        print_notice(
+            "HTTPS needs a reverse proxy. Start the server with RESTANTE_TRUSTED_PROXIES=1, so "
+            "that rate limits and the audit log see each client's address."
+        )
+    summary = f"Created the tenant {admin.tenant_name}, the project {PROJECT} and an admin."
+    print_result(
+        {"url": link, "tenant": admin.tenant_name, "database": database, "created": is_new},
+        f"{summary if is_new else 'Restante is already set up.'}\nDatabase: {database}\n"
+        "If the server is not running yet, run `restante serve` in this folder.\n"
+        f"Sign in as {email} with this link, which works once:\n\n  {link}",
+    )
+
+
+def _load_settings(url: str | None) -> config.Settings:
+    """Load the settings, and reject a `--url` that contradicts them."""
+    # In a checkout, the default folder would be the demo's.
+    is_located = read_settings(os.environ, ["instance", "database_url"])
+    settings = config.load_settings(**({} if is_located else {"instance": Path("instance")}))
+    if settings.has_public_url and url not in (None, settings.public_url):
+        raise click.ClickException(
+            f"--url is {url}, but the public URL is already {settings.public_url}. To change it, "
+            "change RESTANTE_PUBLIC_URL or, if that is not set, edit "
+            f"{settings.instance / config.PUBLIC_URL_FILE}."
+        )
+    return settings
+
+
+def _set_up(session: Session, email: str, name: str | None) -> tuple[operators.Operator, str, bool]:
+    """Return the admin, the secret of a sign-in link, and whether the tenant is new."""
+    audit = command_audit_context()
+    lock_platform_chain(session)  # Concurrent commands must not create a tenant each.
+    if existing := tenants.load_tenant_page(session, limit=1, count_cap=1).items:
+        try:
+            tenant_id = tenants.find_tenant(session, name).id if name else None
+            admin = operators.find_operator(session, email, tenant_id)
+        except NotFound as error:
+            raise click.ClickException(
+                f"This database is already set up, with the tenant {existing[0].name!r}. "
+                f"{error.detail} Add to it with `restante operator invite` or `restante tenant "
+                "create`. For a separate server, run `restante init` in an empty folder."
+            ) from None
+        return admin, create_link(session, admin, LinkPurpose.SIGN_IN, audit=audit), False
+    name = name or DEFAULT_TENANT
+    tenant = tenants.create_tenant(session, name, require_signatures=True, audit=audit)
+    projects.create_project(
+        session,
+        tenant.id,
+        PROJECT,
+        keep_payload_seconds=projects.SUGGESTED_KEEP_PAYLOAD_SECONDS,
+        audit=audit,
+    )
+    admin = operators.invite_operator(
+        session, tenant.id, email=email, role=Role.TENANT_ADMIN, audit=audit
+    )
+    return admin, create_link(session, admin, LinkPurpose.INVITE, audit=audit), True
