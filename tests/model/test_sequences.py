@@ -103,6 +103,13 @@ SEQUENCES = {
         ("erase", "e2@ann"),
         ("read", "ann"),
     ],
+    "removal_cancels_a_task_that_waits_for_input": [
+        ("send_message", "ann", "t1", "m1"),
+        ("claim", "ann", Claim()),
+        ("settle", "ann", Settle("ask", "m1@ann")),
+        ("remove_agent", "ann"),
+        ("run_jobs",),
+    ],
     "removal_does_not_reroute_a_cancelled_assignment": [
         ("assign", "cy", Work("a1")),
         ("claim", "ann", Claim()),
