@@ -79,6 +79,7 @@ def _try_claim(context: ToolContext, limit: int) -> ApiResponse[Any]:
         "lease_seconds": options.lease_seconds,
         "consumer": context.consumer,
         "projects": options.project or None,
+        "wait_seconds": 1,  # This does not wait here, but claims nothing if the client has left.
     }
     return context.call("agents.claim_events", body=body)
 

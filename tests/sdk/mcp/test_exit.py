@@ -59,6 +59,7 @@ class StdioServer:
 
     def close_stdin_during_wait(self) -> None:
         self.send("tools/call", name="claim", arguments={"seconds": 55})
+        assert self.call("held")["leases"]  # Meanwhile, the claim reaches the server.
         self.process.stdin.close()
 
     def close_stdout_during_call(self) -> None:
@@ -163,7 +164,7 @@ def test_watchdog_works_with_a_device_login_and_signed_requests(
     assert machine.wait_for_exit(login) == 0
     server = StdioServer(machine.environment, "--project", PROJECT)
     with server.process:
-        server.call("publish", payload={"type": "note"}, recipients=[agent_id])
+        server.call("publish", payload={"type": "note"}, to=agent_id)
         assert server.call("claim")["leases"]
         server.kill_group()
     wait_until(lambda: machine.json("stats")["claimable"], "the lease is released")

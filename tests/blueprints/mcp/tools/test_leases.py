@@ -182,5 +182,6 @@ def test_waiting_claim_takes_nothing_for_a_client_that_has_left(
 ) -> None:
     timeouts = while_waiting(lambda: bob.publish(alice))
     monkeypatch.setattr("blueprints.api.call.ApiRequest.is_client_gone", lambda _: bool(timeouts))
-    assert model.ok("claim", seconds=55)["leases"] == []
+    for _ in ("leaves during the wait", "has left before the first attempt"):
+        assert model.ok("claim", seconds=55)["leases"] == []
     assert alice.get("A/inbox/stats").json["claimable"] == 1

@@ -65,20 +65,22 @@ async def open_proxy(
         query = [("project", project) for project in options.projects]
         query += [("consumer", consumer), ("lease_seconds", str(options.lease_seconds))]
         query += [("max_held", str(options.max_held))]
-        async with client, anyio.create_task_group() as group:
-            group.start_soon(leases.run)
+        async with client:
             try:
-                yield Proxy(
-                    client,
-                    leases,
-                    SavedCatalog(directory / "mcp-catalog.json"),
-                    group=group,
-                    write=write,
-                    query=query,
-                    suggest_fix=connection.suggest_fix,
-                )
+                async with anyio.create_task_group() as group:
+                    group.start_soon(leases.run)
+                    yield Proxy(
+                        client,
+                        leases,
+                        SavedCatalog(directory / "mcp-catalog.json"),
+                        group=group,
+                        write=write,
+                        query=query,
+                        suggest_fix=connection.suggest_fix,
+                    )
+                    group.cancel_scope.cancel()
             finally:
-                group.cancel_scope.cancel()
+                # All requests have ended, so a waiting claim cannot take the released events.
                 with anyio.CancelScope(shield=True):
                     await leases.close()
 
