@@ -141,10 +141,10 @@ def test_repeated_changes_are_summarized_but_distinct_administration_is_not(
     world: World, alice: Caller
 ) -> None:
     event = {"recipients": ["alice"], "project": "main", "type": "tick", "payload": {}}
-    admin, body = administrator(world), {"name": "a", "cron": "0 9 * * *", "event": event}
+    admin, body = administrator(world), {"cron": "0 9 * * *", "event": event}
     projects = len(load_entries(world, Action.PROJECT_CREATE))
     for number in range(22):
-        schedule_id = alice.post("schedules", body).json["schedule_id"]
+        schedule_id = alice.post("schedules", {**body, "name": f"s{number}"}).json["schedule_id"]
         admin.post("admin/projects", {"slug": f"p{number}"})
     for paused in (True, False) * 5:
         alice.call("PATCH", f"schedules/{schedule_id}", json={"paused": paused})
