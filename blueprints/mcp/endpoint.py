@@ -49,7 +49,7 @@ def serve_mcp() -> Response:
     request.environ[LATENCY_START_KEY] = perf_counter()
     body: dict[str, Any] = {}
     try:
-        if request.origin is not None and request.origin not in app_state().settings.mcp_origins:
+        if "Origin" in request.headers and request.origin not in app_state().settings.mcp_origins:
             json_rpc.check_origin(request, " Or add the origin to RESTANTE_MCP_ALLOWED_ORIGINS.")
         call = authenticate(request, AgentProtocol.MCP)
         app_state().rate_limiter.acquire(call.principal.id)

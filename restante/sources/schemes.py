@@ -169,7 +169,8 @@ def _describe_slack(_headers: Headers, body: DeliveryBody) -> Delivery:
 def _is_from_slack_app(body: DeliveryBody) -> bool:
     """Return whether the receiving app, or its bot user, is the author of a message."""
     message = _SLACK_EDITS.get(body.find_text("/event/subtype") or "", "/event")
-    own = dict.fromkeys(("app_id", "bot_profile/app_id"), body.find_text("/api_app_id"))
+    app_id = body.find_text("/api_app_id")
+    own = {"app_id": app_id, "bot_profile/app_id": app_id}
     if body.find("/authorizations/0/is_bot"):  # Otherwise, it is the person who installed the app.
         own["user"] = body.find_text("/authorizations/0/user_id")
     return any(value and body.find(f"{message}/{name}") == value for name, value in own.items())
