@@ -28,7 +28,7 @@ from restante.inbox.publishing.operators import publish_as_operator
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
-from restante.reporting.event_detail import EventDetail, inspect_event, read_payload
+from restante.reporting.event_detail import inspect_event, read_payload
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante_server.extensions import app_state, get_db_session
@@ -66,10 +66,6 @@ class EventForm(EditForm):
     ordering_key = TextField(optional=True)
     delay_seconds = DelayField(optional=True)
     copy_of = TextField(optional=True)
-
-    def validate_copy_of(self, field: TextField) -> None:
-        if field.data and _load_event(get_db_session(), field.data).erased:
-            raise ValidationError("The original event was erased, so you cannot send it again.")
 
     def validate_recipient(self, field: TextField) -> None:
         field.data = _find_recipient(get_db_session(), field.data)
@@ -124,7 +120,7 @@ def create(session: Session) -> Response:
 @permission_required(Permission.EVENTS_SEND, changes=Affects.EVENTS)
 def copy(session: Session, event_id: str) -> Response:
     """Show the form, filled in from an event. As a POST, no other site can cause the audited read."""
-    event = _load_event(session, event_id)
+    event = inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
     payload = read_payload(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
     if payload is None:  # The event's page says whether it was erased or is no longer kept.
         return redirect(url_for("console.events.show", event_id=event_id, _anchor="payload"))
@@ -133,10 +129,6 @@ def copy(session: Session, event_id: str) -> Response:
     agent = read_client(session, current_user.admin, PrincipalKind.AGENT, event.recipient_id)
     form = EventForm(recipient=agent.name, payload=payload.decode(), copy_of=event_id, **values)
     return _render_form(session, form)
-
-
-def _load_event(session: Session, event_id: str) -> EventDetail:
-    return inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
 
 
 def _find_recipient(session: Session, address: str) -> Client | None:
@@ -160,6 +152,8 @@ def _describe_problem(problem: Mapping[str, str]) -> tuple[str, str]:
     """Map a pointer such as `/events/0/type` or `/events/0/payload/type` to a field and a sentence."""
     field, *inner = problem["pointer"].removeprefix("/events/0").strip("/").split("/")
     subject = f'The field "{inner[0]}"' if inner else "This value"
+    if field == "copy_of":
+        subject = "The original event"
     return field, f"{subject} {problem['detail']}"
 
 

@@ -4,9 +4,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from sqlalchemy import insert
+
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
+from restante.errors import ValidationFailed
+from restante.inbox import rows, timeline
+from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.library import message
 from restante.inbox.publishing.publication import Published
 from restante.inbox.publishing.publish import publish, write_events
@@ -15,6 +20,7 @@ from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.tables.inbox import event_copy
 
 
 def publish_as_operator(
@@ -37,10 +43,12 @@ def publish_as_operator(
 
     Args:
         payload: The text of a valid JSON object within the size limit. It is stored byte for byte.
-        copy_of: The public id of the event that the operator started from, for the audit log.
+        copy_of: The public id of the event that the operator started from. Both are erased together.
 
     Raises:
-        ValidationFailed: A field is invalid, the project is unknown, or the type is reserved.
+        NotFound: The tenant has no event `copy_of`.
+        ValidationFailed: A field is invalid, the project is unknown, the type is reserved, or the
+            original was erased.
         RecipientRefused: The agent is unknown or removed, or has no access to the project.
         InboxFull: The inbox or the tenant has reached its `max_pending`.
         QuotaExceeded: The tenant has too many pending events or stored bytes.
@@ -58,11 +66,26 @@ def publish_as_operator(
     )
     publication = replace(checked.publication, recipients=(recipient_id,), payload=payload)
     producer = build_operator_principal(session, admin)
+    original_id = _lock_original(session, admin, copy_of, recipient_id) if copy_of else None
     [event] = publish(session, producer, [publication])
     write_events(session)  # A full inbox must fail here and not at the commit.
+    if original_id:
+        session.execute(insert(event_copy).values(event_id=event.event_id, original_id=original_id))
     reason = f"to {recipient} in {project}" + (f", based on {copy_of}" if copy_of else "")
     admin.record(session, Action.EVENT_SEND, event.public_id, reason=reason)
     return event
+
+
+def _lock_original(
+    session: Session, admin: Administrator, public_id: str, recipient_id: bytes
+) -> bytes:
+    """Keep an event from being erased until its copy is committed, and return its id."""
+    original = rows.find_tenant_event(session, admin.tenant_id, decode_id(Prefix.EVENT, public_id))
+    # Erasure locks the original's inbox. One call takes both locks in ascending order.
+    lock_inboxes(session, {original.recipient_id, recipient_id})
+    if timeline.is_erased(session, original.event_id):
+        raise ValidationFailed.at("/copy_of", "was erased, so you cannot send it again.")
+    return original.event_id
 
 
 def build_operator_principal(session: Session, admin: Administrator) -> Principal:

@@ -230,7 +230,7 @@ kept_payload = Table(
 )
 
 # One event that the server built from another: a delivery report, an escalation, or an amended,
-# republished or rerouted copy. Erasing follows these rows. A row stays as long as its event.
+# republished, resent or rerouted copy. Erasing follows these rows. A row stays as long as its event.
 event_copy = Table(
     "restante_event_copy",
     types.metadata,

@@ -130,3 +130,16 @@ def test_erased_or_expired_payload_cannot_be_sent_again(
         later.post(f"{path}/again", {"csrf": later.token()})
         assert f"The payload {note}" in later.follow().text
         assert "Send again" not in later.page.text
+
+
+@pytest.mark.parametrize("delay", ["", "60"])
+def test_erasing_the_original_erases_a_copy_in_another_inbox(
+    world: World, admin: Browser, worker: Caller, delay: str
+) -> None:
+    world.agent("acme", "other", verbs("shop"))
+    path = f"/events/{complete(worker, '{}')}"
+    admin.post(f"{path}/again", {"csrf": admin.token()})
+    form = admin.page.form("/events/new") | {"project": "shop", "recipient": "other"}
+    copy_id = admin.post("/events/new", form | {"delay_seconds": delay}).location.split("/")[-1]
+    admin.post(f"{path}/erase", {"csrf": form["csrf"], "why": "Requested"})
+    assert "The payload was erased" in admin.get(f"/events/{copy_id}").text
