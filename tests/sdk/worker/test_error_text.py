@@ -54,3 +54,27 @@ def test_frames_of_a_command_stay_out_of_its_message(name: str) -> None:
 
 def test_output_without_frames_is_the_message() -> None:
     assert split_trace("Starting\nError: no disk") == ("Starting\nError: no disk", None)
+
+
+@pytest.mark.parametrize(
+    "output",
+    [
+        "failed: Error: x\n    at run (/srv/a.js:3:9)",
+        "/srv/a.js:3\nthrow new NotFound(key);\n^\n\nNotFound: x\n    at run (/srv/a.js:3:9)",
+        "/srv/a.rb:3:in 'Object#run': x (RuntimeError)\n\tfrom /srv/a.rb:5:in '<main>'",
+        "/srv/a.rb:3:in `<main>': x (RuntimeError)",
+        "Unhandled exception. System.Exception: x\n   at A.Run() in /srv/A.cs:line 3",
+        "PHP Fatal error:  Uncaught Exception: x in /srv/a.php:3\nStack trace:\n#0 {main}",
+        "#0 /srv/a.php(3): run()",
+        "[app] Error: x\n[app]     at run (/srv/a.js:3:9)",
+        json.dumps({"stack": "Error: x\n    at /srv/a.js:3:9"}),
+        json.dumps({"stack": TRACES["python"][0]}),
+    ],
+)
+def test_frames_without_a_known_exception_go_only_into_the_trace(output: str) -> None:
+    assert split_trace(output) == ("", output)
+
+
+def test_message_ends_before_a_frame_that_is_not_indented() -> None:
+    output = "KeyError: x\n/srv/a.rb:3:in 'run'"
+    assert split_trace(output) == ("KeyError: x", output)

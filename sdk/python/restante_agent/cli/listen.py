@@ -42,7 +42,7 @@ from restante_agent.jsontext import parse_result
 from restante_agent.untrusted import encode_word, escape_markup, render_untrusted
 from restante_agent.worker.agent import Agent
 from restante_agent.worker.delivery import Delivery
-from restante_agent.worker.error_text import find_exception, remove_colors, split_trace
+from restante_agent.worker.error_text import find_exception, has_frames, remove_colors, split_trace
 from restante_agent.worker.loop import GIVE_UP_SECONDS, MAX_WAITING
 from restante_agent.worker.settle import Action, make_failure, reject_result
 
@@ -290,7 +290,7 @@ class ChildProcess:
         """The last lines of stderr, or else of stdout. For a stack trace, all that were kept."""
         output = b"".join(self._stderr).rstrip() or self._stdout[-STDOUT_TAIL_BYTES:]
         text = remove_colors(output.decode(errors="replace")).rstrip()
-        if find_exception(text) is None:
+        if find_exception(text) is None and not has_frames(text):
             return "\n".join(text.split("\n")[-STDERR_TAIL_LINES:]).strip()
         return text
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import takewhile
 
 from restante_agent import jsontext
 
@@ -18,16 +19,33 @@ _EXCEPTION = re.compile(
     r"|[\w.$]{0,200}(?:Error|Exception)(?: \[\w+\])?(?::|\r?$))",
     re.MULTILINE,
 )
-_ANY_FRAME = re.compile(r'^[ \t|]{1,40}(?:File "|at \S)|^goroutine \d', re.MULTILINE)
-_END_OF_EXCEPTION = re.compile(r"\n(?:\s|stack backtrace:)")
+_ANY_FRAME = re.compile(
+    r'^[ \t|]{1,40}(?:File "|at \S)|^goroutine \d|^stack backtrace:'
+    r"|:\d+:in [`']"  # Ruby
+    r"|Stack trace:|#\d+ (?:\{main\}|.{1,300}\(\d+\): )"  # PHP
+    # A logger can put a prefix before each frame, or the whole trace into a JSON string.
+    r'|File \\?".{1,300}", line \d|(?:  |\t|\\t)at \S.{0,300}:(?:line )?\d',
+    re.MULTILINE,
+)
+_END_OF_EXCEPTION = re.compile(r"\n\s")
 
 
 def split_trace(output: str) -> tuple[str, str | None]:
-    """Return a program's exception and its whole stack trace, or else its output and None."""
-    at = find_exception(output)
-    if at is None or not _ANY_FRAME.search(output):
+    """Return a program's exception and its whole stack trace, or else its output and None.
+
+    The event's sender can read the first value, so it is empty if the exception is not recognized.
+    """
+    if not has_frames(output):
         return output, None
-    return _END_OF_EXCEPTION.split(output[at:], maxsplit=1)[0].strip(" |\r\n"), output
+    if (at := find_exception(output)) is None:
+        return "", output
+    lines = _END_OF_EXCEPTION.split(output[at:], maxsplit=1)[0].split("\n")
+    return "\n".join(takewhile(lambda line: not has_frames(line), lines)).strip(" |\r\n"), output
+
+
+def has_frames(text: str) -> bool:
+    """Return whether the text contains a frame of a stack trace."""
+    return _ANY_FRAME.search(text) is not None
 
 
 def find_exception(text: str) -> int | None:
