@@ -88,7 +88,8 @@ def list_job_progress(
 def _load_progress(
     session: Session, job: TriageJob, target: FailureFilter | Sequence[bytes | None] | None
 ) -> JobProgress:
-    assert job.created_at is not None  # noqa: S101 - only a dry run has no time
+    if job.created_at is None:  # A dry run is not stored, so it has no remaining events.
+        return JobProgress(job, (), truncated=False)
     next_items = (
         select(triage_item.c.event_id)
         .where(triage_item.c.job_id == job.job_id)
