@@ -1,7 +1,7 @@
 """Correct the times that were stored while the database's clock was ahead.
 
-Work that waits for such a time would stop until the clock reaches it. Only times that a correct
-clock cannot have produced are changed, so the functions are safe to run at any moment.
+Work that waits for such a time would stop until the clock reaches it. These functions trust the
+current time. While the clock is behind, they would end valid leases and delete valid history.
 """
 
 from __future__ import annotations
@@ -68,6 +68,7 @@ def reset_column(session: Session, column: Column[Any]) -> int:
     """Set a batch of the times that exceed `MAX_LEAD_SECONDS` to now, and return how many."""
     margin = (clock_offset(session) + CLOCK_TOLERANCE).total_seconds()
     is_ahead = column > utc_now_plus((MAX_LEAD_SECONDS[column] + margin) * 1_000_000)
+    is_ahead &= column > database_now(session)  # This comparison can use an index.
     (key,) = column.table.primary_key
     # Read first, so that a correct table is never locked.
     if ids := session.execute(select(key).where(is_ahead).limit(BATCH_SIZE)).scalars().all():
@@ -85,7 +86,7 @@ def end_future_waits(session: Session, trigger: Trigger) -> int:
     event, horizon = agent_inbox.c, database_now(session) + CLOCK_TOLERANCE
     if trigger is Trigger.REVOKE:
         query = indexes.select_events(lease_entry).where(
-            event.claimed_at.between(horizon, event.due_at)
+            lease_entry.c.due_at > horizon, event.claimed_at.between(horizon, event.due_at)
         )
     else:
         was_released_ahead = exists().where(
@@ -96,7 +97,8 @@ def end_future_waits(session: Session, trigger: Trigger) -> int:
         query = indexes.select_in_states(State.DELAYED).prefix_with(
             "STRAIGHT_JOIN", dialect="mysql"
         )
-        query = query.join(agent_inbox, indexes.is_event_of(queue_entry)).where(was_released_ahead)
+        query = query.join(agent_inbox, indexes.is_event_of(queue_entry))
+        query = query.where(event.due_at > horizon, was_released_ahead)
     query = query.with_only_columns(*locks.LOCATION_COLUMNS, event.due_at)
     if not (rows := session.execute(query.limit(BATCH_SIZE)).all()):
         return 0

@@ -43,6 +43,8 @@ MAX_SHARED_OCCURRENCES = 5
 MAX_BATCH_BYTES = 1024 * 1024
 MIN_RETRY_DELAY = timedelta(seconds=1)
 MAX_RETRY_DELAY = timedelta(seconds=15)
+REWIND_DELAY = timedelta(seconds=30)
+"""The least time for which a corrected schedule waits, in case the clock is only briefly behind."""
 
 _PAUSING_ERRORS = (
     errors.NotFound,
@@ -122,7 +124,7 @@ def publish_occurrences(
             the transaction never waits, so an inbox that stays locked costs one lock timeout.
     """
     rows = _load_unchanged(session, occurrences)
-    if not rows:
+    if not rows or _undo_rewinds(session, rows):
         return BatchResult()
     publications = {occurrence: _build_publication(row) for occurrence, row in rows.items()}
     recipient_ids = {r for publication in publications.values() for r in publication.recipients}
@@ -172,9 +174,26 @@ def correct_schedules(session: Session, after: bytes, limit: int) -> tuple[int, 
         expected = Recurrence(row.cron, row.timezone).find_unpublished(now, row.last_published_at)
         next_at = min(row.next_at, expected or row.next_at)
         if row.due_at > next_at + MAX_RETRY_DELAY:
-            statement = _UPDATE_UNCHANGED.values(next_at=next_at, due_at=next_at)
+            due_at = max(next_at, now + REWIND_DELAY)
+            statement = _UPDATE_UNCHANGED.values(next_at=next_at, due_at=due_at)
             corrected += session.execute(statement, _identify(Occurrence(*row[:4]))).rowcount
     return corrected, rows[-1].schedule_id if len(rows) == limit else b""
+
+
+def _undo_rewinds(session: Session, rows: Mapping[Occurrence, Row[Any]]) -> bool:
+    """Skip the published occurrences of schedules that were rewound while the clock was behind.
+
+    If this returns True, schedules are locked, so the rest of the batch must wait for the next pass.
+    """
+    found = False
+    for occurrence, row in rows.items():
+        last = row.last_published_at
+        if last and row.next_at <= last <= database_now(session) + CLOCK_TOLERANCE:
+            next_at = Recurrence(row.cron, row.timezone).find_next(last)
+            values = {"next_at": next_at, "due_at": next_at, "delayed_reason": None}
+            session.execute(_UPDATE_UNCHANGED, _identify(occurrence) | values)
+            found = True
+    return found
 
 
 def _load_unchanged(
