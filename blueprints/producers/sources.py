@@ -27,6 +27,7 @@ from restante.sources.receive import SourceVerifier, load_verifier, receive_deli
 from restante.sources.schemes import Headers, describe_delivery
 from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
+from restante_server.fairness.scheduler import end_turn
 from restante_server.fairness.semaphore import Owner
 
 blueprint = Blueprint("sources", __name__)
@@ -77,9 +78,12 @@ def _verify(source_id: bytes) -> _SignedRequest:
     if stream_body := getattr(request.environ.get("gunicorn.socket"), "stream_body", None):
         stream_body(kept + END_BYTES)
     pieces = iter_content(request, MAX_BODY_BYTES, kept + 1, END_BYTES)
-    body = DeliveryBody(next(pieces, b""), limit)
     # WSGI decodes headers as Latin-1, so this restores the bytes that were signed.
     headers = {name.lower(): text.encode("latin-1", "replace") for name, text in request.headers}
+    if request.content_length is None or request.content_length > END_BYTES:
+        load().start_check(headers)  # Reject early. A small body costs less than this extra lookup.
+        end_turn()
+    body = DeliveryBody(next(pieces, b""), limit)
     verifier = load()
     check = verifier.start_check(headers)
     check.update(body.start)

@@ -11,6 +11,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 from typing import Any
 
 from gevent.event import Event
@@ -69,12 +70,17 @@ class OpenConnections:
         self.refund(connection)
 
     def charge(self, connection: ClientConnection, size: int) -> None:
-        """Count `size` more bytes for an anonymous request. The oldest unfinished ones make room."""
+        """Count `size` more bytes for an anonymous request. The most stalled ones make room."""
         self._charged[connection] = self._charged.get(connection, 0) + size
         self._free_bytes -= size
-        while self._free_bytes < 0:
-            unfinished = (other for other in self._charged if other.is_unfinished())
-            self._evict(next(unfinished, connection))
+        if self._free_bytes < 0:
+            now, unfinished = (
+                time.monotonic(),
+                filter(ClientConnection.is_unfinished, self._charged),
+            )
+            stalled = iter(sorted(unfinished, key=lambda other: -other.measure_stall(now)))
+            while self._free_bytes < 0:
+                self._evict(next(stalled, connection))
 
     def refund(self, connection: ClientConnection) -> None:
         """Stop counting a request's bytes."""
@@ -99,6 +105,8 @@ class ClientConnection:
         "_connections",
         "_hung_up",
         "_max_held",
+        "_piece_bytes",
+        "_piece_seconds",
         "_size",
         "_socket",
         "has_request",
@@ -110,7 +118,8 @@ class ClientConnection:
         self._socket, self._connections = client, connections
         self.tenant, self._size, self._hung_up = ANONYMOUS, 0, Event()
         self.has_request = self.has_response = False
-        self._max_held = 0
+        self._max_held = self._piece_bytes = 0
+        self._piece_seconds = 0.0
 
     def start_request(self) -> None:
         """Treat the caller as anonymous, because a proxy uses one connection for many callers."""
@@ -122,7 +131,17 @@ class ClientConnection:
 
     def is_unfinished(self) -> bool:
         """Return whether the request waits for its client, or is in the middle of a large body."""
-        return self in self._connections.waiting[self.tenant] or 0 < self._max_held <= self._size
+        is_mid_body = self.has_response or 0 < self._max_held <= self._size
+        return is_mid_body or self in self._connections.waiting[self.tenant]
+
+    def measure_stall(self, now: float) -> float:
+        """Return how many seconds the server has waited for the next `STREAM_PIECE_BYTES`.
+
+        A trickle of bytes does not reset this time, and the server's own pacing does not add to it.
+        It is infinite for a body that is only being discarded.
+        """
+        since = self._connections.waiting[self.tenant].get(self, now)
+        return inf if self.has_response else self._piece_seconds + (now - since)
 
     def assign_tenant(self, tenant: bytes) -> None:
         """Record that the request is authenticated. The scheduler counts its memory from now on."""
@@ -163,6 +182,9 @@ class ClientConnection:
             self._wait_for_client(self._socket.sendall, memoryview(data)[sent:])
 
     def _count(self, size: int) -> None:
+        self._piece_bytes += size
+        if self._piece_bytes >= STREAM_PIECE_BYTES or not self._size:  # A piece or request starts.
+            self._piece_bytes, self._piece_seconds = 0, 0.0
         size = min(size, self._max_held - self._size) if self._max_held else size
         self._size += size
         if self._size > FREE_BYTES and (self.tenant == ANONYMOUS or not self.has_request):
@@ -170,11 +192,12 @@ class ClientConnection:
 
     def _wait_for_client(self, transfer: Callable[[Any], Any], argument: Any) -> Any:
         waiting = self._connections.waiting[self.tenant]
-        waiting[self] = time.monotonic()
+        waiting[self] = since = time.monotonic()
         try:
             return transfer(argument)
         finally:
             waiting.pop(self, None)
+            self._piece_seconds += time.monotonic() - since
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._socket, name)

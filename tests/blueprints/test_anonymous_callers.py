@@ -28,7 +28,11 @@ from tests.blueprints.support.sources import SECRET, sign
 from tests.blueprints.support.world import Caller, World, open_world
 
 FORM, JSON = "application/x-www-form-urlencoded", "application/json"
-FORGED = {"Authorization": "Bearer a.b.c", "Cookie": f"{SESSION}={'x' * 43}"}
+FORGED = {
+    "Authorization": "Bearer a.b.c",
+    "Cookie": f"{SESSION}={'x' * 43}",
+    "X-Hub-Signature-256": "sha256=0",
+}
 LARGE = {"text": "x" * 200_000}
 
 
@@ -139,6 +143,7 @@ class Strangers:
 
     def hold(self, target: str, announced: int, sent: int = 0) -> socket.socket:
         head = f"{target} HTTP/1.1\r\nHost: {self._host}\r\nContent-Type: {FORM}\r\n"
+        head += "X-Hub-Signature-256: sha256=0\r\n"
         return self.send(f"{head}Content-Length: {announced}\r\n\r\n".encode() + bytes(sent))
 
 

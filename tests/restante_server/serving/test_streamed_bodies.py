@@ -4,9 +4,65 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
+import pytest
+from greenlet import getcurrent, greenlet
+
 from restante_server.serving.connections import OpenConnections
 
 MIB = 1024 * 1024
+PIECE = 64 * 1024
+
+
+@pytest.fixture(autouse=True)
+def clock(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    fake = Mock(now=0)
+    fake.monotonic = lambda: fake.now
+    monkeypatch.setattr("restante_server.serving.connections.time", fake)
+    return fake
+
+
+class Upload:
+    """A request that holds 1 MiB, and whose handler waits in `recv` until `send` is called."""
+
+    def __init__(self, connections: OpenConnections) -> None:
+        test = getcurrent()
+        self.connection = connections.add(Mock(recv=lambda _: bytes(test.switch())))
+        self.connection.start_request()
+        self.connection.stream_body(MIB - 4 * PIECE)
+        self.is_paced = False
+        self.send = greenlet(self._read).switch
+        self.send()
+        for _ in range(MIB // PIECE):
+            self.send(PIECE)
+
+    def _read(self) -> None:
+        while not self.is_paced:
+            self.connection.recv(PIECE)
+
+
+@pytest.mark.parametrize("trickles", [False, True])
+def test_stalled_upload_is_closed_before_an_older_one(clock: Mock, *, trickles: bool) -> None:
+    connections = OpenConnections(lambda: 100, 3 * MIB, lambda: None)
+    paced, receiving, stalled = (Upload(connections) for _ in range(3))
+    paced.is_paced = True
+    paced.send(PIECE)
+    for _ in range(10):
+        receiving.send(PIECE // 2)
+        clock.now += 1
+        if trickles:
+            stalled.send(1)
+    newest = Upload(connections)
+    assert connections.all == {paced.connection, receiving.connection, newest.connection}
+
+
+def test_rejected_upload_is_closed_first_however_fast_it_is(clock: Mock) -> None:
+    connections = OpenConnections(lambda: 100, 3 * MIB, lambda: None)
+    receiving, rejected = Upload(connections), connections.add(Mock(recv=bytes))
+    rejected.has_request = rejected.has_response = True
+    clock.now += 1
+    for _ in range(3):
+        rejected.recv(MIB)
+    assert connections.all == {receiving.connection}
 
 
 def test_oldest_upload_makes_room_although_its_client_is_fast() -> None:

@@ -13,7 +13,7 @@ from tests.blueprints.api.test_body_limits import send
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.support.callbacks import problem
 from tests.blueprints.support.sources import OTHER_SECRET, build_body, create_sender
-from tests.blueprints.support.world import Caller, World
+from tests.blueprints.support.world import Caller, World, unknown_id
 from tests.support.jobs import make_job
 
 pytestmark = pytest.mark.usefixtures("alice")
@@ -43,6 +43,15 @@ def test_oversized_body_is_413_and_counted(world: World, *, chunked: bool) -> No
     assert sender.counts() == {"too_large": 1, "accepted": 1}
     detail = sender.call("GET").json["deliveries"]["too_large"]["last_detail"]
     assert f"at most {LIMIT}" in detail
+
+
+@pytest.mark.parametrize("chunked", [False, True])
+def test_large_body_is_not_read_without_a_source_and_a_signature(
+    world: World, *, chunked: bool
+) -> None:
+    for source_id, status in ((unknown_id("src"), 404), (create_sender(world).source_id, 401)):
+        response, read = send(world, "POST", f"/in/{source_id}", bytes(100_000), chunked=chunked)
+        assert (response.status_code, read) == (status, 0)
 
 
 def test_source_without_a_secret_says_so(world: World, alice: Caller) -> None:
