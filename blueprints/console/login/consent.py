@@ -187,6 +187,8 @@ def decide(session: Session, draft_id: str) -> Response:
 def _load_client(parameters: Parameters) -> login_clients.LoginClient:
     """Find the request's client. If it has a metadata document, fetch and store that first."""
     client_id, document = _get_single(parameters, "client_id"), None
+    tenant_id = current_user.admin.tenant_id
+    app_state().database.run(lambda session: login_clients.limit_logins(session, tenant_id))
     if login_clients.get_document_host(client_id):
         document = fetch_client(app_state().egress, client_id)
         if document is None:
@@ -195,7 +197,7 @@ def _load_client(parameters: Parameters) -> login_clients.LoginClient:
     def load(session: Session) -> login_clients.LoginClient:
         if document is not None:
             login_clients.save_document(session, document)
-        login_clients.keep_client(session, client_id, login_clients.UNUSED_LIFETIME)
+        login_clients.keep_opened_client(session, client_id, tenant_id)
         return _require_client(session, parameters)
 
     return app_state().database.run(load)
@@ -273,7 +275,7 @@ def _render_consent(
         action=url_for("console.consent.decide", draft_id=pending.draft_id),
         login=login,
         client_host=login_clients.get_document_host(login.client.client_id),
-        is_local=target.is_local,
+        target=target,
         login_lifetime=FAMILY_LIFETIME,
         error=error,
         **step,

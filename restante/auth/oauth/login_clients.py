@@ -17,7 +17,7 @@ from typing import Any
 from urllib.parse import unquote
 
 import orjson
-from sqlalchemy import Update, delete, func, insert, or_, select, update
+from sqlalchemy import ColumnElement, Update, delete, func, insert, or_, select, update
 
 from restante.accounts.approved_logins import list_client_logins, revoke_logins
 from restante.accounts.names import check_name
@@ -75,6 +75,7 @@ class LoginClient:
 
 
 _CLIENTS = RowLoader(LoginClient, oauth_client, is_verified=oauth_client.c.expires_at.is_(None))
+_IS_OPENED = oauth_client.c.network.like("tenant:%")
 _VERIFIED = _CLIENTS.select().where(oauth_client.c.expires_at.is_(None))
 
 
@@ -160,25 +161,43 @@ def register_client(
 
 
 def save_self_registered(session: Session, client: LoginClient, address: str | None) -> None:
-    """Store a client that registered itself. Raises RateLimited.
-
-    Refusing clients when there are too many would let a flood lock everyone out. Instead, the
-    network with the most unused clients loses its oldest ones.
-    """
-    network, column = get_network(address), oauth_client.c.network
+    """Store a client that registered itself. Raises RateLimited."""
+    network = get_network(address)
     limit_attempts(session, f"register:{network}", limit=MAX_REGISTRATIONS_PER_MINUTE)
-    counts = session.execute(
-        select(column, func.count())
-        .where(column.is_not(None))
-        .group_by(column)
-        .order_by(func.count().desc(), func.min(oauth_client.c.row_id))
-    ).all()
-    if (excess := sum(count for _, count in counts) + 1 - MAX_UNUSED_CLIENTS) > 0:
-        row_id, is_busiest = oauth_client.c.row_id, column == counts[0].network
-        oldest = session.scalars(select(row_id).where(is_busiest).order_by(row_id).limit(excess))
-        session.execute(delete(oauth_client).where(is_busiest, row_id.in_(oldest.all())))
     # One caller can own thousands of IPv6 networks, so here a whole /32 counts as one.
     _insert(session, client, network=":".join(network.split(":")[:2]))
+    _evict_excess(session, ~_IS_OPENED)
+
+
+def limit_logins(session: Session, tenant_id: bytes) -> None:
+    """Count a login that a tenant starts, which can fetch and store a client. Raises RateLimited."""
+    limit_attempts(session, f"authorize:{tenant_id.hex()}", limit=MAX_REGISTRATIONS_PER_MINUTE)
+
+
+def keep_opened_client(session: Session, client_id: str, tenant_id: bytes) -> None:
+    """Count an unapproved client for the tenant that opened it, so that no stranger can evict it."""
+    keep_client(session, client_id, UNUSED_LIFETIME, network=f"tenant:{tenant_id.hex()}")
+    _evict_excess(session, _IS_OPENED)
+
+
+def _evict_excess(session: Session, pool: ColumnElement[bool]) -> None:
+    """Limit a pool of unapproved clients to `MAX_UNUSED_CLIENTS`.
+
+    Refusing clients when there are too many would let a flood lock everyone out. Instead, the
+    network or tenant with the most loses its oldest ones.
+    """
+    row = oauth_client.c
+    counts = session.execute(
+        select(row.network, func.count())
+        .where(row.network.is_not(None), pool)
+        .group_by(row.network)
+        .order_by(func.count().desc(), func.min(row.expires_at))
+    ).all()
+    if (excess := sum(count for _, count in counts) - MAX_UNUSED_CLIENTS) > 0:
+        is_busiest = row.network == counts[0].network
+        query = select(row.row_id).where(is_busiest).order_by(row.expires_at).limit(excess)
+        oldest = session.scalars(query).all()
+        session.execute(delete(oauth_client).where(is_busiest, row.row_id.in_(oldest)))
 
 
 def save_document(session: Session, client: LoginClient) -> None:
@@ -196,11 +215,13 @@ def save_keys(session: Session, client_id: str, jwks: str) -> None:
     session.execute(_update(client_id).values(jwks=jwks))
 
 
-def keep_client(session: Session, client_id: str, lifetime: timedelta) -> None:
-    """Keep an unverified client for at least `lifetime`, however many others register."""
+def keep_client(
+    session: Session, client_id: str, lifetime: timedelta, network: str | None = None
+) -> None:
+    """Keep an unverified client for at least `lifetime`. With a `network`, it can be evicted."""
     until = database_now(session) + lifetime
     statement = _update(client_id).where(oauth_client.c.expires_at <= until)
-    session.execute(statement.values(expires_at=until, network=None))
+    session.execute(statement.values(expires_at=until, network=network))
 
 
 def _update(client_id: str) -> Update:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from typing import NamedTuple
+from urllib.parse import uses_netloc
 
 from restante.egress.errors import EgressRefused
 from restante.egress.url import parse_url
@@ -18,9 +19,16 @@ _APP_URI = re.compile(
 _RESERVED_SCHEME = re.compile(
     r".*(script|https?)|about|blob|content|data|file|filesystem|intent|jar|resource|view-source"
     r"|s?ftps?|wss?|afp|gopher|ldaps?|nfs|smb|ssh|telnet|vnc|mailto|sms|tel|search(-ms)?|shell"
-    r"|(chrome|googlechrome|firefox|microsoft-edge|ms-).*"
+    r"|(webcal|(web|cal|card)?dav|feed|irc|rtmp|rtsp|sip|imap)s?|cifs|itpc|pcast|podcasts?|news"
+    r"|(android|ios)-app|(brave|opera|vivaldi|edge|arc|itms|x-safari)(-.*)?"
+    r"|(chrome|googlechrome|firefox|microsoft-edge|ms-|duckduckgo|ddg|samsunginternet).*|"
+    # These are network protocols too, and urllib would rewrite git:/a to git:///a in a response.
+    + "|".join(map(re.escape, uses_netloc))
 )
-"""Schemes that run code, read files or reach the network, instead of belonging to one app."""
+"""Schemes that run code, read files or reach the network, instead of belonging to one app.
+
+No such list is complete, so the consent page shows the whole URI of any custom scheme.
+"""
 
 
 class RedirectTarget(NamedTuple):
@@ -29,7 +37,7 @@ class RedirectTarget(NamedTuple):
     Attributes:
         host: The host. For a native app it includes the scheme, which is what selects the app.
         authority: `host` with any port.
-        is_local: Whether the receiver is a program on the user's computer.
+        is_local: Whether the host is a loopback address.
     """
 
     scheme: str
@@ -47,7 +55,7 @@ def parse_redirect_uri(uri: str) -> RedirectTarget:
     if len(uri) > MAX_REDIRECT_URI_LENGTH:
         raise ValueError(f"the URL must be at most {MAX_REDIRECT_URI_LENGTH} characters long")
     if (match := _APP_URI.fullmatch(uri)) and not _RESERVED_SCHEME.fullmatch(match["scheme"]):
-        return RedirectTarget(match["scheme"], match["app"], match["app"], is_local=True)
+        return RedirectTarget(match["scheme"], match["app"], match["app"], is_local=False)
     try:
         target = parse_url(uri)
     except EgressRefused as error:

@@ -114,7 +114,8 @@ oauth_client = Table(
     Column("secret_hash", types.Hash, nullable=True),
     Column("jwks", Text, nullable=True),
     Column("jwks_uri", types.ascii_text(512), nullable=True),
-    # Where the client registered itself from. NULL once an admin has opened its consent page.
+    # Where the client registered itself from, or "tenant:…" once an admin has opened its consent
+    # page. NULL once a login has been approved.
     Column("network", types.ascii_text(45), nullable=True),
     Column("created_at", types.Instant, nullable=False),
     # NULL if the server's administrator registered the client.

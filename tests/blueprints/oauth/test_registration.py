@@ -93,7 +93,10 @@ def test_native_apps_register_and_log_in(world: World, browser: Browser, alice: 
     for uri, receiver in shown.items():
         response = client.authorize(redirect_uri=uri)
         assert parse_csp(response)["form-action"] == f"'self' {uri.partition(':')[0]}:"
-        assert {item.text for item in browser.page.all("strong")} == {"Unverified client", receiver}
+        is_loopback = uri.startswith("http:")
+        emphasized = {item.text for item in browser.page.all("strong")}
+        assert emphasized == {"Unverified client", receiver if is_loopback else uri}
+        assert ("a program on your computer" in browser.page.text) == is_loopback
         assert "<b>Editor" in browser.page.text
         # An error is a link, because a redirect would be open to anyone.
         assert client.authorize(redirect_uri=uri, resource="x").status_code == 400
@@ -113,6 +116,8 @@ def test_invalid_registration_names_the_field_and_stores_nothing(world: World) -
             "ms-msdt:/id",
             "x-safari-https://a.example",
         ),
+        *("webcal://a.example/b", "davs://a.example/b", "brave://open-url?url=https://a.example/"),
+        "android-app://com.android.chrome/https/a.example/b",
         *("http://a.example/", "http:/a.example", "app://a/#b", "app://a@b/", "app://a/\n"),
         *("app://a..b/", "app://é/", "a;b://c", "app://a/" + "b" * 512, "", None, [], 7),
     )
@@ -135,6 +140,16 @@ def test_invalid_registration_names_the_field_and_stores_nothing(world: World) -
         assert response.status_code == 400
     assert register(world, padding="x" * 20_000).status_code == 413
     assert not list_ids(world)
+
+
+@pytest.mark.parametrize("uri", ["git:/callback", "rsync:/callback", "itms-services:/callback"])
+def test_redirect_uri_that_urllib_rewrites_is_refused(
+    world: World, browser: Browser, uri: str
+) -> None:
+    serve_document(world, DOCUMENT | {"redirect_uris": [uri]})
+    response = McpClient(browser, DOCUMENT_URL).authorize(redirect_uri=uri, code_challenge=None)
+    assert response.status_code == 400
+    assert get_error(register(world, redirect_uris=[uri])) == (400, "invalid_redirect_uri")
 
 
 def test_secret_protects_a_login_but_grants_nothing(
@@ -223,6 +238,30 @@ def test_flood_is_limited_and_replaces_only_its_own_clients(
         connect(browser, address=f"2001:db8:{number}::1")
     assert {waiting.id, opened.id, connect(browser).id} < list_ids(world)
     assert len(list_ids(world)) == 5
+
+
+def test_admin_cannot_store_unlimited_clients(
+    world: World, browser: Browser, alice: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(login_clients, "MAX_UNUSED_CLIENTS", 3)
+    monkeypatch.setattr(login_clients, "MAX_REGISTRATIONS_PER_MINUTE", 7)
+    world.tenant("rival", "main")
+    other = connect(signed_in(world, tenant="rival", role=Role.TENANT_ADMIN, email="b@example.com"))
+    other.authorize()
+    waiting, approved, opened = (connect(browser) for _ in range(3))
+    approved.approve(alice)
+    approved.authorize()
+    opened.authorize()
+    urls = [f"https://client.example.org/{number}" for number in range(4)]
+    for url in urls:
+        serve_document(world, DOCUMENT | {"client_id": url})
+        assert McpClient(browser, url).authorize().status_code == 200
+    assert list_ids(world) == {other.id, waiting.id, approved.id, *urls[2:]}
+    network = serve_document(world, DOCUMENT)
+    assert McpClient(browser, DOCUMENT_URL).authorize().status_code == 429
+    assert "Wait a minute" in browser.page.text
+    assert not network.addresses
+    assert other.authorize().status_code == 200
 
 
 def test_only_an_unused_registration_expires(world: World, browser: Browser, alice: Caller) -> None:
