@@ -69,6 +69,8 @@ def reset_column(session: Session, column: Column[Any]) -> int:
     margin = (clock_offset(session) + CLOCK_TOLERANCE).total_seconds()
     is_ahead = column > utc_now_plus((MAX_LEAD_SECONDS[column] + margin) * 1_000_000)
     is_ahead &= column > database_now(session)  # This comparison can use an index.
+    if column.table is triage_job:
+        is_ahead &= triage_job.c.due_at.is_not(None)  # Do not scan the finished jobs.
     (key,) = column.table.primary_key
     # Read first, so that a correct table is never locked.
     if ids := session.execute(select(key).where(is_ahead).limit(BATCH_SIZE)).scalars().all():

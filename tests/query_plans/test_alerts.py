@@ -46,7 +46,7 @@ def build_rows(tenant_id: bytes, now: datetime) -> list[list[dict[str, Any]]]:
     ]
     schedules = [
         shared
-        | {"schedule_id": id_, "created_by": "x", "name": "x", "coalesces": True}
+        | {"schedule_id": id_, "created_by": "x", "name": str(number), "coalesces": True}
         | {"cron": "* * * * *", "timezone": "UTC", "event_type": "x", "event_fields": b"{}"}
         | {"payload": b"{}", "occurrence_bytes": 1, "paused_reason": "x" if is_paused else None}
         | dict.fromkeys(("next_at", "due_at"), None if is_paused else now)

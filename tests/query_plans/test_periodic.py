@@ -30,7 +30,7 @@ from restante.storage.tables.coordination import agent_memory
 from restante.storage.tables.inbox import unread_mark
 from restante.storage.tables.webhooks import callback
 from restante_server.extensions import AppState
-from restante_server.jobs import notifications, streams
+from restante_server.jobs import clock, notifications, streams
 from restante_server.jobs.base import Job
 from restante_server.jobs.runtime import Runtime
 from restante_server.jobs.stats import record_arrivals
@@ -54,6 +54,7 @@ def test_periodic_work_does_not_grow_with_history(
     database: TestDatabase, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(notifications, "FAST_POLLS_PER_PASS", 1)
+    monkeypatch.setattr(clock, "STEADY_SECONDS", 0)
     monkeypatch.setattr(tailer, "MAX_GAPS", 10)  # The first poll reads this many recent rows.
     monkeypatch.setattr(streams, "LIVENESS_UPDATE_PASSES", 1)
     monkeypatch.setattr(usage, "RECHECK_BYTES", 0)  # A fixed budget, but more than this history.

@@ -31,7 +31,6 @@ class _Mistake(NamedTuple):
     Attributes:
         codes: PostgreSQL's SQLSTATEs, MySQL's error numbers and SQLite's error names.
         pattern: Matches errors without a code of their own, such as all that libpq has on connecting.
-
     """
 
     codes: tuple[str | int, ...]

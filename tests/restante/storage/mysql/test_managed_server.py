@@ -25,6 +25,7 @@ from restante.storage.mysql.connector import RECYCLE_SECONDS
 from restante.storage.transaction import Database
 from restante.storage.url import check_database_url
 from restante_agent.outbox import database as outbox
+from restante_agent.outbox.failures import DatabaseMisconfigured
 from restante_server.cli.connection_check import ConnectionReport, describe_connection
 from testkit import servers
 from testkit.serving import RestanteCommand, Served
@@ -173,7 +174,7 @@ def test_outbox_relay_checks_the_certificate(managed: ManagedServer) -> None:
         assert relay.fetch("SELECT 1") == [(1,)]
     with (
         outbox.Database(managed.url(user, query)) as relay,
-        pytest.raises(outbox.DatabaseUnavailable, match="mismatch"),
+        pytest.raises(DatabaseMisconfigured, match="mismatch"),
     ):
         relay.fetch("SELECT 1")
 

@@ -16,6 +16,7 @@ from restante.storage.engine import make_engine
 from restante.storage.mysql import connector
 from restante.storage.mysql.protocol import StatementFailed, execute_batch
 from restante_agent.outbox import database as outbox
+from restante_agent.outbox.failures import DatabaseMisconfigured
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support import a2a, mcp, sources
 from tests.blueprints.support.world import Caller, World, open_world, verbs
@@ -141,7 +142,7 @@ def test_required_tls_sends_nothing_to_a_server_without_tls(
     ):
         pass
     with (
-        pytest.raises(outbox.DatabaseUnavailable, match="SSL is required"),
+        pytest.raises(DatabaseMisconfigured, match="SSL is required"),
         outbox.Database(f"{proxy.url}&ssl-mode={mode}") as relay,
     ):
         relay.fetch("SELECT 1")
