@@ -26,8 +26,11 @@ class DatabaseFileError(RestanteError):
     """A database file or a backup cannot be used."""
 
 
-def back_up(database_file: Path, target: Path) -> list[str]:
-    """Write a checked snapshot of a database that may be in use, and return its tenants' names."""
+def back_up(database_file: Path, target: Path, public_url: str | None) -> list[str]:
+    """Write a checked snapshot of a database that may be in use, and return its tenants' names.
+
+    The snapshot has `public_url` in an extra table, which `pop_public_url` removes.
+    """
     if target.exists():
         raise DatabaseFileError(f"{target} already exists. Choose a new file name.")
     if not target.parent.is_dir():
@@ -35,6 +38,9 @@ def back_up(database_file: Path, target: Path) -> list[str]:
     with _create_temporary_file(target) as copy:
         with _connect(database_file) as source, closing(sqlite3.connect(copy)) as snapshot:
             source.backup(snapshot)
+            snapshot.execute("DROP TABLE IF EXISTS backup_info")  # Left by a manual restore.
+            if public_url:
+                snapshot.execute("CREATE TABLE backup_info AS SELECT ? AS url", (public_url,))
         _check_copy(copy, database_file)
         _move(copy, target)
     return list_tenants(target)
@@ -49,6 +55,15 @@ def copy_backup(backup: Path, database_file: Path) -> Iterator[Path]:
             shutil.copyfile(_get_log(backup), _get_log(copy))
         _check_copy(copy, backup)
         yield copy
+
+
+def pop_public_url(copy: Path) -> str | None:
+    """Remove the public URL from the copy of a backup and return it, if there is one."""
+    with _connect(copy) as connection:
+        connection.execute("CREATE TABLE IF NOT EXISTS backup_info (url)")
+        url: str | None = connection.execute("SELECT max(url) FROM backup_info").fetchone()[0]
+        connection.execute("DROP TABLE backup_info")
+    return url
 
 
 def replace_database(database_file: Path, copy: Path) -> Path | None:

@@ -37,7 +37,7 @@ from restante_server.cli.transactions import (
     open_database,
     open_engine,
 )
-from restante_server.config import BackupSettings, Settings, load_settings
+from restante_server.config import PUBLIC_URL_FILE, BackupSettings, Settings, load_settings
 from restante_server.logs import escape_unprintable
 
 
@@ -75,8 +75,10 @@ def db_backup(file: Path) -> None:
     settings = _load_sqlite_settings()
     _require_database(settings)
     database_file = settings.database_file.resolve()
+    is_url_saved = (settings.instance / PUBLIC_URL_FILE).exists()
+    url = settings.public_url if is_url_saved else None
     with Progress("Backing up"):
-        tenants = sqlite_files.back_up(database_file, file)
+        tenants = sqlite_files.back_up(database_file, file, url)
     print_result(
         {"database": str(database_file), "backup": str(file.resolve()), "tenants": tenants},
         f"Backed up {database_file} to {file}.\nTenants: {_format_names(tenants)}.\nA restore also "
@@ -97,6 +99,7 @@ def db_restore(file: Path, *, yes: bool) -> None:
     settings = _load_sqlite_settings()
     database_file = settings.database_file.resolve()
     with sqlite_files.copy_backup(file, database_file) as restored:
+        url = sqlite_files.pop_public_url(restored)
         copy_settings = settings.model_copy(update={"database_url": f"sqlite:///{restored}"})
         upgrade_schema(copy_settings)
         _check_secret_key(copy_settings)
@@ -106,12 +109,18 @@ def db_restore(file: Path, *, yes: bool) -> None:
             if database_file.exists() and not yes:
                 _confirm_replacement(database_file, tenants)
             result, effects = _recover(copy_settings)
+            if settings.has_public_url:
+                url = settings.public_url
+            elif url:
+                instance_dir.write_private(settings.instance / PUBLIC_URL_FILE, url + "\n")
             kept = sqlite_files.replace_database(database_file, restored)
     result |= {"database": str(database_file), "tenants": tenants, "replaced": kept and str(kept)}
     text = f"Restored {database_file} from {file}.\nTenants: {_format_names(tenants)}.\n"
     if kept:
         text += f"The previous database is now {kept}. Delete it when you no longer need it.\n"
-    print_result(result, text + effects)
+    if url:
+        text += f"Public URL: {escape_unprintable(url)}\n"
+    print_result(result | {"public_url": url}, text + effects)
 
 
 @db.command("restored")

@@ -127,3 +127,17 @@ def test_commands_name_the_guide_on_a_database_server() -> None:
     for words in ("db backup second.db", "db restore dump.sql"):
         error = refuse(words, status=2, RESTANTE_DATABASE_URL="mysql://u@127.0.0.1:1/restante")
         assert "docs/how-to/upgrade-and-back-up.md" in error
+
+
+def test_restore_puts_back_the_saved_url_unless_the_folder_has_one() -> None:
+    file, restore = Path("instance/public-url.txt"), "db restore second.db --yes"
+    file.write_text("https://old.example.com\n")
+    run("db backup second.db")
+    file.unlink()
+    refuse("db restore second.db", "n\n")
+    assert "https://old.example.com" in run(restore, RESTANTE_PUBLIC_URL="").stdout
+    assert file.read_text() == "https://old.example.com\n"
+    file.write_text("https://new.example.com\n")
+    assert "https://new.example.com" in run(restore, RESTANTE_PUBLIC_URL="").stdout
+    assert file.read_text() == "https://new.example.com\n"
+    assert run("db backup third.db").exit_code == 0
