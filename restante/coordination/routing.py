@@ -20,6 +20,7 @@ from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.capacity import Backlog, BacklogKind, get_inbox_limit, has_room
 from restante.inbox.publishing.reachability import get_reachabilities
 from restante.inbox.reports import count_follow_ups
+from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
@@ -132,6 +133,18 @@ def find_candidates(
         able = row.status == "active" and not full and not row.answered_by_people
         candidates.append(Candidate(agent_id, reachability[agent_id]["mode"], pending, why, able))
     return candidates
+
+
+def list_peers(
+    session: Session, asker: Principal, slug: str, capability: str | None
+) -> list[str] | None:
+    """Return the IDs of the other candidates, or None if the asker is not a candidate itself.
+
+    The list does not depend on presence, so a repeated request names the same agents.
+    """
+    ids = _rank_by_last_seen(_load_agents(session, asker.tenant_id, slug, None), capability, ())
+    peers = sorted(encode_id(Prefix.AGENT, agent_id) for agent_id in ids if agent_id != asker.id)
+    return peers[:MAX_CANDIDATES] if asker.id in ids else None
 
 
 def _load_agents(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from functools import partial
 from typing import Annotated, Any
 
 import orjson
@@ -20,6 +21,7 @@ from blueprints.mcp.tools.publishing import (
     sending_once,
 )
 from blueprints.mcp.tools.results import Result
+from restante.coordination.routing import list_peers
 from restante.errors import RestanteError
 from restante.inbox.publishing.follow_ups import ASK_PREFIX
 from restante.permissions.principal import PrincipalKind
@@ -69,6 +71,8 @@ def ask(
         body = build_publication(context, message, cause) | {"expires_in_seconds": deadline_seconds}
         send, failed = _publish_request, "quarantined"
     else:
+        if to is None:  # The API could choose the asker, which is waiting and cannot answer.
+            to = context.run(partial(list_peers, slug=body["project"], capability=capability))
         body |= {
             "payload": _add_type(payload, type),
             "capability": capability,

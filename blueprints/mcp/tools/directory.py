@@ -28,6 +28,8 @@ def agents(
         # `last_seen_at` is left out, because it would change between the parts of a long list.
         mode = entry.pop("reachability")["mode"]
         entry["presence"] = _PRESENCE.get(mode, mode)
+        if entry["agent_id"] == context.principal.public_id:
+            entry["is_you"] = True
     step = (
         "Call ask or publish with a name as to. An offline agent gets your message when it returns. "
         "If the presence is people, a person answers: send text, and optionally a proposal or choices."

@@ -25,10 +25,10 @@ MAX_LEASES = 10
 """The number of leases in one result."""
 _NOTHING_CLAIMED = {
     None: leases.WAIT_STEP,
-    "paused": "This agent is paused. Stop and tell your user.",
+    "paused": "This agent is paused. Finish any leases that you hold, then stop and tell your user.",
     "in_flight": "This agent holds its maximum number of events. Call held and end those leases.",
     "throttled": "This agent has reached its limit of claims per hour. No event is lost. You can "
-    "claim again within an hour. Stop and tell your user.",
+    "claim again within an hour. Finish any leases that you hold, then stop and tell your user.",
 }
 
 

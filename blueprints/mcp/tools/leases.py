@@ -35,7 +35,10 @@ HANDLE_STEP = (
     "call release."
 )
 REPORT_STEP = "Use the answer to continue your work, and call ack with the lease. Do not reply."
-WAIT_STEP = "There is nothing to claim. Stop, or call claim with seconds to wait for an event."
+WAIT_STEP = (
+    "There is nothing to claim. Finish any leases that you hold (held lists them). Then stop, or "
+    "call claim with seconds to wait for an event."
+)
 _FIND_LEASE_STEP = "Call held to see your leases, or claim to get an event."
 _HANDLE = re.compile(r"(evt_[0-9a-f]{32}):([1-9][0-9]{0,17})")
 

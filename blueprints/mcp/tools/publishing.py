@@ -9,10 +9,10 @@ from typing import Any
 
 from blueprints.mcp.tools import arguments
 from blueprints.mcp.tools.context import ToolContext
-from blueprints.mcp.tools.errors import ToolFailure
+from blueprints.mcp.tools.errors import ToolFailure, describe_error
 from blueprints.mcp.tools.leases import Event, load_event
 from blueprints.mcp.tools.results import Result
-from restante.errors import IdempotencyKeyReused, OutcomeUnknown
+from restante.errors import IdempotencyKeyReused, OutcomeUnknown, StaleClaim
 from restante.permissions.scopes import ScopeAction
 
 DEFAULT_TYPE = "request"
@@ -73,7 +73,14 @@ def publish(
 
 def load_cause(context: ToolContext, lease: str | None) -> Event | None:
     """Return the event of the lease that a call names, or None if it names none."""
-    return None if lease is None else load_event(context, lease)
+    try:
+        return None if lease is None else load_event(context, lease)
+    except StaleClaim as error:
+        raise ToolFailure(
+            describe_error(error),
+            "Nothing was sent. Stop working on this event, because you no longer hold it. If you "
+            "completed it yourself and still need to send this message, omit lease.",
+        ) from None
 
 
 def build_origin(context: ToolContext, project: str | None, cause: Event | None) -> dict[str, Any]:

@@ -267,3 +267,19 @@ def test_receipt_between_attempts_has_one_status(model: Model, reviewer: Model) 
     assert fetch(model, asked)["status"] == "pending"
     assert "a retry will follow" in model.text
     assert "claimed" not in model.text
+
+
+def test_agents_marks_the_caller(model: Model, bob: Caller) -> None:
+    assert [entry.get("is_you") for entry in model.content(model.ok("agents"))] == [True, None]
+
+
+def test_ask_by_capability_skips_the_asker(
+    model: Model, reviewer: Model, alice: Caller, admin: Caller
+) -> None:
+    admin.call("PATCH", f"admin/agents/{alice.id}", json={"capabilities": ["review", "own"]})
+    for key in ("first", "second", "second"):
+        model.ok("ask", payload={}, seconds=0, idempotency_key=key, **BY_CAPABILITY)
+    assert alice.claim() == []
+    answer(reviewer)
+    answer(reviewer)
+    assert model.ok("ask", payload={}, seconds=0, capability="own")["status"] == "unroutable"

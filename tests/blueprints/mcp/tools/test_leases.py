@@ -185,3 +185,7 @@ def test_waiting_claim_takes_nothing_for_a_client_that_has_left(
     for _ in ("leaves during the wait", "has left before the first attempt"):
         assert model.ok("claim", seconds=55)["leases"] == []
     assert alice.get("A/inbox/stats").json["claimable"] == 1
+
+
+def test_empty_claim_reminds_of_held_leases(model: Model) -> None:
+    assert "leases that you hold" in model.ok("claim")["next"]

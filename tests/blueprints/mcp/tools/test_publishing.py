@@ -55,7 +55,8 @@ def test_reply_goes_to_the_sender_and_needs_a_live_lease(
     model.ok("publish", to=claimed["reply_to"], payload={}, lease=lease)
     assert model.leases["held"] == [lease]
     model.ok("ack", lease=lease)
-    assert "Stop working" in model.fails("publish", **NOTE, lease=lease)
+    error = model.fails("publish", **NOTE, lease=lease)
+    assert all(text in error for text in ("Nothing was sent", "omit lease", "Stop working"))
     (reply,) = bob.claim()
     assert (reply["correlation_id"], reply["causation_id"]) == ("order-1", event_id)
 
