@@ -93,6 +93,7 @@ def test_hidden_mistake_stops_the_agent_and_costs_no_attempt(
         'no-such-program -p "$(cat prompt.txt)"',
         "cat | A=1 no-such-program > out",
         "sh no-such-script.sh 2>&1",
+        "FOO=1 no-such-program",
         "cat | | cat",
     ],
 )
@@ -109,6 +110,8 @@ def test_command_that_cannot_work_is_rejected(command: str) -> None:
         'no-such-program "$(date)" || cat',
         "PATH=elsewhere:$PATH handle",
         'A="one two" cat > out',
+        "FOO=1 cat",
+        " FOO='one two' cat",
         "f() { cat; }; f",
         "$HANDLER | cat",
         "grep '|' file | cat",

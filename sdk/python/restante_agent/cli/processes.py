@@ -28,7 +28,7 @@ if sys.platform == "win32":
     NEW_PROCESS_GROUP: dict[str, Any] = {"creationflags": subprocess.CREATE_NEW_PROCESS_GROUP}
 else:
     SHELL = ["/bin/sh", "-c"]
-    _SHELL_SYNTAX = re.compile(r"[|&;<>()$`\n*?\[~#]")
+    _SHELL_SYNTAX = re.compile(r"[|&;<>()$`\n*?\[~#]|^\s*\w+=")
     _ESCAPE = "\\"
     NEW_PROCESS_GROUP: dict[str, Any] = {"start_new_session": True}
 _SINGLE_QUOTED = re.compile(r"'[^']*'")
