@@ -197,7 +197,8 @@ def test_listen_settles_events_by_exit_code(cli: Cli, tmp_path: Path) -> None:
     assert rows["close stdin"].status == "completed"
     assert rows["bad"].last_error == {
         "code": "exit_3",
-        "message": "first line\nthe reason",
+        "message": "the reason",
+        "trace": "first line\nthe reason",
         "outcome": "failed",
     }
     assert rows["signal"].last_error["code"] == "signal_9"

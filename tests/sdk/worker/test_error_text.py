@@ -52,8 +52,24 @@ def test_frames_of_a_command_stay_out_of_its_message(name: str) -> None:
     assert not any(frame in message for frame in ('File "', "  at ", "\tat ", "goroutine "))
 
 
-def test_output_without_frames_is_the_message() -> None:
-    assert split_trace("Starting\nError: no disk") == ("Starting\nError: no disk", None)
+def test_single_line_needs_no_trace() -> None:
+    assert split_trace("No disk") == ("No disk", None)
+
+
+@pytest.mark.parametrize(
+    ("output", "message"),
+    [
+        ("Starting\nNo disk", "No disk"),
+        ("ValueError: bad\nsource()\nDone", "ValueError: bad"),
+        ("╭─ Traceback ─╮\n│ 3 source() │\n╰─────╯\nDeclined: bad", "Declined: bad"),
+        ("╭─ Traceback ─╮\n│ 3 source() │", ""),
+        ('/srv/a.js:1\nsource(); throw "s"\n^\ns\n\nNode.js v22.1.0', ""),
+        ("/srv/a.py:3: UserWarning: old\n  source()", ""),
+        ("thread 'main' panicked at src/main.rs:2:5:\nNo disk\nnote: run with", "No disk"),
+    ],
+)
+def test_sender_gets_at_most_one_line(output: str, message: str) -> None:
+    assert split_trace(output) == (message, output)
 
 
 @pytest.mark.parametrize(

@@ -42,7 +42,7 @@ from restante_agent.jsontext import parse_result
 from restante_agent.untrusted import encode_word, escape_markup, render_untrusted
 from restante_agent.worker.agent import Agent
 from restante_agent.worker.delivery import Delivery
-from restante_agent.worker.error_text import find_exception, has_frames, remove_colors, split_trace
+from restante_agent.worker.error_text import remove_colors, split_trace
 from restante_agent.worker.loop import GIVE_UP_SECONDS, MAX_WAITING
 from restante_agent.worker.settle import Action, make_failure, reject_result
 
@@ -53,7 +53,6 @@ KILL_AFTER_SECONDS = 5.0
 MAX_STDOUT_BYTES = 256 * 1024 * 1024
 """Protects this process from endless output. The server decides how large a result may be."""
 STDOUT_TAIL_BYTES = 64 * 1024
-STDERR_TAIL_LINES = 20
 STDERR_TRACE_LINES = 2_000  # Java prints up to 1,024 frames after the exception.
 PIPE_CLOSE_SECONDS = 1.0
 """How long to wait for a pipe that a background process of the command keeps open."""
@@ -174,7 +173,7 @@ def listen(
 
     Exit code 0 acknowledges the event, and stdout becomes the result. Output that is not JSON is
     stored as a string. Exit code 75 releases the event, which is delivered again after --delay
-    seconds. Any other code records a failed attempt, and the end of stderr (or else of stdout)
+    seconds. Any other code records a failed attempt, and one line of stderr (or else of stdout)
     becomes the error message. Of a stack trace, the sender sees only the exception. If the loop
     limit has stopped the command's `ask`, the event is rejected instead.
 
@@ -287,12 +286,9 @@ class ChildProcess:
 
     @property
     def error_text(self) -> str:
-        """The last lines of stderr, or else of stdout. For a stack trace, all that were kept."""
+        """The last lines of stderr, or else of stdout."""
         output = b"".join(self._stderr).rstrip() or self._stdout[-STDOUT_TAIL_BYTES:]
-        text = remove_colors(output.decode(errors="replace")).rstrip()
-        if find_exception(text) is None and not has_frames(text):
-            return "\n".join(text.split("\n")[-STDERR_TAIL_LINES:]).strip()
-        return text
+        return remove_colors(output.decode(errors="replace")).rstrip()
 
     def wait(self, timeout_seconds: float | None) -> int | None:
         """Return the exit code, or terminate the command after the timeout and return None."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from itertools import takewhile
 
 from restante_agent import jsontext
 
@@ -27,25 +26,23 @@ _ANY_FRAME = re.compile(
     r'|File \\?".{1,300}", line \d|(?:  |\t|\\t)at \S.{0,300}:(?:line )?\d',
     re.MULTILINE,
 )
-_END_OF_EXCEPTION = re.compile(r"\n\s")
+# Source code is indented or in a box. Node.js ends a crash report with its version.
+_NOT_A_MESSAGE = re.compile(r"[\s|\u2500-\u257f]|\W*$|Node\.js v\d")
+_EXCEPTION_LINE = re.compile(r"(?:thread '.*:\r?\n)?[ |]*(.*)")  # Rust prints the location first.
 
 
 def split_trace(output: str) -> tuple[str, str | None]:
-    """Return a program's exception and its whole stack trace, or else its output and None.
+    """Return one line of a program's output for the event's sender, and the output as a trace.
 
-    The event's sender can read the first value, so it is empty if the exception is not recognized.
+    The line is the exception, or else the last line, so an unknown trace format exposes at most one
+    line. It is empty if it looks like a part of a trace. The trace is None if it adds nothing.
     """
-    if not has_frames(output):
-        return output, None
-    if (at := find_exception(output)) is None:
-        return "", output
-    lines = _END_OF_EXCEPTION.split(output[at:], maxsplit=1)[0].split("\n")
-    return "\n".join(takewhile(lambda line: not has_frames(line), lines)).strip(" |\r\n"), output
-
-
-def has_frames(text: str) -> bool:
-    """Return whether the text contains a frame of a stack trace."""
-    return _ANY_FRAME.search(text) is not None
+    if (at := find_exception(output)) is not None and (match := _EXCEPTION_LINE.match(output, at)):
+        line = match[1]
+    else:
+        line = "" if _ANY_FRAME.search(output) else output.rpartition("\n")[2]
+    message = "" if _NOT_A_MESSAGE.match(line) or _ANY_FRAME.search(line) else line.rstrip()
+    return message, None if message == output else output
 
 
 def find_exception(text: str) -> int | None:
