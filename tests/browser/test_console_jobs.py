@@ -247,6 +247,8 @@ def test_lease_countdown_updates_without_layout_shift(server: SeededServer, page
         lambda route: route.fallback() if route.request.is_navigation_request() else None,
     )
     page.goto(f"/inboxes/{agent.id}/in-flight")
+    # Without a stream, advancing the clock would show a banner, which moves the page down.
+    expect(page.locator("#live")).to_be_visible()
     lease = page.locator(".lease").first
     words, ring = lease.locator("time"), lease.locator("svg")
     before, where = words.inner_text(), (lease.bounding_box(), words.bounding_box())

@@ -64,6 +64,7 @@ def test_single_line_needs_no_trace() -> None:
         ("╭─ Traceback ─╮\n│ 3 source() │\n╰─────╯\nDeclined: bad", "Declined: bad"),
         ("╭─ Traceback ─╮\n│ 3 source() │", ""),
         ('/srv/a.js:1\nsource(); throw "s"\n^\ns\n\nNode.js v22.1.0', ""),
+        ("a.sh: line 1: syntax error\na.sh: line 1: `source )'", ""),
         ("/srv/a.py:3: UserWarning: old\n  source()", ""),
         ("thread 'main' panicked at src/main.rs:2:5:\nNo disk\nnote: run with", "No disk"),
     ],

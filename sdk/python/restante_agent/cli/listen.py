@@ -387,7 +387,7 @@ def _event_variables(delivery: Delivery, wait_socket: str | None) -> dict[str, s
 
 def _describe_exit(code: int) -> str:
     if code >= 0:
-        return f"The command exited with code {code} and printed nothing."
+        return f"The command exited with code {code}."
     try:
         return f"The command was terminated by {signal.Signals(-code).name}."
     except ValueError:

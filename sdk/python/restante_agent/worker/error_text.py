@@ -26,8 +26,8 @@ _ANY_FRAME = re.compile(
     r'|File \\?".{1,300}", line \d|(?:  |\t|\\t)at \S.{0,300}:(?:line )?\d',
     re.MULTILINE,
 )
-# Source code is indented or in a box. Node.js ends a crash report with its version.
-_NOT_A_MESSAGE = re.compile(r"[\s|\u2500-\u257f]|\W*$|Node\.js v\d")
+# Source code is indented, in a box or quoted by Bash. Node.js ends a crash report with its version.
+_NOT_A_MESSAGE = re.compile(r"[\s|\u2500-\u257f]|\W*$|Node\.js v\d|.{1,300}: line \d+: `")
 _EXCEPTION_LINE = re.compile(r"(?:thread '.*:\r?\n)?[ |]*(.*)")  # Rust prints the location first.
 
 
