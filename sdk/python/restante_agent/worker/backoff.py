@@ -7,7 +7,6 @@ import math
 from collections.abc import Callable
 from datetime import UTC, datetime
 from random import Random
-from threading import Lock
 
 from restante_agent.api_types.leases import Claim
 from restante_agent.api_types.stream import Reconnect
@@ -22,6 +21,7 @@ from restante_agent.errors import (
     Unreachable,
     get_retry_after,
 )
+from restante_agent.process_state import ProcessLock
 
 log = logging.getLogger("restante_agent")
 
@@ -154,7 +154,7 @@ class OutageLog:
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self._monotonic = monotonic
-        self._lock = Lock()
+        self._lock = ProcessLock()
         self._since: float | None = None
 
     @property
