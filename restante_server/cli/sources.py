@@ -114,7 +114,7 @@ def create(
     if_missing: bool,
     **options: Any,
 ) -> None:
-    """Create an inbound webhook and print the URL to give to the provider.
+    """Create an inbound webhook and print its URL.
 
     If you give no secret, the schemes github and standard_webhooks get a random one, which is printed
     once. Stripe and Slack issue their own. You can set it later with `restante source
@@ -157,7 +157,7 @@ def list_tenant_sources(tenant: str, **paging: Any) -> None:
 @base.tenant_option
 @source_argument
 def show(tenant: str, reference: str) -> None:
-    """Show an inbound webhook's URL, settings and delivery counts.
+    """Show an inbound webhook and its delivery counts.
 
     SOURCE is the inbound webhook's name or ID.
     """

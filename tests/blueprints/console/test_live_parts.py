@@ -20,6 +20,7 @@ FIXED_BY_URL = {
     "payload is none",
     "result is none",
     "progress is none",
+    "trace is none",
     "group",
 }
 """Template conditions that cannot change while the page's URL still returns 200."""

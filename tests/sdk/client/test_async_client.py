@@ -37,7 +37,7 @@ def test_both_clients_have_the_same_methods() -> None:
         }
 
     assert calls(Client) == calls(AsyncClient)
-    assert len(calls(Client)) == 46
+    assert len(calls(Client)) == 47
 
 
 def test_publish_claim_and_ack(inbox: FakeInbox, clock: ManualClock) -> None:
