@@ -35,7 +35,7 @@ with get_handler_context().waiting():
 """
 STOPPED_COMMAND = """
 import os, sys
-from restante_agent.cli.listen import ChildProcess
+from restante_agent.cli.child_process import ChildProcess
 from testkit.waiting import wait_until
 inner = "import os, time; print(os.getpid(), flush=True); time.sleep(60)"
 outer = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {inner!r}])"

@@ -1,0 +1,135 @@
+"""A child process of `listen`, with its input and output."""
+
+from __future__ import annotations
+
+import logging
+import os
+import subprocess
+import sys
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from functools import partial
+from threading import Thread, Timer
+from typing import IO
+
+from restante_agent import jsontext
+from restante_agent.api_types.leases import Ack, Reject
+from restante_agent.cli.processes import (
+    NEW_PROCESS_GROUP,
+    prevent_orphans,
+    start_command,
+    stop_process_group,
+)
+from restante_agent.jsontext import parse_result
+from restante_agent.worker.error_text import remove_colors
+from restante_agent.worker.settle import reject_result
+
+log = logging.getLogger("restante_agent")
+
+KILL_AFTER_SECONDS = 5.0
+MAX_STDOUT_BYTES = 256 * 1024 * 1024
+"""Protects this process from endless output. The server decides how large a result may be."""
+STDOUT_TAIL_BYTES = 64 * 1024
+STDERR_TRACE_LINES = 2_000  # Java prints up to 1,024 frames after the exception.
+PIPE_CLOSE_SECONDS = 1.0
+"""How long to wait for a pipe that a background process of the command keeps open."""
+
+
+class ChildProcess:
+    """A command in its own process group. Threads serve its pipes, so it never blocks on them."""
+
+    def __init__(self, argv: Sequence[str], environ: Mapping[str, str], *, stdin: bytes) -> None:
+        with ExitStack() as stack:
+            self._process = process = start_command(
+                argv,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.PIPE,
+                # On Windows, Python would use a legacy code page for the pipes.
+                env={"PYTHONIOENCODING": "utf-8", **environ},
+                preexec_fn=stack.enter_context(prevent_orphans()),
+                **NEW_PROCESS_GROUP,  # Ctrl-C reaches only the listener, which then drains.
+            )
+            self._orphan_guard = stack.pop_all()
+        self._stdout = bytearray()
+        self._stderr: deque[bytes] = deque(maxlen=STDERR_TRACE_LINES)
+        self._kill_timer: Timer | None = None
+        self._stdout_reader = _start_thread(self._read_stdout, process.stdout)
+        self._stderr_reader = _start_thread(self._read_stderr, process.stderr)
+        _start_thread(_write_and_close, process.stdin, stdin)
+
+    @property
+    def error_text(self) -> str:
+        """The last lines of stderr, or else of stdout."""
+        output = b"".join(self._stderr).rstrip() or self._stdout[-STDOUT_TAIL_BYTES:]
+        return remove_colors(output.decode(errors="replace")).rstrip()
+
+    def wait(self, timeout_seconds: float | None) -> int | None:
+        """Return the exit code, or terminate the command after the timeout and return None."""
+        code = None
+        try:
+            code = self._process.wait(timeout_seconds)
+        except subprocess.TimeoutExpired:
+            self.terminate()
+            self._process.wait()
+        finally:
+            self._orphan_guard.close()
+        if self._kill_timer is not None:
+            self._kill_timer.cancel()
+        self._stdout_reader.join(PIPE_CLOSE_SECONDS)
+        self._stderr_reader.join(PIPE_CLOSE_SECONDS)
+        return code
+
+    def terminate(self) -> None:
+        """Send SIGTERM to the process group, and SIGKILL after `KILL_AFTER_SECONDS`."""
+        stop = partial(stop_process_group, self._process)
+        stop(force=False)
+        self._kill_timer = Timer(KILL_AFTER_SECONDS, partial(stop, force=True))
+        self._kill_timer.daemon = True
+        self._kill_timer.start()
+
+    def read_result(self, event_id: str) -> Ack | Reject:
+        """Return an Ack with stdout as its result, or a Reject if stdout cannot be a result."""
+        if self._stdout_reader.is_alive():
+            log.warning(
+                "A background process still has stdout open. Its later output is not part of"
+                " the result. event_id=%s",
+                event_id,
+            )
+        if len(self._stdout) > MAX_STDOUT_BYTES:
+            cause = f"The command wrote more than {MAX_STDOUT_BYTES} bytes to stdout."
+            return reject_result(event_id, "result_too_large", cause)
+        try:
+            text = bytes(self._stdout).decode()
+            return Ack(parse_result(text))
+        except UnicodeDecodeError as error:
+            return reject_result(
+                event_id, "result_invalid", f"The command's stdout is not valid UTF-8: {error}"
+            )
+        except ValueError:
+            newline = "\r\n" if text.endswith("\r\n") else "\n"
+            return Ack(text.removesuffix(newline) if text.strip() else None)
+
+    def _read_stdout(self, pipe: IO[bytes]) -> None:
+        while chunk := os.read(pipe.fileno(), 65_536):
+            if len(self._stdout) <= MAX_STDOUT_BYTES:
+                self._stdout += chunk
+
+    def _read_stderr(self, pipe: IO[bytes]) -> None:
+        while line := pipe.readline(8192):
+            self._stderr.append(line)
+            # The command may repeat a sender's text.
+            sys.stderr.write(jsontext.escape_lines(remove_colors(line.decode(errors="replace"))))
+            sys.stderr.flush()
+
+
+def _start_thread(target: Callable[..., None], *arguments: object) -> Thread:
+    thread = Thread(target=target, args=arguments, daemon=True)
+    thread.start()
+    return thread
+
+
+def _write_and_close(pipe: IO[bytes], content: bytes) -> None:
+    with suppress(OSError), pipe:  # The command need not read its input.
+        pipe.write(content)
