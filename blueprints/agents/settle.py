@@ -17,7 +17,14 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, Field, WithJsonSchema, model_validator
+from pydantic import (
+    AfterValidator,
+    Field,
+    ValidationInfo,
+    WithJsonSchema,
+    field_validator,
+    model_validator,
+)
 from pydantic_core import PydanticCustomError
 
 from blueprints.agents.blueprint import agents
@@ -108,6 +115,15 @@ class AttemptError(api_fields.RequestModel):
     )
 
 
+class ReportedOutage(api_fields.RequestModel):
+    """A problem that keeps the agent from handling any event, such as a provider that is down."""
+
+    reason: Annotated[str, Field(min_length=1, max_length=500)] = Field(
+        description="What the agent is waiting for. The console shows it, and the sender never "
+        "receives it."
+    )
+
+
 class AckRequest(api_fields.RequestModel):
     """A request to complete a claimed event, with an optional result."""
 
@@ -137,6 +153,24 @@ class ReleaseRequest(api_fields.RequestModel):
     error: AttemptError | None = Field(
         default=None, description="The error. Send it to count this attempt as failed."
     )
+    outage: ReportedOutage | None = Field(
+        default=None,
+        description="Send it instead of `error` if the event is not at fault. The release uses no "
+        "attempt and never quarantines the event.",
+    )
+
+    @field_validator("outage")
+    @classmethod
+    def _exclude_error(
+        cls, outage: ReportedOutage | None, info: ValidationInfo
+    ) -> ReportedOutage | None:
+        if outage is not None and info.data.get("error") is not None:
+            raise PydanticCustomError(
+                "conflict",
+                "cannot be combined with error. Send error if the event failed, or outage if "
+                "the agent cannot handle any event.",
+            )
+        return outage
 
     def to_settlement(self, event_id: bytes) -> Release:
         """Convert the body to a release of the given event."""
@@ -146,7 +180,8 @@ class ReleaseRequest(api_fields.RequestModel):
             if error is None
             else Failure(error.code, error.message, FailureOutcome(error.outcome), error.trace)
         )
-        return Release(event_id, self.claim_generation, self.delay_seconds, failure)
+        outage = None if self.outage is None else self.outage.reason
+        return Release(event_id, self.claim_generation, self.delay_seconds, failure, outage)
 
 
 class RejectRequest(api_fields.RequestModel):

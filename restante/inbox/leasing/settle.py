@@ -54,12 +54,16 @@ class Ack(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """A request to return an event to the inbox. It counts as an attempt only with an `error`."""
+    """A request to return an event to the inbox. It counts as an attempt only with an `error`.
+
+    `outage` is the reason why the agent cannot handle any event. It excludes `error`.
+    """
 
     event_id: bytes
     claim_generation: int
     delay_seconds: float | None = None
     error: Failure | None = None
+    outage: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,7 +243,7 @@ def _decide(
         return transitions.decide(
             row, Trigger.FAIL, now, not_before=not_before, failure=error, note=error.code
         )
-    limit = context(session).limits.max_releases
+    limit = None if settlement.outage else context(session).limits.max_releases
     return transitions.decide(row, Trigger.RELEASE, now, not_before=not_before, max_releases=limit)
 
 
