@@ -10,7 +10,7 @@ import { randomId } from "./encoding.js";
 import * as errors from "./errors.js";
 import { escapeControls } from "./escape.js";
 import { Delivery, LeaseRenewer } from "./leases.js";
-import { OutageLog } from "./outage.js";
+import { DowntimeLog } from "./downtime.js";
 import { platform } from "./platform.js";
 import { MAX_WAIT_SECONDS, PrefetchSize, releaseUnstarted } from "./prefetch.js";
 import { Ack, outcomeOfError, outcomeOfResult, outcomeOfStop, Settler } from "./settle.js";
@@ -147,7 +147,7 @@ export class Worker {
     Object.assign(this, { client, handler, options, log, clock, random });
     this.schedule = new PollSchedule({ random, now: clock.now() });
     this.#prefetch = new PrefetchSize(options);
-    this.outage = new OutageLog(log, clock);
+    this.downtime = new DowntimeLog(log, clock);
     this.fetcher = new Fetcher(this);
     this.leases = new LeaseRenewer(this);
     this.settler = new Settler(this);
@@ -530,7 +530,7 @@ class Fetcher {
     }
     this.#pendingClaimId = null;
     this.#cursorGoneCount = 0;
-    worker.outage.recordSuccess();
+    worker.downtime.recordSuccess();
     if (!this.#deniedUntilByProject.size) worker.logAccessRestored("claiming");
     worker.hasAuthenticated = worker.hasClaimed = true;
     worker.schedule.claimSucceeded(claim, { limit, now: worker.clock.now() });
@@ -561,7 +561,7 @@ class Fetcher {
       if (this.#cursorGoneCount === 1) schedule.pollNow();
       else this.#backOff(error); // The cursor from the last recovery is gone too.
     } else if (errors.isTransientError(error)) {
-      if (!this.#worker.outage.recordFailure(error)) log.warn(`Claim failed: ${error.message}`);
+      if (!this.#worker.downtime.recordFailure(error)) log.warn(`Claim failed: ${error.message}`);
       this.#backOff(error);
     } else if (this.#worker.shouldWaitForAccess(error)) {
       this.#worker.logAccessDenied("claiming", error);
@@ -576,7 +576,7 @@ class Fetcher {
   #backOff(error) {
     const { schedule, clock, leases, log, options } = this.#worker;
     schedule.claimFailed(error, clock.now());
-    if (options.giveUpSeconds === null || leases.size || !schedule.outageExceeds(options.giveUpSeconds)) return;
+    if (options.giveUpSeconds === null || leases.size || !schedule.downtimeExceeds(options.giveUpSeconds)) return;
     log.error(`Giving up because the server has been unavailable for ${options.giveUpSeconds} seconds`);
     throw error;
   }

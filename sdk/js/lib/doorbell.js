@@ -143,8 +143,8 @@ export class Doorbell {
       worker.fail(error);
       return null;
     }
-    // A proxy may block only the stream, so the next claim decides whether this is an outage.
-    const isNews = error instanceof errors.IntermediaryError && !worker.outage.isOngoing;
+    // A proxy may block only the stream, so the next claim decides whether this is server downtime.
+    const isNews = error instanceof errors.IntermediaryError && !worker.downtime.isOngoing;
     if (isNews) worker.log.warn(`Stream lost: ${error.message}`);
     return this.#backoff.afterDisconnect({ error });
   }
@@ -157,7 +157,7 @@ export class Doorbell {
       if (frame.heartbeat_seconds > 0) this.silenceSeconds = frame.heartbeat_seconds * MISSED_HEARTBEATS;
       this.#epoch = frame.epoch ?? "";
       worker.logAccessRestored(ACTIVITY);
-      worker.outage.recordSuccess();
+      worker.downtime.recordSuccess();
       worker.hasAuthenticated = worker.schedule.hasStream = true;
       this.#updateHead(frame.head, frame.claimable);
     } else if (frame.kind === "inbox_updated") {

@@ -228,7 +228,7 @@ export class LeaseRenewer {
 
   #onRenewed(delivery, sentAt, response) {
     const worker = this.#worker;
-    worker.outage.recordSuccess();
+    worker.downtime.recordSuccess();
     worker.logAccessRestored("renewing leases");
     const remainingMs = response.lease_remaining_ms ?? worker.options.leaseSeconds * 1000;
     if (this.#leases.has(delivery)) this.add(delivery, sentAt, remainingMs / 1000);
@@ -243,7 +243,7 @@ export class LeaseRenewer {
 
   #onFailure(error, logFields) {
     if (!(error instanceof errors.RestanteError)) throw error;
-    if (this.#worker.outage.recordFailure(error)) return;
+    if (this.#worker.downtime.recordFailure(error)) return;
     if (errors.isAccessError(error)) this.#worker.logAccessDenied("renewing leases", error);
     else this.#worker.log.warn(`Renewal failed ${logFields} error=${error.message}`);
   }

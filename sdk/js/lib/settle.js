@@ -190,7 +190,7 @@ export class Settler {
     for (let failures = 0; batch.length; failures += 1) {
       try {
         const results = await this.#client.settle(await this.#prepare(batch));
-        this.#worker.outage.recordSuccess();
+        this.#worker.downtime.recordSuccess();
         return this.#applyResults(batch, results, { isRetry: failures > 0 || claimError !== null });
       } catch (error) {
         // One outcome may have failed the whole request, or a proxy may limit its size.
@@ -215,7 +215,7 @@ export class Settler {
   }
 
   /**
-   * Send `outcome` in its own request and return its key in the run's summary. Outages and lost access are retried for
+   * Send `outcome` in its own request and return its key in the run's summary. Downtime and lost access are retried for
    * as long as the lease lasts, because giving up would waste the handler's work.
    */
   async #sendAlone(delivery, outcome) {
@@ -248,7 +248,7 @@ export class Settler {
     if (delivery.unsentProgress !== null) await leases.renew(delivery);
     try {
       await sendOutcome(client, delivery.event, outcome);
-      this.#worker.outage.recordSuccess();
+      this.#worker.downtime.recordSuccess();
       return summaryKey(outcome);
     } catch (error) {
       if (error instanceof errors.QuotaExceeded && !error.retryable) {
@@ -313,7 +313,7 @@ export class Settler {
   }
 
   #logRetry(delivery, error, failures) {
-    if (this.#worker.outage.recordFailure(error) || failures) return;
+    if (this.#worker.downtime.recordFailure(error) || failures) return;
     this.#warn("Settling failed and will be retried", delivery, error);
   }
 
@@ -358,7 +358,7 @@ const resultOf = (outcome) => leaseOutcome(outcome).result ?? null;
 const isTemporary = (error) =>
   errors.isTransientError(error) || errors.isAccessError(error) || error instanceof errors.IdempotencyInFlight;
 
-/** Return whether the content of `outcome` caused `error`, as opposed to an outage or the end of the lease. */
+/** Return whether the content of `outcome` caused `error`, as opposed to server downtime or the end of the lease. */
 function isCausedByOutcome(outcome, error) {
   if (outcome instanceof Ack) return isCausedByResult(outcome, error);
   if (!(outcome instanceof Turn)) return errors.isContentError(error) && Object.keys(omitNulls(outcome)).length > 0;

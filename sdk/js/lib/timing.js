@@ -169,7 +169,7 @@ export class PollSchedule {
   }
 
   /** Return whether the next claim would come more than `seconds` after the first of the current failures. */
-  outageExceeds(seconds) {
+  downtimeExceeds(seconds) {
     return this.#failures > 0 && this.dueAt() > this.#failingSince + seconds;
   }
 

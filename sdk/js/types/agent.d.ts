@@ -123,7 +123,7 @@ export interface AgentOptions {
   sendTraces?: boolean;
   /**
    * The lease (visibility timeout) in seconds, from 1 to 43,200. Default: 60. It is renewed in the
-   * background, so it needs to cover only outages, not the handler's run time.
+   * background, so it needs to cover only server downtime, not the handler's run time.
    */
   leaseSeconds?: number;
   /** Claim only from these projects. Default: every project that the agent may claim from. */
@@ -145,9 +145,9 @@ export class Agent {
   /** @throws {ConfigurationError} If an option is out of range. */
   constructor(client: Client, handler: Handler, options?: AgentOptions);
   /**
-   * Handle events until stop() is called. The agent retries during an outage, and if it loses access later.
+   * Handle events until stop() is called. The agent retries during server downtime, and if it loses access later.
    * @param options.untilEmpty Return once nothing is claimable and every event is settled. Default: false.
-   * @param options.giveUpSeconds With `untilEmpty`, throw if an outage lasts this long. Null waits forever. Default:
+   * @param options.giveUpSeconds With `untilEmpty`, throw if server downtime lasts this long. Null waits forever. Default:
    *   60.
    * @param options.handleSignals In Node, call stop() on SIGTERM and SIGINT. Default: true.
    * @throws {RestanteError} For an error that retrying cannot fix, such as wrong credentials. With `untilEmpty`, also

@@ -102,7 +102,7 @@ from restante_agent.reader import Reader
 from restante_agent.untrusted import render_untrusted
 from restante_agent.version import __version__
 from restante_agent.worker.agent import Agent, AsyncAgent
-from restante_agent.worker.delivery import AttemptFailed, Delivery, Stopped, StopReason
+from restante_agent.worker.delivery import AttemptFailed, Delivery, Outage, Stopped, StopReason
 from restante_agent.worker.state import Summary
 
 install_log_filter()
@@ -159,6 +159,7 @@ __all__ = [
     "MemoryWrite",
     "NotFound",
     "OAuthError",
+    "Outage",
     "OutcomeUnknown",
     "Overloaded",
     "Page",

@@ -65,7 +65,7 @@ class Request:
             as a success, whatever its HTTP status.
         scope: Scopes that the token needs beyond the default. A trailing ``?`` marks an optional one.
         hold_seconds: How long the server may hold a long poll.
-        probe: A small request without effect, to tell a proxy's size limit from its outage.
+        probe: A small request without effect, to tell a proxy's size limit from its downtime.
 
     """
 

@@ -25,7 +25,7 @@ from restante_agent.errors import (
 )
 from restante_agent.process_state import Jitter, ProcessLocal
 from restante_agent.storage import Journal, Position, state_directory
-from restante_agent.worker.backoff import AccessLog, OutageLog, get_backoff_ceiling
+from restante_agent.worker.backoff import AccessLog, DowntimeLog, get_backoff_ceiling
 from restante_agent.worker.loop import Recovery, get_resume_position
 
 log = logging.getLogger("restante_agent")
@@ -81,13 +81,13 @@ class Reader:
             self._position = journal.position()
         self._journal = ProcessLocal(open_journal)
         self._access, self._had_access = AccessLog("reading"), False
-        self._outage = OutageLog(clock.elapsed_seconds)
+        self._downtime = DowntimeLog(clock.elapsed_seconds)
 
     def pages(self, *, follow: bool = True) -> Iterator[Page]:
         """Yield non-empty pages.
 
         Args:
-            follow: Wait for new events forever, through outages and lost access. If false, stop at
+            follow: Wait for new events forever, through server downtime and lost access. If false, stop at
                 the end of the inbox and raise every error.
 
         Raises:
@@ -106,7 +106,7 @@ class Reader:
                 continue
             failures, self._had_access = 0, True
             self._access.granted()
-            self._outage.record_success()
+            self._downtime.record_success()
             if page is None:
                 continue
             if page.events:
@@ -159,7 +159,7 @@ class Reader:
     def _back_off(self, error: RestanteError, failures: int) -> None:
         if isinstance(error, ACCESS_ERRORS):
             self._access.denied(error)
-        elif not self._outage.record_failure(error):
+        elif not self._downtime.record_failure(error):
             log.warning("Read failed: %s", error)
         if (retry_after := get_retry_after(error)) is not None:
             self._sleep(retry_after * self._random.uniform(1.0, 1.25))

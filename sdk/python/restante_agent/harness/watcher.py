@@ -95,7 +95,7 @@ class WakeWatcher:
         """Wait until a wake is due, start the next pause, and return the number of claimable events.
 
         Raises:
-            RestanteError: The server rejects the credentials or the request. Outages are retried.
+            RestanteError: The server rejects the credentials or the request. Connection errors are retried.
             OSError: The state directory cannot be written.
 
         """
@@ -112,7 +112,7 @@ class WakeWatcher:
             await self._sleep()
 
     async def check(self) -> int:
-        """Do one round of `wait`. Return 0 if no wake is due, and raise errors of outages too."""
+        """Do one round of `wait`. Return 0 if no wake is due, and raise errors of server downtime too."""
         # Statistics are the only counts that neither mark events as read nor depend on a cursor.
         stats = await self._client.stats(last_claim=True)
         claimed_at = stats.last_claimed_at.timestamp() if stats.last_claimed_at else 0.0

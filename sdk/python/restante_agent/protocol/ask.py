@@ -66,7 +66,7 @@ def ask(
     >>> client.ask("reviewer", {"diff": diff}, timeout=60)
     >>> client.ask(capability="review", payload={"diff": diff})
 
-    Outages are retried until the timeout. While a handler waits here, its worker renews the lease
+    Connection errors are retried until the timeout. While a handler waits here, its worker renews the lease
     and starts other events.
 
     Args:

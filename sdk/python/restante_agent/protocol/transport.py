@@ -264,7 +264,7 @@ def _open_async_http(
 
 def _adjust_limits(limits: httpx2.Limits, route: Route) -> httpx2.Limits:
     # httpcore2 never frees the slot of a tunnel whose TLS handshake failed. With a limit, a worker
-    # would be unable to connect after a long outage.
+    # would be unable to connect after long server downtime.
     return limits if route.proxy is None else LONG_POLL_LIMITS
 
 

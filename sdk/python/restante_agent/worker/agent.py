@@ -151,7 +151,7 @@ class Agent(_BaseAgent):
             `concurrency`, from 0 to 1,000. Other events start meanwhile, so a handler that asks
             must be thread-safe. With 0, two agents that ask each other wait until a timeout.
         lease_seconds: The lease length, from 1 to 43,200. Leases are renewed in the background,
-            so it has to cover outages, not the handler's running time.
+            so it has to cover server downtime, not the handler's running time.
         projects: Claim only events of these projects.
         consumer: The name that holds the leases. The default is unique among running workers.
         state_dir: Where to keep the journal of completed events. The default is the user's state

@@ -1,4 +1,4 @@
-"""When to poll and when to reconnect, and the logs of outages and denied access."""
+"""When to poll and when to reconnect, and the logs of server downtime and denied access."""
 
 from __future__ import annotations
 
@@ -146,7 +146,7 @@ class ReconnectBackoff:
         return delay
 
 
-class OutageLog:
+class DowntimeLog:
     """Logs one line when the server becomes unavailable, and one when it responds again.
 
     The lines include the time, because Python's default log format has none.
@@ -162,8 +162,8 @@ class OutageLog:
         return self._since is not None
 
     def record_failure(self, error: RestanteError) -> bool:
-        """Return whether `error` is part of an outage. The caller logs any other error."""
-        if not _is_outage(error):
+        """Return whether `error` is part of server downtime. The caller logs any other error."""
+        if not _is_downtime(error):
             return False
         with self._lock:
             if self._since is None:
@@ -180,7 +180,7 @@ class OutageLog:
                 log.warning(message, _format_now(), seconds)
 
 
-def _is_outage(error: RestanteError) -> bool:
+def _is_downtime(error: RestanteError) -> bool:
     if isinstance(error, ApiError | IntermediaryError):
         return error.status in (502, 503, 504)
     return isinstance(error, Unreachable) and not isinstance(error, LoginBusy)

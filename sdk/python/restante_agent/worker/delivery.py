@@ -55,6 +55,25 @@ class AttemptFailed(RestanteError):
         self.outcome, self.delay_seconds = outcome, delay_seconds
 
 
+class Outage(RestanteError):
+    """Raise this from a handler when a service that it needs, such as a model provider, is down.
+
+    The worker releases its events without using an attempt and stops claiming. It then tries one
+    event at a time until one succeeds.
+
+    Args:
+        reason: A description for the log and the console. The sender never sees it. It is shortened
+            to one line of 500 characters.
+        seconds: The wait before the next try, limited to between 1 second and 1 hour. If it is not
+            a positive number, the wait is 5 seconds and doubles up to 5 minutes.
+
+    """
+
+    def __init__(self, reason: str, seconds: float | None = None) -> None:
+        super().__init__(reason)
+        self.reason, self.seconds = reason, seconds
+
+
 class Delivery:
     """A claimed event, as passed to a handler.
 

@@ -111,7 +111,7 @@ class DoorbellListener:
             if isinstance(frame, Ready):
                 log.info("Stream is ready head=%d claimable=%d", frame.head, frame.claimable)
                 self._access.granted()
-                state.outage.record_success()
+                state.downtime.record_success()
                 self._epoch, head = frame.epoch, frame.head
                 if frame.heartbeat_seconds > 0:
                     self._silence_seconds = frame.heartbeat_seconds * SILENT_HEARTBEATS
@@ -140,8 +140,8 @@ class DoorbellListener:
         if isinstance(error, (*ACCESS_ERRORS, NotFound)):
             self._state.fail(error)
             return None
-        # A proxy may block only the stream, so the next claim decides whether this is an outage.
-        is_news = isinstance(error, IntermediaryError) and not self._state.outage.is_ongoing
+        # A proxy may block only the stream, so the next claim decides whether this is server downtime.
+        is_news = isinstance(error, IntermediaryError) and not self._state.downtime.is_ongoing
         level = logging.WARNING if is_news else logging.INFO
         log.log(level, "Stream lost: %s", error)
         return self._backoff.after_loss(error)

@@ -431,7 +431,7 @@ class Worker:
 
 
 class Fetcher:
-    """Claims events for one worker, and recovers from outages, lost access and `CursorGone`.
+    """Claims events for one worker, and recovers from server downtime, lost access and `CursorGone`.
 
     Requests are sent without the client's retries, because `PollSchedule` decides when to retry.
     """
@@ -480,7 +480,7 @@ class Fetcher:
         except CursorGone as error:
             self._on_cursor_gone(error)
         except TRANSIENT_ERRORS as error:
-            if not self._state.outage.record_failure(error):
+            if not self._state.downtime.record_failure(error):
                 log.warning("Claim failed: %s", error)
             self._back_off(error)
         except ACCESS_ERRORS as error:
@@ -512,7 +512,7 @@ class Fetcher:
             with state.changed:
                 state.schedule.wake()
             return None
-        state.outage.record_success()
+        state.downtime.record_success()
         self._settler.on_results(batch, claim.results)
         self._pending_claim_id, self._cursor_errors_in_a_row = None, 0
         if not self._denied_until:

@@ -133,12 +133,12 @@ class LeaseRenewer:
     def _on_failure(self, error: RestanteError, log_fields: str) -> None:
         if isinstance(error, ACCESS_ERRORS):
             self._access.denied(error)
-        elif not self._state.outage.record_failure(error):
+        elif not self._state.downtime.record_failure(error):
             log.warning("Renewal failed %s error=%s", log_fields, error)
 
     def _on_renewed(self, delivery: Delivery, since: float, remaining_ms: float) -> None:
         self._access.granted()
-        self._state.outage.record_success()
+        self._state.downtime.record_success()
         with self._state.changed:
             self._state.leases.extend(delivery, since=since, remaining_seconds=remaining_ms / 1000)
 

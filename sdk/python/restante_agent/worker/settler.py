@@ -228,7 +228,7 @@ class Settler:
         except RestanteError as error:
             self.on_error(batch, error)
         else:
-            self._state.outage.record_success()
+            self._state.downtime.record_success()
             self.on_results(batch, results)
 
     async def _send_alone(self, item: Finished) -> None:
@@ -249,7 +249,7 @@ class Settler:
         except RestanteError as error:
             log.warning("Settling failed event_id=%s error=%s", delivery.event.event_id, error)
             outcome = Outcome.UNSETTLED
-        self._state.outage.record_success()
+        self._state.downtime.record_success()
         if isinstance(item.action, Ack) and outcome is Outcome.REJECTED:
             # The server refused the result, so a redrive must run the handler again.
             await self._write_journal(partial(self._journal.forget, delivery.event.event_id))
@@ -259,7 +259,7 @@ class Settler:
     def _record_failure(self, batch: Sequence[Finished], error: RestanteError) -> float:
         """Count a failed request, and return the seconds to wait before the next."""
         failures, random = max(item.failures for item in batch), self._state.random
-        if not self._state.outage.record_failure(error) and not failures:
+        if not self._state.downtime.record_failure(error) and not failures:
             message = "Settling failed and will be retried event_id=%s count=%d error=%s"
             log.warning(message, batch[0].delivery.event.event_id, len(batch), error)
         for item in batch:

@@ -17,7 +17,7 @@ from restante_agent.api_types.leases import ClaimedEvent
 from restante_agent.clock import SLICE_SECONDS, Clock
 from restante_agent.errors import ACCESS_ERRORS, InsufficientScope, RestanteError
 from restante_agent.storage import Position
-from restante_agent.worker.backoff import OutageLog, PollSchedule
+from restante_agent.worker.backoff import DowntimeLog, PollSchedule
 from restante_agent.worker.delivery import Delivery, StopReason
 from restante_agent.worker.leases import LeaseTable
 
@@ -99,7 +99,7 @@ class WorkerState:
     ) -> None:
         self.clock, self.random, self.changed = clock, random, changed
         self.schedule = PollSchedule(random=random, now=clock.monotonic())
-        self.outage = OutageLog(clock.monotonic)
+        self.downtime = DowntimeLog(clock.monotonic)
         self.leases = LeaseTable(random=random)
         self.presumed_lost: list[Delivery] = []  # Expired locally, but perhaps not on the server.
         self.counts: Counter[str] = Counter()

@@ -1,7 +1,7 @@
 """Let an MCP client start while the server cannot be reached.
 
 A client asks for the tools once, and gives up for the whole session if that fails. So the proxy
-saves the server's instructions and tool list, and answers with the saved ones during an outage.
+saves the server's instructions and tool list, and answers with the saved ones during server downtime.
 """
 
 from __future__ import annotations

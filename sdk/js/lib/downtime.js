@@ -4,7 +4,7 @@ import { Unreachable } from "./errors.js";
 const formatNow = () => new Date().toISOString().replace(/\.\d+/, "");
 
 /** The lines include the time, because the default log has none. */
-export class OutageLog {
+export class DowntimeLog {
   #log;
   #clock;
   #since = null;
@@ -18,7 +18,7 @@ export class OutageLog {
     return this.#since !== null;
   }
 
-  /** Return whether `error` is part of an outage. The caller logs any other error. */
+  /** Return whether `error` is part of server downtime. The caller logs any other error. */
   recordFailure(error) {
     if (!(error instanceof Unreachable || [502, 503, 504].includes(error.status))) return false;
     if (this.isOngoing) return true;
