@@ -48,7 +48,7 @@ from restante.tokens import hash_secret
 MAX_CACHED = 20_000
 """The maximum number of tokens, of signing keys and of tenants that a process remembers."""
 KEY_RELOAD_SECONDS = 0.1
-"""The minimum time between key reloads, which bounds the cost of tokens with unknown key ids."""
+"""The pause after a reload that found no new key, which bounds the cost of unknown key ids."""
 
 
 class CallerChanged(Exception):
@@ -132,7 +132,7 @@ class Authenticator:
         self._monotonic = monotonic
         self._clock_difference = 0.0
         self._public_keys: Mapping[str, OKPKey] = {}
-        self._public_keys_loaded_at = -inf
+        self._next_key_reload_at = -inf
         self._public_keys_lock = threading.Lock()
         self._tokens: LRUCache[bytes | access_tokens.Claims, _KnownToken] = LRUCache(MAX_CACHED)
         self._verifying_keys: LRUCache[tuple[bytes, bytes], VerifyingKey] = LRUCache(MAX_CACHED)
@@ -246,14 +246,15 @@ class Authenticator:
 
     def _read_claims(self, token: str) -> access_tokens.Claims:
         """Verify a token's signature. An unknown key may be new, so it reloads the keys."""
-        issuer = self._token_keys.issuer
+        issuer, keys = self._token_keys.issuer, self._public_keys
         try:
-            return access_tokens.read_claims(token, issuer=issuer, keys=self._public_keys)
+            return access_tokens.read_claims(token, issuer=issuer, keys=keys)
         except access_tokens.UnknownTokenKey:
             with self._public_keys_lock:
-                if self._monotonic() - self._public_keys_loaded_at >= KEY_RELOAD_SECONDS:
+                if keys is self._public_keys and self._monotonic() >= self._next_key_reload_at:
                     self._public_keys = self._database.run(self._token_keys.load_public_keys)
-                    self._public_keys_loaded_at = self._monotonic()
+                    if self._public_keys.keys() <= keys.keys():
+                        self._next_key_reload_at = self._monotonic() + KEY_RELOAD_SECONDS
         return access_tokens.read_claims(token, issuer=issuer, keys=self._public_keys)
 
     def _load(

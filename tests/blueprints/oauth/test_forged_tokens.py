@@ -91,21 +91,16 @@ def test_unknown_or_missing_kid_is_rejected(server: Server, token: str, kid: obj
 def test_unknown_kids_reload_keys_at_most_once_per_interval(server: Server, token: str) -> None:
     """JO-008."""
     assert not is_rejected(server, token)
-    before = server.state.authenticator._public_keys
     foreign = OKPKey.generate_key("Ed25519")
-    for number in range(200):
-        header = {**header_of(token), "kid": f"k{number}"}
-        assert is_rejected(server, sign_token(header, payload_of(token), foreign))
-    assert server.state.authenticator._public_keys is before
-    # After the interval the keys are reloaded once, because the kid may be new.
-    server.pass_time(KEY_RELOAD_SECONDS)
-    loaded = []
-    for number in range(200):
-        header = {**header_of(token), "kid": f"k{number}"}
-        assert is_rejected(server, sign_token(header, payload_of(token), foreign))
-        loaded.append(server.state.authenticator._public_keys)
-    assert loaded[0] is not before
-    assert loaded[-1] is loaded[0]
+    for _ in range(2):
+        before, loaded = server.state.authenticator._public_keys, []
+        for number in range(200):
+            header = {**header_of(token), "kid": f"k{number}"}
+            assert is_rejected(server, sign_token(header, payload_of(token), foreign))
+            loaded.append(server.state.authenticator._public_keys)
+        assert loaded[0] is not before
+        assert loaded[-1] is loaded[0]
+        server.pass_time(KEY_RELOAD_SECONDS)
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,6 @@ from sqlalchemy.sql import Executable
 
 from restante.accounts.enrollment import add_client_secret
 from restante.audit.entries import IN_PROCESS
-from restante.auth.authenticator import KEY_RELOAD_SECONDS
 from restante.auth.server_keys import remove_server_key
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import credential, granted_scope, principal, server_key
@@ -94,7 +93,6 @@ def test_successor_of_a_removed_key_is_accepted(server: Server) -> None:
     bob, token = create_agent_with_token(server)
     kid = header_of(token)["kid"]
     server.database.run(lambda s: remove_server_key(s, kid, [SECRET_KEY], audit=IN_PROCESS))
-    server.pass_time(KEY_RELOAD_SECONDS)
     assert server.call(server.token(bob)).status_code == 200
     assert server.call(token).status_code == 401
 
@@ -109,6 +107,5 @@ def test_retired_key_verifies_during_the_overlap(server: Server) -> None:
     )
     newer = server.token(bob)
     assert len(server.client.get("/oauth/jwks.json").json["keys"]) == 2
-    server.pass_time(KEY_RELOAD_SECONDS)
     assert server.call(token).status_code == 200
     assert server.call(newer).status_code == 200

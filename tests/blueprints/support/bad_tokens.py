@@ -81,7 +81,7 @@ def remove_key(world: World, token: str) -> None:
     """Delete the server key that signed the token."""
     kid = header_of(token)["kid"]
     world.state.database.run(lambda s: remove_server_key(s, kid, [SECRET_KEY], audit=IN_PROCESS))
-    world.state.authenticator._public_keys_loaded_at -= KEY_RELOAD_SECONDS
+    world.state.authenticator._next_key_reload_at -= KEY_RELOAD_SECONDS
     world.state.token_keys.keys._cached_key = None
 
 
