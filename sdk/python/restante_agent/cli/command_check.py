@@ -24,7 +24,7 @@ _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|\$\([^)]*\)|[^"])*+\"""", re.DOTALL
 _ASSIGNMENT = re.compile(r"(?!PATH=)\w+=")
 
 
-def check_command(argv: Sequence[str]) -> None:
+def check_command(argv: Sequence[str], option: str = "--exec") -> None:
     """Raise ConfigurationError for a missing program or script, or for invalid shell syntax."""
     program, *arguments = argv
     if shutil.which(program) is None:
@@ -38,16 +38,16 @@ def check_command(argv: Sequence[str]) -> None:
     if not arguments or not _INTERPRETER.fullmatch(Path(program).name):
         return
     if program == "/bin/sh" and arguments[:-1] == ["-c"]:
-        _check_shell_line(arguments[-1])
+        _check_shell_line(arguments[-1], option)
     elif _SCRIPT.fullmatch(arguments[0]) and not Path(arguments[0]).exists():
         raise ConfigurationError(
-            f"Cannot find the script {arguments[0]!r}. Check its path in --exec."
+            f"Cannot find the script {arguments[0]!r}. Check its path in {option}."
         )
 
 
-def _check_shell_line(line: str) -> None:
+def _check_shell_line(line: str, option: str) -> None:
     if (parsed := _run_shell("-n", "-c", line)).returncode:
-        raise ConfigurationError(f"The --exec command cannot be parsed: {parsed.stderr.strip()}")
+        raise ConfigurationError(f"The {option} command cannot be parsed: {parsed.stderr.strip()}")
     for words in _split_first_pipeline(line):
         argv = list(dropwhile(_ASSIGNMENT.match, words))
         if not argv or not _LITERAL.fullmatch(argv[0]):
@@ -55,7 +55,7 @@ def _check_shell_line(line: str) -> None:
         found = _run_shell("-c", 'command -v "$0"', argv[0]).stdout
         if found and "/" not in found:  # A keyword or a built-in command changes what follows.
             return
-        check_command(argv)
+        check_command(argv, option)
 
 
 def _split_first_pipeline(line: str) -> list[list[str]]:

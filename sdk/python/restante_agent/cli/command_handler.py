@@ -59,8 +59,11 @@ class CommandHandler:
             output, trace = split_trace(child.error_text)
             message = f"The command timed out after {self.timeout_seconds:g} s.\n{output}"
             return Release(error=make_failure("timeout", message, FailureOutcome.UNKNOWN, trace))
+        return self._action_for_exit(delivery, child, code)
+
+    def _action_for_exit(self, delivery: Delivery, child: ChildProcess, code: int) -> Action:
         if code == 0:
-            return child.read_result(event.event_id)
+            return child.read_result(delivery.event.event_id)
         delivery.raise_if_stopped()
         if code == EX_TEMPFAIL:
             return Release(delay_seconds=self.delay_seconds)

@@ -16,6 +16,7 @@ from restante_agent.api_types.leases import Ack
 from restante_agent.auth.encryption import KEY_VARIABLE
 from restante_agent.cli.command_check import check_command
 from restante_agent.cli.command_handler import CommandHandler
+from restante_agent.cli.event_filter import EventFilter
 from restante_agent.cli.options import (
     Connection,
     json_option,
@@ -43,6 +44,12 @@ from restante_agent.worker.settle import Action
     "print_events",
     is_flag=True,
     help="Instead of running a command, print each event on one line and acknowledge it.",
+)
+@click.option(
+    "--only-if",
+    metavar="COMMAND",
+    help="Filter that gets each event as JSON on stdin. Exit code 0 handles the event, and 1 "
+    "acknowledges it as skipped. Other codes have the same effect as with --exec.",
 )
 @option_with_default(
     "--concurrency",
@@ -128,6 +135,7 @@ def listen(
     *,
     command: str | None,
     print_events: bool,
+    only_if: str | None,
     delay_seconds: float,
     timeout_seconds: float | None,
     projects: tuple[str, ...],
@@ -170,11 +178,21 @@ def listen(
         check_command(argv)
         environ = os.environ if pass_credentials else remove_secrets(os.environ)
         handler = CommandHandler(argv, environ, delay_seconds, timeout_seconds, fenced, wait_socket)
+    if only_if is not None:
+        handler = EventFilter(
+            only_if,
+            handler,
+            environ=remove_secrets(os.environ),
+            delay_seconds=delay_seconds,
+            timeout_seconds=timeout_seconds,
+        )
     options |= {"projects": projects or None, "stream": not no_stream, "prefetch": not no_prefetch}
     options["send_traces"] = not no_traces
     with connection.client() as client, wait_socket.listening() if command else nullcontext():
         agent = Agent(client, handler, state_dir=connection.state_dir, **options)
         counts = asdict(agent.run(until_empty=until_empty, give_up_seconds=give_up_seconds))
+    if isinstance(handler, EventFilter):
+        counts["skipped"] = handler.skipped_count
     summary = ", ".join(f"{name} {count}" for name, count in counts.items() if count)
     connection.print_result(counts, summary or "No events were handled.")
 

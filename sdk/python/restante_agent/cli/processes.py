@@ -34,7 +34,7 @@ else:
 _SINGLE_QUOTED = re.compile(r"'[^']*'")
 
 
-def parse_command(command: str) -> list[str]:
+def parse_command(command: str, option: str = "--exec") -> list[str]:
     """Return the argv for a command. A shell is used only if the command has shell syntax."""
     if _SHELL_SYNTAX.search(_SINGLE_QUOTED.sub("", command)):
         return [*SHELL, command]
@@ -43,9 +43,9 @@ def parse_command(command: str) -> list[str]:
     try:
         argv = list(words)
     except ValueError as error:
-        raise ConfigurationError(f"The --exec command cannot be parsed: {error}.") from error
+        raise ConfigurationError(f"The {option} command cannot be parsed: {error}.") from error
     if not argv:
-        raise ConfigurationError("The --exec command is empty.")
+        raise ConfigurationError(f"The {option} command is empty.")
     return argv
 
 

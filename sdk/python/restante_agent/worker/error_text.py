@@ -52,6 +52,11 @@ def find_exception(text: str) -> int | None:
     return match.start() if (match := _EXCEPTION.search(text)) else None
 
 
+def has_stack_trace(text: str) -> bool:
+    """Return whether a program's output has both an exception and a stack frame."""
+    return find_exception(text) is not None and _ANY_FRAME.search(text) is not None
+
+
 def remove_colors(text: str) -> str:
     """Remove terminal color codes."""
     return _COLOR.sub("", text)

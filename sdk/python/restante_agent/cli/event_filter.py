@@ -1,0 +1,86 @@
+"""`listen --only-if`: a command that decides which events reach the handler."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from threading import Lock
+
+from restante_agent.api_types.leases import Ack, FailureOutcome, Release
+from restante_agent.cli.child_process import ChildProcess
+from restante_agent.cli.command_check import check_command
+from restante_agent.cli.command_handler import CommandHandler
+from restante_agent.cli.processes import parse_command
+from restante_agent.cli.wait_socket import WaitSocket
+from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.error_text import has_stack_trace
+from restante_agent.worker.settle import Action
+
+log = logging.getLogger("restante_agent")
+
+DEFAULT_TIMEOUT_SECONDS = 60.0
+
+
+class EventFilter:
+    """An event handler that calls `handler` only if `command` exits with 0.
+
+    Exit code 1 acknowledges the event as skipped. Any other ending has the same effect as with
+    --exec, so a broken filter neither lets an event through nor discards it.
+
+    Raises:
+        ConfigurationError: The command cannot be parsed, or its program is missing.
+
+    """
+
+    def __init__(
+        self,
+        command: str,
+        handler: Callable[[Delivery], Action],
+        *,
+        environ: Mapping[str, str],
+        delay_seconds: float,
+        timeout_seconds: float | None,
+    ) -> None:
+        argv = parse_command(command, "--only-if")
+        check_command(argv, "--only-if")
+        self._test = _TestCommand(
+            argv,
+            environ,
+            delay_seconds,
+            timeout_seconds or DEFAULT_TIMEOUT_SECONDS,
+            fenced=False,
+            wait_socket=WaitSocket(),
+        )
+        self._handler = handler
+        self._lock = Lock()
+        self.skipped_count = 0
+
+    def __call__(self, delivery: Delivery) -> Action:
+        match self._test(delivery):
+            case Ack(result=True):
+                return self._handler(delivery)
+            case Ack():
+                return self._skip(delivery)
+            case Release(error=error) if error is not None:
+                code = f"only_if_{error.code}"
+                return Release(error=replace(error, code=code, outcome=FailureOutcome.NONE))
+            case action:
+                return action
+
+    def _skip(self, delivery: Delivery) -> Ack:
+        log.info("Skipped by --only-if event_id=%s", delivery.event.event_id)
+        with self._lock:
+            self.skipped_count += 1
+        return Ack({"skipped": True})
+
+
+class _TestCommand(CommandHandler):
+    """A command whose result is true for exit code 0, and false for exit code 1."""
+
+    def _action_for_exit(self, delivery: Delivery, child: ChildProcess, code: int) -> Action:
+        delivery.raise_if_stopped()  # The exit code of a terminated command is not a decision.
+        # Python and Node.js also exit with 1 when they crash.
+        if code == 0 or (code == 1 and not has_stack_trace(child.error_text)):
+            return Ack(code == 0)
+        return super()._action_for_exit(delivery, child, code)
