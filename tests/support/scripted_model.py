@@ -3,12 +3,14 @@
 The script is a generator. It yields a tool call and receives the tool's output exactly as the client
 sent it to the model. When the script returns, the model ends its turn. To go on in the next turn, the
 script yields `END_TURN`.
+
+For several conversations, or for a provider that fails, pass a `Model` to `serve_model` instead.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -21,17 +23,145 @@ Json = dict[str, Any]
 END_TURN: ToolCall = ("", {})
 
 
+@dataclass(frozen=True)
+class ProviderError:
+    """An error response, in a format that both providers' clients understand."""
+
+    status: int
+    type: str
+    message: str
+    fields: Json = field(default_factory=dict)
+    headers: dict[str, str] = field(default_factory=dict)
+
+
+Reply = str | ToolCall | ProviderError
+UNAVAILABLE = ProviderError(503, "api_error", "Service unavailable")
+LOGIN_ENDED = ProviderError(401, "authentication_error", "OAuth token has expired.")
+TOO_LONG = ProviderError(
+    400,
+    "invalid_request_error",
+    "prompt is too long: 300000 tokens > 200000 maximum",
+    {"code": "context_length_exceeded"},
+)
+
+
+def usage_limit(resets_at: int) -> ProviderError:
+    """Return the error of a subscription whose limit resets at this Unix time.
+
+    Claude Code reads the time only if it has a subscription login, such as CLAUDE_CODE_OAUTH_TOKEN.
+    """
+    limit = {"status": "rejected", "reset": str(resets_at), "representative-claim": "five_hour"}
+    headers = {f"anthropic-ratelimit-unified-{name}": value for name, value in limit.items()}
+    fields = {"resets_at": resets_at, "plan_type": "plus"}
+    return ProviderError(429, "usage_limit_reached", "The limit has been reached", fields, headers)
+
+
+@dataclass(kw_only=True)
+class Model:
+    """Answers any number of conversations with `respond`, which a test may replace at any time.
+
+    `respond` gets the request and the outputs of the conversation's tool calls. It may block.
+    """
+
+    respond: Callable[[Json, list[str]], Reply] = lambda *_: "Done."
+    url: str = ""
+    requests: list[Json] = field(default_factory=list)
+    credentials: set[str] = field(default_factory=set)
+
+    def reply(self, request: Json, outputs: list[str]) -> Reply:
+        return self.respond(request, outputs)
+
+    def anthropic_events(self, request: Json) -> list[Json] | ProviderError:
+        """Answer a request to the Anthropic Messages API with server-sent events."""
+        outputs = [
+            _text(block["content"])
+            for message in request["messages"]
+            for block in message["content"]
+            if isinstance(block, dict) and block["type"] == "tool_result"
+        ]
+        reply = self.reply(request, outputs)
+        if isinstance(reply, ProviderError):
+            return reply
+        block: Json = {"type": "text", "text": ""}
+        delta: Json = {"type": "text_delta", "text": reply}
+        if isinstance(reply, tuple):
+            # Claude Code's own tools have capitalized names.
+            name = reply[0] if reply[0][0].isupper() else f"mcp__restante__{reply[0]}"
+            block = {
+                "type": "tool_use",
+                "id": f"toolu_{len(outputs) + 1}",
+                "name": name,
+                "input": {},
+            }
+            delta = {"type": "input_json_delta", "partial_json": json.dumps(reply[1])}
+        usage = {"input_tokens": 1, "output_tokens": 1}
+        message = {"id": f"msg_{len(self.requests)}", "type": "message", "role": "assistant"}
+        stop = {"stop_reason": "end_turn" if isinstance(reply, str) else "tool_use"}
+        return [
+            {
+                "type": "message_start",
+                "message": {**message, "model": request["model"], "content": [], "usage": usage},
+            },
+            {"type": "content_block_start", "index": 0, "content_block": block},
+            {"type": "content_block_delta", "index": 0, "delta": delta},
+            {"type": "content_block_stop", "index": 0},
+            {"type": "message_delta", "delta": stop, "usage": usage},
+            {"type": "message_stop"},
+        ]
+
+    def openai_response(self, request: Json) -> Json | ProviderError:
+        """Answer a request to the OpenAI Responses API."""
+        outputs = [
+            _text(item["output"])
+            for item in request["input"]
+            if item.get("type") == "function_call_output"
+        ]
+        reply = self.reply(request, outputs)
+        if isinstance(reply, ProviderError):
+            return reply
+        text = {"type": "output_text", "text": reply, "annotations": []}
+        item: Json = {"type": "message", "role": "assistant", "content": [text]}
+        if isinstance(reply, tuple):
+            item = {
+                "type": "function_call",
+                "call_id": f"call_{len(outputs) + 1}",
+                "name": reply[0],
+                "arguments": json.dumps(reply[1]),
+            }
+            # Codex groups the tools of an MCP server in a namespace.
+            if any(tool.get("name") == "mcp__restante" for tool in request.get("tools", ())):
+                item["namespace"] = "mcp__restante"
+        number = len(self.requests)
+        output = [{**item, "id": f"item_{number}", "status": "completed"}]
+        details = {"object": "response", "created_at": 1, "model": request["model"]}
+        return {"id": f"resp_{number}", **details, "output": output}
+
+    def answer(self, path: str, request: Json) -> Json | list[Json] | ProviderError | None:
+        """Return a JSON body, a list of server-sent events, an error, or None for an unknown path."""
+        self.requests.append(request)
+        if path == "/v1/messages":
+            return self.anthropic_events(request)
+        if path == "/v1/responses":
+            response = self.openai_response(request)
+            if isinstance(response, ProviderError) or not request.get("stream"):
+                return response
+            return [
+                {"type": "response.created", "response": {"id": response["id"]}},
+                {"type": "response.output_item.done", "item": response["output"][0]},
+                {"type": "response.completed", "response": response},
+            ]
+        return None
+
+
 @dataclass
-class ScriptedModel:
+class ScriptedModel(Model):
     """The state of one conversation. `failure` is the exception that the script raised, if any."""
 
     script: Script
-    url: str = ""
     calls: int = 0
     turns_ended: int = 0
     finished: bool = False
     failure: BaseException | None = None
-    requests: list[Json] = field(default_factory=list)
 
     def next_call(self, outputs: list[str]) -> ToolCall | None:
         """Pass the newest tool output to the script and return its next call, or None at its end."""
@@ -49,78 +179,14 @@ class ScriptedModel:
         self.calls += 1
         return call
 
-    def anthropic_events(self, request: Json) -> list[Json]:
-        """Answer a request to the Anthropic Messages API with server-sent events."""
-        outputs = [
-            _text(block["content"])
-            for message in request["messages"]
-            for block in message["content"]
-            if isinstance(block, dict) and block["type"] == "tool_result"
-        ]
-        call = self.next_call(outputs) if request.get("tools") else None
-        block: Json = {"type": "text", "text": ""}
-        delta: Json = {"type": "text_delta", "text": "Done."}
-        if call is not None:
-            name = f"mcp__restante__{call[0]}"
-            block = {"type": "tool_use", "id": f"toolu_{self.calls}", "name": name, "input": {}}
-            delta = {"type": "input_json_delta", "partial_json": json.dumps(call[1])}
-        usage = {"input_tokens": 1, "output_tokens": 1}
-        message = {"id": f"msg_{len(self.requests)}", "type": "message", "role": "assistant"}
-        stop = {"stop_reason": "end_turn" if call is None else "tool_use"}
-        return [
-            {
-                "type": "message_start",
-                "message": {**message, "model": request["model"], "content": [], "usage": usage},
-            },
-            {"type": "content_block_start", "index": 0, "content_block": block},
-            {"type": "content_block_delta", "index": 0, "delta": delta},
-            {"type": "content_block_stop", "index": 0},
-            {"type": "message_delta", "delta": stop, "usage": usage},
-            {"type": "message_stop"},
-        ]
+    def reply(self, request: Json, outputs: list[str]) -> Reply:
+        return (self.next_call(outputs) if request.get("tools") else None) or "Done."
 
-    def openai_response(self, request: Json) -> Json:
-        """Answer a request to the OpenAI Responses API."""
-        outputs = [
-            _text(item["output"])
-            for item in request["input"]
-            if item.get("type") == "function_call_output"
-        ]
-        call = self.next_call(outputs) if request.get("tools") else None
-        text = {"type": "output_text", "text": "Done.", "annotations": []}
-        item: Json = {"type": "message", "role": "assistant", "content": [text]}
-        if call is not None:
-            item = {
-                "type": "function_call",
-                "call_id": f"call_{self.calls}",
-                "name": call[0],
-                "arguments": json.dumps(call[1]),
-            }
-            # Codex groups the tools of an MCP server in a namespace.
-            if any(tool.get("name") == "mcp__restante" for tool in request["tools"]):
-                item["namespace"] = "mcp__restante"
-        number = len(self.requests)
-        output = [{**item, "id": f"item_{number}", "status": "completed"}]
-        details = {"object": "response", "created_at": 1, "model": request["model"]}
-        return {"id": f"resp_{number}", **details, "output": output}
-
-    def answer(self, path: str, request: Json) -> Json | list[Json] | None:
-        """Return a JSON body, a list of server-sent events, or None for an unknown path."""
-        self.requests.append(request)
-        if path == "/v1/messages":
-            return self.anthropic_events(request)
-        if path == "/v1/responses":
-            response = self.openai_response(request)
-            if not request.get("stream"):
-                return response
-            return [
-                {"type": "response.created", "response": {"id": response["id"]}},
-                {"type": "response.output_item.done", "item": response["output"][0]},
-                {"type": "response.completed", "response": response},
-            ]
+    def answer(self, path: str, request: Json) -> Json | list[Json] | ProviderError | None:
+        answer = super().answer(path, request)
         if path == "/next-call":  # for a model that is a function in the client's process
             return {"call": self.next_call(request["outputs"])}
-        return None
+        return answer
 
 
 def _text(content: str | list[Json]) -> str:
@@ -131,24 +197,40 @@ def _text(content: str | list[Json]) -> str:
 def scripted_model(script: Script) -> Iterator[ScriptedModel]:
     """Serve the script on a free loopback port. An exception in the script is raised on exit."""
     model = ScriptedModel(script)
+    with serve_model(model):
+        yield model
+    if model.failure is not None:
+        raise model.failure
+
+
+@contextmanager
+def serve_model(model: Model) -> Iterator[Model]:
+    """Serve the model on a free loopback port."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
             request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            model.credentials.add(self.headers["X-Api-Key"] or self.headers["Authorization"] or "")
             answer = model.answer(self.path.partition("?")[0], request)
             if answer is None:
                 self.send_error(404)
                 return
-            kind, body = "application/json", json.dumps(answer)
+            status, headers = 200, {"Content-Type": "application/json"}
+            if isinstance(answer, ProviderError):
+                status, headers = answer.status, headers | answer.headers
+                error = {"type": answer.type, "message": answer.message, **answer.fields}
+                answer = {"type": "error", "error": error}
+            body = json.dumps(answer)
             if isinstance(answer, list):
-                kind = "text/event-stream"
+                headers["Content-Type"] = "text/event-stream"
                 body = "".join(f"event: {e['type']}\ndata: {json.dumps(e)}\n\n" for e in answer)
             with suppress(ConnectionError):  # A test may have killed the client.
-                self.send_body(kind, body)
+                self.send_body(status, headers, body)
 
-        def send_body(self, kind: str, body: str) -> None:
-            self.send_response(200)
-            self.send_header("Content-Type", kind)
+        def send_body(self, status: int, headers: dict[str, str], body: str) -> None:
+            self.send_response(status)
+            for name, value in headers.items():
+                self.send_header(name, value)
             self.send_header("Content-Length", str(len(body)))
             self.end_headers()
             self.wfile.write(body.encode())
@@ -163,5 +245,3 @@ def scripted_model(script: Script) -> Iterator[ScriptedModel]:
             yield model
         finally:
             server.shutdown()
-    if model.failure is not None:
-        raise model.failure
