@@ -5,7 +5,7 @@ This module does no I/O. `next_state` chooses an event's state, and `inbox.trans
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
+from datetime import datetime
 from enum import IntEnum, StrEnum
 from typing import Any, NamedTuple
 
@@ -305,15 +305,3 @@ def check_fence(event: LockedEvent, generation: int, now: datetime) -> StaleReas
         return None
     was_released = event.claim_ended_by == ClaimEnd.RELEASED
     return StaleReason.RELEASED if was_released else StaleReason.LEASE_EXPIRED
-
-
-DEFAULT_BACKOFF_BASE = timedelta(seconds=5)
-DEFAULT_BACKOFF_MAX = timedelta(minutes=15)
-
-
-def backoff_ceiling(
-    attempts: int, base: timedelta = DEFAULT_BACKOFF_BASE, maximum: timedelta = DEFAULT_BACKOFF_MAX
-) -> timedelta:
-    """Return the longest delay after a failed attempt: min(maximum, base * 2^(attempts - 1))."""
-    doublings = min(max(attempts - 1, 0), 40)
-    return min(maximum, base * 2**doublings) if base else timedelta(0)

@@ -9,7 +9,7 @@ from pydantic import Field
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api.call import ApiRequest
 from blueprints.api.endpoint import Router
-from blueprints.api.fields import JSON_INT, AgentAddress, ListQuery, RequestModel, Slug
+from blueprints.api.fields import JSON_INT, AgentAddress, Backoff, ListQuery, RequestModel, Slug
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
 from blueprints.api.responses import NextPageToken, PageItems, PublicId, ResponseModel, UtcTimestamp
 from restante.accounts import projects as tenant_projects
@@ -29,6 +29,13 @@ _MAX_HOPS_DESCRIPTION = (
 _KEEP_PAYLOAD_DESCRIPTION = (
     "For how many seconds members can read the payload of a completed event in the console. With "
     "0, the payload is deleted on completion. A change applies to events that complete after it."
+)
+_MAX_ATTEMPTS_DESCRIPTION = (
+    "The `max_attempts` of new events that do not set their own. Null means the server's default."
+)
+_BACKOFF_DESCRIPTION = (
+    "The `backoff` of new events that do not set their own. Null means the default delays of "
+    "about 5 seconds, 50 seconds, 8 minutes and then 1 hour."
 )
 
 
@@ -67,6 +74,10 @@ class UpdateProjectRequest(RequestModel):
     keep_payload_seconds: Annotated[
         int, Field(ge=0, le=tenant_projects.MAX_KEEP_PAYLOAD_SECONDS), JSON_INT
     ] = Field(default=0, description=_KEEP_PAYLOAD_DESCRIPTION)
+    max_attempts: Annotated[int, Field(ge=1, le=tenant_projects.MAX_ATTEMPTS), JSON_INT] | None = (
+        Field(default=None, description=_MAX_ATTEMPTS_DESCRIPTION)
+    )
+    backoff: Backoff | None = Field(default=None, description=_BACKOFF_DESCRIPTION)
 
 
 class Project(ResponseModel):
@@ -87,6 +98,8 @@ class Project(ResponseModel):
     )
     max_hops: int = Field(description=_MAX_HOPS_DESCRIPTION)
     keep_payload_seconds: int = Field(description=_KEEP_PAYLOAD_DESCRIPTION)
+    max_attempts: int | None = Field(description=_MAX_ATTEMPTS_DESCRIPTION)
+    backoff: Backoff | None = Field(description=_BACKOFF_DESCRIPTION)
     created_at: UtcTimestamp
 
 
@@ -105,6 +118,8 @@ PROJECT_EXAMPLE: dict[str, Any] = {
     "unread_escalate_to": tenant_projects.OPERATORS,
     "max_hops": DEFAULT_MAX_HOPS,
     "keep_payload_seconds": 0,
+    "max_attempts": None,
+    "backoff": None,
     "created_at": "2031-05-01T09:30:00.125000Z",
 }
 
@@ -146,7 +161,7 @@ def list_projects(session: Session, call: ApiRequest, query: ListQuery) -> Proje
     "/projects/<slug>",
     access=any_permission(Permission.AGENTS_WRITE),
     summary="Update a project",
-    description="Updates a project's quarantine, escalation and loop settings. Changing "
+    description="Updates a project's retry, quarantine, escalation and loop settings. Changing "
     "`on_quarantine` does not release ordering keys that are already held.\n\n"
     "Each unread event is escalated once. An escalation to an agent is an `unread_escalation` "
     "event, and that agent needs a grant in the project. An escalation to `operators` is "
@@ -164,6 +179,7 @@ def list_projects(session: Session, call: ApiRequest, query: ListQuery) -> Proje
         },
         "turn escalation off": {"unread_after_seconds": None},
         "loop limit": {"max_hops": 20},
+        "retries": {"max_attempts": 10, "backoff": {"base_seconds": 30, "max_seconds": 600}},
     },
     response_examples={"updated": {**PROJECT_EXAMPLE, "on_quarantine": "hold"}},
     problems=(RecipientRefused,),

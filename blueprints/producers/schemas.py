@@ -142,12 +142,13 @@ class AgentPublication(fields.RequestModel):
     max_attempts: Annotated[int, Field(ge=1, le=100), fields.JSON_INT] | None = Field(
         None,
         description="The number of failed attempts after which the event moves to quarantine. "
-        "The default is 5, unless the server is configured otherwise.",
+        "The default is 5, unless the project or the server is configured otherwise.",
     )
     backoff: fields.Backoff | None = Field(
         None,
         description="The delay between retries, to which the server applies random jitter. By "
-        "default, it starts at 5 seconds and doubles up to 900 seconds.",
+        "default, the project's `backoff` applies. Without one, the delays after a release with an "
+        "error are about 5 seconds, 50 seconds, 8 minutes and then 1 hour.",
     )
     corrects: Annotated[fields.IdText, Field(pattern="^evt_[0-9a-f]{32}$")] | None = Field(
         default=None, description="The ID of an earlier event that this event corrects."

@@ -96,6 +96,8 @@ def create_account_tables() -> None:
         sa.Column("unread_escalate_to", ID),
         sa.Column("max_hops", sa.Integer, nullable=False, server_default="50"),
         sa.Column("keep_payload_seconds", sa.Integer, nullable=False, server_default="0"),
+        sa.Column("max_attempts", sa.Integer),
+        sa.Column("backoff", ascii_text(128)),
         sa.UniqueConstraint("tenant_id", "slug"),
     )
     create_table(

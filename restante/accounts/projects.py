@@ -1,12 +1,13 @@
 """Create, list and configure projects: the labels on events that scopes refer to.
 
 A project's settings say what happens to an ordering key after a quarantine, where events that stay
-unread for too long are escalated, after how many hops a chain of events is stopped, and for how long
-the payloads of completed events are kept.
+unread for too long are escalated, after how many hops a chain of events is stopped, for how long
+the payloads of completed events are kept, and how failed events are retried.
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -21,8 +22,9 @@ from restante.accounts.quotas.counts import lock_tenant, reserve_object
 from restante.accounts.quotas.limits import Quota
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
+from restante.context import context
 from restante.errors import NotFound, RecipientRefused, ValidationFailed
-from restante.permissions.principal import Project
+from restante.permissions.principal import DEFAULT_MAX_HOPS, Project
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import SLUG, ScopeAction
 from restante.session import Session
@@ -43,6 +45,8 @@ class TenantProjectRow(NamedTuple):
     slug: str
     max_hops: int
     keep_payload_seconds: int
+    max_attempts: int | None
+    backoff: str | None
 
 
 def create_project(
@@ -51,6 +55,7 @@ def create_project(
     slug: str,
     *,
     keep_payload_seconds: int = 0,
+    backoff: Mapping[str, float] | None = None,
     audit: AuditContext = IN_PROCESS,
 ) -> Project:
     """Create a project, without a permission check. Raises ValidationFailed if the slug is taken."""
@@ -61,16 +66,18 @@ def create_project(
             "/slug", f"must be unique, but the project {slug!r} already exists"
         )
     reserve_object(session, tenant_id, Quota.PROJECTS)
-    created = Project(new_id(), slug, keep_payload_seconds=keep_payload_seconds)
+    row = TenantProjectRow(
+        project_id=new_id(),
+        slug=slug,
+        max_hops=DEFAULT_MAX_HOPS,
+        keep_payload_seconds=keep_payload_seconds,
+        max_attempts=None,
+        backoff=_dump_backoff(session, backoff),
+    )
+    created, now = _build_project(row), database_now(session)
     with retry_on_duplicate():
         session.execute(
-            insert(project).values(
-                project_id=created.id,
-                tenant_id=tenant_id,
-                slug=slug,
-                keep_payload_seconds=keep_payload_seconds,
-                created_at=database_now(session),
-            )
+            insert(project).values(tenant_id=tenant_id, created_at=now, **row._asdict())
         )
     mark_projects_changed(session, tenant_id)
     target = encode_id(Prefix.PROJECT, created.id)
@@ -81,10 +88,21 @@ def create_project(
 def load_projects(session: Session, tenant_id: bytes) -> dict[str, Project]:
     """Return all of the tenant's projects, by slug."""
     rows = _SELECT_TENANT_PROJECTS.rows(session, {"tenant": tenant_id})
-    return {
-        row.slug: Project(row.project_id, row.slug, row.max_hops, row.keep_payload_seconds)
-        for row in rows
-    }
+    return {row.slug: _build_project(row) for row in rows}
+
+
+def load_project(session: Session, project_id: bytes) -> Project:
+    """Return a project that is known to exist, such as that of an event."""
+    (row,) = _SELECT_PROJECT.rows(session, {"project": project_id})
+    return _build_project(row)
+
+
+def _build_project(row: TenantProjectRow) -> Project:
+    stored = json.loads(row.backoff) if row.backoff else None
+    backoff = (stored["base_seconds"], stored["max_seconds"]) if stored else None
+    return Project(
+        row.project_id, row.slug, row.max_hops, row.keep_payload_seconds, row.max_attempts, backoff
+    )
 
 
 def load_project_slugs(session: Session, tenant_id: bytes) -> dict[bytes, str]:
@@ -100,11 +118,12 @@ def mark_projects_changed(session: Session, tenant_id: bytes) -> None:
     )
 
 
+_PROJECTS = select(*(project.c[name] for name in TenantProjectRow._fields))
 _SELECT_TENANT_PROJECTS = CompiledStatement(
-    select(
-        project.c.project_id, project.c.slug, project.c.max_hops, project.c.keep_payload_seconds
-    ).where(project.c.tenant_id == bindparam("tenant")),
-    TenantProjectRow,
+    _PROJECTS.where(project.c.tenant_id == bindparam("tenant")), TenantProjectRow
+)
+_SELECT_PROJECT = CompiledStatement(
+    _PROJECTS.where(project.c.project_id == bindparam("project")), TenantProjectRow
 )
 
 
@@ -171,6 +190,7 @@ class OnQuarantine(StrEnum):
 OPERATORS = "operators"
 MAX_UNREAD_SECONDS = 30 * 86_400
 MAX_HOPS = 1_000_000
+MAX_ATTEMPTS = 100
 SUGGESTED_KEEP_PAYLOAD_SECONDS = 7 * 86_400
 """The setting of projects that `init`, the demo and the console create. The API's default is 0."""
 MAX_KEEP_PAYLOAD_SECONDS = 365 * 86_400
@@ -185,6 +205,8 @@ class ProjectSettings:
         unread_escalate_to: The target of escalations: an agent's public id, or `operators`.
         max_hops: An event with more hops than this starts in quarantine.
         keep_payload_seconds: How long operators can read the payload of a completed event.
+        max_attempts: The default attempts of new events, or None for the server's setting.
+        backoff: Their default `base_seconds` and `max_seconds`, or None for the default delays.
         created_at: The creation time in UTC.
     """
 
@@ -195,6 +217,8 @@ class ProjectSettings:
     unread_escalate_to: str
     max_hops: int
     keep_payload_seconds: int
+    max_attempts: int | None
+    backoff: dict[str, float] | None
     created_at: datetime
 
     @property
@@ -250,7 +274,7 @@ def change_project(
 
     Args:
         changes: Any of `on_quarantine`, `unread_after_seconds`, `unread_escalate_to`,
-            `max_hops` and `keep_payload_seconds`.
+            `max_hops`, `keep_payload_seconds`, `max_attempts` and `backoff`.
 
     Raises:
         NotFound: The project does not exist.
@@ -273,11 +297,12 @@ def change_project(
     session.execute(
         update(project)
         .where(project.c.project_id == settings.id)
-        .values({name: _column_value(name, value) for name, value in changed.items()})
+        .values({name: _column_value(session, name, value) for name, value in changed.items()})
     )
     mark_projects_changed(session, admin.tenant_id)
     descriptions = (
-        f"{name} {'null' if value is None else value}" for name, value in changed.items()
+        f"{name} {value if isinstance(value, str) else json.dumps(value)}"
+        for name, value in changed.items()
     )
     reason = f"{slug}: {', '.join(descriptions)}"
     admin.record(session, Action.PROJECT_UPDATE, settings.public_id, reason=reason)
@@ -297,7 +322,7 @@ def _resolve_escalation_agent(
     return public_id
 
 
-def _column_value(name: str, value: Any) -> Any:
+def _column_value(session: Session, name: str, value: Any) -> Any:
     """Validate a setting and return the value to store in its column."""
     if name == "unread_after_seconds":
         if value is not None and not 1 <= value <= MAX_UNREAD_SECONDS:
@@ -305,10 +330,12 @@ def _column_value(name: str, value: Any) -> Any:
                 f"/{name}", f"must be between 1 and {MAX_UNREAD_SECONDS}, or null for no limit"
             )
         return value
-    if name == "max_hops":
-        if not 1 <= value <= MAX_HOPS:
-            raise ValidationFailed.at(f"/{name}", f"must be between 1 and {MAX_HOPS}")
+    if limit := {"max_hops": MAX_HOPS, "max_attempts": MAX_ATTEMPTS}.get(name):
+        if value is not None and not 1 <= value <= limit:
+            raise ValidationFailed.at(f"/{name}", f"must be between 1 and {limit}")
         return value
+    if name == "backoff":
+        return _dump_backoff(session, value)
     if name == "keep_payload_seconds":
         if not 0 <= value <= MAX_KEEP_PAYLOAD_SECONDS:
             raise ValidationFailed.at(
@@ -320,12 +347,34 @@ def _column_value(name: str, value: Any) -> Any:
     return None if value == OPERATORS else decode_id(Prefix.AGENT, value)
 
 
+def _dump_backoff(session: Session, backoff: Mapping[str, float] | None) -> str | None:
+    """Validate a backoff and return the text to store."""
+    if backoff is None:
+        return None
+    base, maximum = backoff["base_seconds"], backoff["max_seconds"]
+    limit = context(session).limits.max_delay_days * 86_400
+    if not 0 <= maximum <= limit:
+        raise ValidationFailed.at(
+            "/backoff/max_seconds",
+            f"is {maximum:.15g}, but must be between 0 and {limit:.15g} seconds "
+            "(RESTANTE_MAX_DELAY_DAYS)",
+        )
+    if not 0 <= base <= maximum:
+        raise ValidationFailed.at(
+            "/backoff/base_seconds",
+            f"is {base:.15g}, but must be between 0 and the maximum delay of {maximum:.15g} seconds",
+        )
+    return json.dumps({"base_seconds": float(base), "max_seconds": float(maximum)})
+
+
 _SETTING_NAMES = (
     "on_quarantine",
     "unread_after_seconds",
     "unread_escalate_to",
     "max_hops",
     "keep_payload_seconds",
+    "max_attempts",
+    "backoff",
 )
 
 

@@ -9,14 +9,14 @@ supplies the other fields. The payload is inserted byte for byte.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from functools import lru_cache
 from typing import Protocol
 
 import orjson
 from sqlalchemy import ColumnElement, func
 
-from restante.lifecycle import DEFAULT_BACKOFF_BASE, DEFAULT_BACKOFF_MAX, STATUS_BY_STATE, State
+from restante.lifecycle import STATUS_BY_STATE, State
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix
 
@@ -51,7 +51,7 @@ class SerializableEventRow(EventFieldsRow, Protocol):
 
 @dataclass(frozen=True, slots=True)
 class EventOptions:
-    """The publisher's backoff and delivery report options. Readers do not see them.
+    """An event's backoff (see `retries`) and delivery report options. Readers do not see them.
 
     `parent_id` is the event that a turn settled, if the hops come from it and not from the event
     that `causation_id` names.
@@ -59,8 +59,7 @@ class EventOptions:
     Only `awaited` changes after publishing. It is set once a request has waited for the outcome.
     """
 
-    backoff_base: timedelta = DEFAULT_BACKOFF_BASE
-    backoff_max: timedelta = DEFAULT_BACKOFF_MAX
+    backoff: tuple[float, float] | None = None
     report: frozenset[str] = frozenset()
     parent_id: bytes | None = None
     awaited: bool = False
@@ -71,7 +70,7 @@ class EventOptions:
             return None
         return orjson.dumps(
             {
-                "backoff": [self.backoff_base.total_seconds(), self.backoff_max.total_seconds()],
+                "backoff": self.backoff,
                 "report": sorted(self.report),
                 **({} if self.parent_id is None else {"parent": self.parent_id.hex()}),
                 **({"awaited": True} if self.awaited else {}),
@@ -84,10 +83,8 @@ class EventOptions:
         if stored is None:
             return _DEFAULT_OPTIONS
         data = orjson.loads(stored)
-        base, maximum = data["backoff"]
         return cls(
-            timedelta(seconds=base),
-            timedelta(seconds=maximum),
+            data["backoff"] and tuple(data["backoff"]),
             frozenset(data["report"]),
             bytes.fromhex(data["parent"]) if "parent" in data else None,
             "awaited" in data,

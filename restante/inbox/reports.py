@@ -14,11 +14,11 @@ from typing import Any, Protocol
 
 import orjson
 
-from restante.context import context
 from restante.inbox.answers import AnsweredBy
 from restante.inbox.envelope import EventOptions
 from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent
+from restante.inbox.retries import load_policy
 from restante.lifecycle import STATUS_BY_STATE, LockedEvent, State, Status
 from restante.notifications.notify import notify_outcome
 from restante.session import Session
@@ -58,18 +58,19 @@ def build_server_event(
     payload: bytes,
     now: datetime,
 ) -> NewEvent:
-    """Return an event that is available at `now`, with the default priority, attempts and options."""
+    """Return an event that is available at `now`, with its project's retry policy."""
+    policy = load_policy(session, project_id)
     return NewEvent(
         event_id=new_id(),
         recipient_id=recipient_id,
         project_id=project_id,
         rank=0,
-        max_attempts=context(session).limits.max_attempts,
+        max_attempts=policy.max_attempts,
         key_hash=None,
         available_at=now,
         expires_at=None,
         envelope=orjson.dumps(envelope),
-        options=None,
+        options=EventOptions(policy.backoff).dump(),
         payload=payload,
     )
 

@@ -12,7 +12,6 @@ or moves to its next candidate if the event was quarantined or its agent was rem
 
 from __future__ import annotations
 
-import random
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
@@ -24,10 +23,10 @@ from restante import lifecycle
 from restante.context import context
 from restante.inbox import failures, indexes, ordering, reports, rows, search_index, timeline
 from restante.inbox.answers import AnsweredBy
-from restante.inbox.envelope import EventOptions
 from restante.inbox.failures import Failure
 from restante.inbox.locks import LockedEvents
 from restante.inbox.publishing import capacity
+from restante.inbox.retries import choose_delay
 from restante.inbox.timeline import TimelineEntry, TimelineKind
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.lifecycle import ENDED_STATES, FINAL_STATES, ClaimEnd, LockedEvent, State, Trigger
@@ -94,13 +93,11 @@ def decide(
     """Return the change that `lifecycle.next_state` chooses, or None if the event stays as it is.
 
     The arguments are described there and in `Change`. After a failure, `not_before` defaults to
-    exponential backoff with full jitter.
+    the end of the event's retry delay.
     """
     if failure is not None and not_before is None:
-        options = EventOptions.load(row.options)
-        ceiling = lifecycle.backoff_ceiling(row.attempts, options.backoff_base, options.backoff_max)
         failed_at = min(now, not_null(row.due_at))
-        not_before = failed_at + ceiling * random.random()  # noqa: S311 - Jitter is not a secret.
+        not_before = failed_at + choose_delay(row, trigger)
     step = lifecycle.next_state(row, trigger, now, not_before=not_before, max_releases=max_releases)
     if step is None:
         return None

@@ -91,13 +91,16 @@ class Project:
     """The parts of a project that operations need.
 
     An event with more than `max_hops` hops starts in quarantine. Operators can read a completed
-    event's payload for `keep_payload_seconds`.
+    event's payload for `keep_payload_seconds`. `max_attempts` and `backoff` are the defaults for a
+    publication's fields of the same names.
     """
 
     id: bytes
     slug: str
     max_hops: int = DEFAULT_MAX_HOPS
     keep_payload_seconds: int = 0
+    max_attempts: int | None = None
+    backoff: tuple[float, float] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
 from typing import Any
@@ -34,6 +34,7 @@ from restante.inbox.json_text import count_values, parse_exactly
 from restante.inbox.page_size import fit_page
 from restante.inbox.publishing.append import append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent, hash_key
+from restante.inbox.retries import load_policy
 from restante.lifecycle import Trigger
 from restante.permissions.roles import Permission, PermissionDenied, permission_error
 from restante.quarantine import redrive
@@ -151,6 +152,7 @@ def publish_correction(
         "created_at": format_timestamp(now),
         "corrects": encode_id(Prefix.EVENT, found.event_id),
     }
+    backoff = EventOptions.load(getattr(original, "options", None)).backoff
     new_event = NewEvent(
         event_id=event_id,
         recipient_id=found.recipient_id,
@@ -163,12 +165,7 @@ def publish_correction(
         if original.expires_at and original.expires_at > now
         else None,
         envelope=orjson.dumps(envelope),
-        options=replace(
-            EventOptions.load(getattr(original, "options", None)),
-            report=frozenset(),
-            parent_id=None,
-            awaited=False,
-        ).dump(),
+        options=EventOptions(backoff or load_policy(session, found.project_id).backoff).dump(),
         payload=payload,
         original_id=found.event_id,
         ordering_sequence=position,

@@ -87,14 +87,37 @@ def list_tenant_projects(tenant: str, **paging: Any) -> None:
     type=click.Choice([policy.value for policy in OnQuarantine]),
     help="Whether an ordering key continues (skip) or waits (hold) after a quarantine.",
 )
-def update_project(tenant: str, slug: str, **options: Any) -> None:
+@click.option(
+    "--max-attempts", type=int, metavar="COUNT", help="The default attempts of new events."
+)
+@click.option(
+    "--backoff",
+    type=(float, float),
+    metavar="BASE MAX",
+    help="The default retry delay of new events, which doubles from BASE up to MAX seconds.",
+)
+@click.option("--reset-retries", is_flag=True, help="Use the server's attempts and delays again.")
+def update_project(
+    tenant: str,
+    slug: str,
+    *,
+    backoff: tuple[float, float] | None,
+    reset_retries: bool,
+    **options: Any,
+) -> None:
     """Change a project's settings.
 
     Settings that you omit stay unchanged.
     """
     changes = select_given(options)
+    if backoff:
+        changes["backoff"] = {"base_seconds": backoff[0], "max_seconds": backoff[1]}
+    if reset_retries:
+        changes = {"max_attempts": None, "backoff": None} | changes
     if not changes:
-        raise click.UsageError("Pass --keep-payload-seconds, --max-hops or --on-quarantine.")
+        raise click.UsageError(
+            "Pass a setting to change, such as --keep-payload-seconds or --max-attempts."
+        )
 
     def work(session: Session, admin: Administrator) -> ProjectSettings:
         try:
@@ -250,8 +273,8 @@ def _serialize_tenant(tenant: TenantSummary) -> dict[str, Any]:
 
 
 def _serialize_project(project: ProjectSettings) -> dict[str, Any]:
-    names = ("slug", "on_quarantine", "max_hops", "keep_payload_seconds", "created_at")
-    return {"project_id": project.public_id, **serialize_fields(project, *names)}
+    names = ("slug", "on_quarantine", "max_hops", "keep_payload_seconds", "max_attempts", "backoff")
+    return {"project_id": project.public_id, **serialize_fields(project, *names, "created_at")}
 
 
 def _serialize_client(client: Client) -> dict[str, Any]:

@@ -28,6 +28,8 @@ TENANT = "demo"
 PROJECT = "demo"
 AGENT = "demo-agent"
 OPERATOR = "operator@localhost"
+BACKOFF = {"base_seconds": 1.0, "max_seconds": 5.0}
+"""Short retry delays, so that a failing event reaches quarantine while the user watches."""
 FIRST_EVENT = b'{"text": "This event arrived while you were offline."}'
 
 
@@ -81,7 +83,11 @@ def _create_demo_tenant(session: Session) -> tuple[EnrolledClient, EnrolledClien
         return None
     tenant = create_tenant(session, TENANT, require_signatures=False)
     project = create_project(
-        session, tenant.id, PROJECT, keep_payload_seconds=SUGGESTED_KEEP_PAYLOAD_SECONDS
+        session,
+        tenant.id,
+        PROJECT,
+        keep_payload_seconds=SUGGESTED_KEEP_PAYLOAD_SECONDS,
+        backoff=BACKOFF,
     )
     grants = [f"agent:{PROJECT}:{action}" for action in ("read", "claim", "publish", "memory")]
     agent = create_agent(session, tenant.id, name=AGENT, grants=grants)

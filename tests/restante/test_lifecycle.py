@@ -14,7 +14,6 @@ from restante.lifecycle import (
     State,
     Status,
     Trigger,
-    backoff_ceiling,
     effective_state,
 )
 
@@ -84,16 +83,3 @@ def test_effective_state_accounts_for_elapsed_timers(
 ) -> None:
     event = SimpleNamespace(**{"state": state, "due_at": None, "expires_at": None, **instants})
     assert effective_state(event, NOW) is shown
-
-
-@pytest.mark.parametrize(
-    ("attempts", "seconds"),
-    [(0, 5), (1, 5), (2, 10), (3, 20), (8, 640), (9, 900), (100, 900), (10_000, 900)],
-)
-def test_backoff_doubles_up_to_15_minutes(attempts: int, seconds: int) -> None:
-    assert backoff_ceiling(attempts) == timedelta(seconds=seconds)
-
-
-def test_backoff_accepts_custom_base_and_cap() -> None:
-    assert backoff_ceiling(3, timedelta(seconds=1), timedelta(seconds=3)) == timedelta(seconds=3)
-    assert backoff_ceiling(3, timedelta(0), timedelta(hours=1)) == timedelta(0)

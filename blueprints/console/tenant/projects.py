@@ -15,6 +15,7 @@ from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts import projects
 from restante.accounts.names import find_agent_id_by_name
+from restante.context import context
 from restante.errors import RecipientRefused, RestanteError, ValidationFailed
 from restante.permissions.roles import Permission
 from restante.session import Session
@@ -65,6 +66,34 @@ class DurationField(WholeNumberField):
         self.text, self.unit = _split_duration(value) if value is not None else ("", "h")
 
 
+class AttemptsField(WholeNumberField):
+    """A number of attempts. No number means the server's default."""
+
+    def describe(self, value: int | None) -> str:
+        return str(value or "the default")
+
+
+class BackoffField(EditField):
+    """The base and the maximum delay in seconds, entered in the controls `NAME` and `NAME_max`."""
+
+    def process_formdata(self, valuelist: list[str]) -> None:
+        if not valuelist:
+            return
+        base, maximum = valuelist[0].strip(), request.form.get(f"{self.name}_max", "").strip()
+        self.data, self.texts = None, [base, maximum]
+        if base or maximum:
+            try:
+                self.data = {"base_seconds": float(base), "max_seconds": float(maximum)}
+            except ValueError:
+                raise ValueError("Enter both delays in seconds, or leave both empty") from None
+
+    def describe(self, value: dict[str, float] | None) -> str:
+        return "{} to {} seconds".format(*_format_backoff(value)) if value else "the default"
+
+    def process_data(self, value: dict[str, float] | None) -> None:
+        self.data, self.texts = value, _format_backoff(value) if value else ["", ""]
+
+
 class EscalationField(EditField):
     """The id of an agent, entered by name. No name means the operators."""
 
@@ -88,13 +117,18 @@ class ProjectForm(EditForm):
     unread_escalate_to = EscalationField()
     max_hops = WholeNumberField()
     keep_payload_seconds = DurationField()
+    max_attempts = AttemptsField(optional=True)
+    backoff = BackoffField()
 
     empty_label = "members"  # Only `unread_escalate_to` can be empty.
 
     def describe_error(self, error: RestanteError) -> FormError:
         if isinstance(error, RecipientRefused):
             return FormError(errors={"unread_escalate_to": UNKNOWN_AGENT})
-        return super().describe_error(error)
+        described = super().describe_error(error)
+        if problem := described.errors.get("backoff"):
+            return FormError(errors={"backoff": f"A delay {problem}"})
+        return described
 
 
 @blueprint.get("/projects")
@@ -157,7 +191,18 @@ def _render_list(session: Session, error: FormError | None = None) -> Response:
 def _render_project(
     session: Session, project: projects.ProjectSettings, form: ProjectForm
 ) -> Response:
-    return render_page("tenant/project.html", session, project=project, form=form, error=form.error)
+    return render_page(
+        "tenant/project.html",
+        session,
+        project=project,
+        form=form,
+        error=form.error,
+        default_attempts=context(session).limits.max_attempts,
+    )
+
+
+def _format_backoff(backoff: dict[str, float]) -> list[str]:
+    return [str(backoff[name]).removesuffix(".0") for name in ("base_seconds", "max_seconds")]
 
 
 def _split_duration(seconds: int) -> tuple[str, str]:

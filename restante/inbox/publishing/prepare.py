@@ -8,9 +8,8 @@ from datetime import datetime
 from itertools import product
 from typing import NamedTuple
 
-from restante.context import context
 from restante.cooperation import checkpoint
-from restante.inbox import provenance
+from restante.inbox import provenance, retries
 from restante.inbox.delays import validate_times
 from restante.inbox.failures import Failure
 from restante.inbox.publishing import idempotency
@@ -137,9 +136,12 @@ class _EventBuilder:
         hops, parent_id = self.parents.count_hops(publication)
         if loop := check_hops(hops, project):
             state, available_at = State.QUARANTINED, batch.now
-        envelope, options = self._get_envelope(publication, hops), publication.options(parent_id)
+        max_attempts, backoff = retries.choose_policy(
+            self.session, project, publication.max_attempts, publication.backoff
+        )
+        envelope = self._get_envelope(publication, hops)
+        options = publication.options(backoff, parent_id)
         key_hash, supersedes = publication.key_hash(), publication.supersedes_hash(self.producer)
-        max_attempts = publication.max_attempts or context(self.session).limits.max_attempts
         claim_only = publication.type == provenance.WORK_ASSIGNMENT
         has_task = publication.type == provenance.A2A_REQUEST
         quarantined = loop is not None

@@ -12,7 +12,7 @@ import orjson
 
 from restante.errors import ValidationFailed
 from restante.inbox.envelope import EventOptions
-from restante.lifecycle import DEFAULT_BACKOFF_BASE, DEFAULT_BACKOFF_MAX, STATUS_BY_STATE, State
+from restante.lifecycle import STATUS_BY_STATE, State
 from restante.permissions.principal import Principal
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, encode_id
@@ -114,14 +114,11 @@ class Publication:
             return None
         return hashlib.sha256(producer.id + self.supersedes_key.encode()).digest()
 
-    def options(self, parent_id: bytes | None = None) -> bytes | None:
+    def options(self, backoff: tuple[float, float] | None, parent_id: bytes | None) -> bytes | None:
         """Serialise the event's `EventOptions`, or return None for the defaults."""
-        if self.backoff is None and not self.report and parent_id is None:
+        if backoff is None and not self.report and parent_id is None:
             return None
-        base, maximum = DEFAULT_BACKOFF_BASE, DEFAULT_BACKOFF_MAX
-        if self.backoff is not None:
-            base, maximum = (timedelta(seconds=seconds) for seconds in self.backoff)
-        return EventOptions(base, maximum, self.report, parent_id).dump()
+        return EventOptions(backoff, self.report, parent_id).dump()
 
     def envelope_key(self) -> tuple[object, ...]:
         """Return the fields of the envelope. Publications with equal keys can share one."""

@@ -72,6 +72,10 @@ project = Table(
     Column("max_hops", Integer, nullable=False, server_default="50"),
     # How long operators can still read the payload of a completed event.
     Column("keep_payload_seconds", Integer, nullable=False, server_default="0"),
+    # The default attempts of new events. NULL means the server's setting.
+    Column("max_attempts", Integer, nullable=True),
+    # JSON: their default `base_seconds` and `max_seconds`. NULL means the default delays.
+    Column("backoff", types.ascii_text(128), nullable=True),
     UniqueConstraint("tenant_id", "slug"),
     **types.TABLE_OPTIONS,
 )

@@ -181,7 +181,9 @@ POLICIES: Mapping[Table, Policy] = {
             "quota_bounds",
         ),
     ),
-    accounts.project: Policy(_TENANT, _CONFIGURATION, SHORT_ROWS, exported=True, suspends=True),
+    accounts.project: Policy(
+        _TENANT, _CONFIGURATION, SHORT_ROWS, exported=True, suspends=True, json_texts=("backoff",)
+    ),
     accounts.principal: Policy(
         _TENANT,
         NotPruned("A removed agent or service keeps its name, because the audit log refers to it."),

@@ -27,6 +27,8 @@ def test_created_project_is_listed_and_usable(world: World, admin: Caller) -> No
         "unread_escalate_to": "operators",
         "max_hops": 50,
         "keep_payload_seconds": 0,
+        "max_attempts": None,
+        "backoff": None,
         "created_at": created.json["created_at"],
     }
     assert created.json["project_id"].startswith("prj_")

@@ -60,7 +60,7 @@ def test_lease_expiry_counts_as_a_failed_attempt(inbox: AgentInbox) -> None:
 
 
 def test_backoff_starts_at_lease_expiry(inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("restante.inbox.transitions.random.random", lambda: 1.0)
+    monkeypatch.setattr("restante.inbox.retries.random.random", lambda: 1.0)
     inbox.publish(backoff=(20.0, 20.0))
     event = inbox.take_one(lease_seconds=5)
     ended = inbox.row(event.id).claim_expires_at

@@ -1,11 +1,8 @@
 from __future__ import annotations
 
-from datetime import datetime, timedelta
-
 import pytest
 
 from restante.errors import StaleClaim
-from restante.inbox import transitions
 from restante.inbox.failures import Failure, FailureOutcome
 from restante.inbox.leasing.settle import Release, release_consumer
 from restante.lifecycle import State
@@ -73,49 +70,6 @@ def test_similar_failures_share_a_signature(inbox: AgentInbox) -> None:
     assert signature("row 17 of 'a' is here") != first
     assert signature("can't open 'a'") == signature("can't open 'b'")
     assert signature("row 17 of 'a' is gone", type="u") != first
-
-
-@pytest.mark.parametrize(
-    ("members", "ceilings"),
-    [
-        ({}, [5, 10, 20, 40]),
-        ({"backoff": (1.0, 3.0)}, [1, 2, 3, 3]),
-        ({"backoff": (0.0, 9.0)}, [0]),
-    ],
-    ids=["default", "own", "none"],
-)
-def test_backoff_grows_exponentially_with_full_jitter(
-    inbox: AgentInbox,
-    monkeypatch: pytest.MonkeyPatch,
-    members: dict[str, object],
-    ceilings: list[float],
-) -> None:
-    inbox.publish(max_attempts=9, **members)
-    for ceiling in ceilings:
-        monkeypatch.setattr(transitions.random, "random", lambda: 1.0)
-        event = inbox.take_one()
-        result = inbox.fail(event, delay=None)
-        if not ceiling:
-            assert result["not_before"] is None
-            continue
-        at = datetime.fromisoformat(inbox.read(event.id)["last_error"]["at"])
-        assert datetime.fromisoformat(result["not_before"]) - at == timedelta(seconds=ceiling)
-        pass_time(inbox.database, ceiling)
-        inbox.run_due()
-    monkeypatch.setattr(transitions.random, "random", lambda: 0.0)
-    assert inbox.fail(inbox.take_one(), delay=None)["not_before"] is None
-
-
-def test_backoff_is_capped_at_15_minutes(
-    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(transitions.random, "random", lambda: 1.0)
-    inbox.publish(max_attempts=100)
-    for _ in range(12):
-        inbox.fail(inbox.take_one())
-    result = inbox.fail(event := inbox.take_one(), delay=None)
-    at = datetime.fromisoformat(inbox.read(event.id)["last_error"]["at"])
-    assert datetime.fromisoformat(result["not_before"]) - at == timedelta(minutes=15)
 
 
 def test_exhausted_attempts_quarantine_the_event(
