@@ -432,6 +432,7 @@ def ack_event(call: ApiRequest, event_id: str, body: AckRequest) -> ApiResponse[
     "failures, the event moves to quarantine.",
     examples={
         "basic": _MINIMAL_EXAMPLE,
+        "outage": {**_MINIMAL_EXAMPLE, "outage": {"reason": "The model provider returned 503."}},
         "failed": {
             **_MINIMAL_EXAMPLE,
             "delay_seconds": 30,

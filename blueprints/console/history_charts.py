@@ -177,6 +177,8 @@ def find_obstacle(inbox: InboxOverview, now: datetime) -> str:
         return f"Agent {agent.status}"
     if agent.paused:
         return "Inbox paused"
+    if inbox.outage:
+        return "Waiting out an outage"
     if agent.throttle.blocked_until(now):
         return "Agent throttled"
     return "Agent offline" if is_offline(inbox, now) else ""

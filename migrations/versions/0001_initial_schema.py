@@ -288,6 +288,7 @@ def create_authentication_tables() -> None:
         sa.Column("refreshed_at", INSTANT, nullable=False),
         sa.Column("expires_at", INSTANT, nullable=False),
         sa.Index(None, "approved_by"),
+        sa.Index(None, "tenant_id", "expires_at"),
         sa.Index(None, "expires_at"),
         sa.Index(None, "principal_id"),
     )
@@ -453,6 +454,15 @@ def create_inbox_tables() -> None:
         sa.Column("last_seen_at", INSTANT, nullable=False),
         sa.Column("tenant_id", ID, nullable=False),
         sa.Index(None, "tenant_id", "last_seen_at", "recipient_id"),
+    )
+    create_table(
+        "restante_inbox_outage",
+        sa.Column("recipient_id", ID, primary_key=True),
+        sa.Column("tenant_id", ID, nullable=False),
+        sa.Column("started_at", INSTANT, nullable=False),
+        sa.Column("reported_at", INSTANT, nullable=False),
+        sa.Column("reason", sa.String(500), nullable=True),
+        sa.Index(None, "tenant_id", "started_at"),
     )
     create_table(
         "restante_agent_inbox",

@@ -366,6 +366,7 @@ _STEPS: dict[str, _Step] = {
     "memory": _delete_memory,
     "ordering_keys": partial(_delete_rows, inbox_tables.ordering_key.c.recipient_id),
     "supersede_keys": partial(_delete_rows, inbox_tables.supersede_key.c.recipient_id),
+    "outage": partial(_delete_rows, inbox_tables.inbox_outage.c.recipient_id),
     "responses": _erase_saved_responses,
     "profile": _erase_profile,
 }

@@ -122,6 +122,9 @@ def erase(
     for recipient_id in {e.recipient_id for e in (copies.events | copies.notices).values()}:
         statement = update(inbox_tables.inbox).filter_by(recipient_id=recipient_id)
         session.execute(statement.values(erasures=inbox_tables.inbox.c.erasures + 1))
+        # The reason of an outage can quote any event of the inbox.
+        statement = update(inbox_tables.inbox_outage).filter_by(recipient_id=recipient_id)
+        session.execute(statement.values(reason=None))
     return erased
 
 

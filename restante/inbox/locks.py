@@ -25,11 +25,15 @@ _MAX_LISTED = 500  # MariaDB turns an IN list of 1,000 values into a join.
 
 
 class LockedEvents(NamedTuple):
-    """Locked events by id, their locked ordering keys, and the database's time after any wait."""
+    """Locked events by id, their locked ordering keys, and the database's time after any wait.
+
+    `may_have_outage` is False if none of the events' inboxes has a recorded outage.
+    """
 
     rows: Mapping[bytes, LockedEvent]
     keys: ordering.LockedKeys
     now: datetime
+    may_have_outage: bool = True
 
     def where(self, condition: Callable[[LockedEvent], bool]) -> LockedEvents:
         """Return only the events that meet a condition. The others stay locked."""
@@ -114,7 +118,8 @@ def narrow_row(*fields: str) -> type[LockedEvent]:
     Reading a field that was left out raises AttributeError.
     """
     always = LockedEvent._fields[: LockedEvent._fields.index("read_at") + 1]
-    return cast("type[LockedEvent]", namedtuple("NarrowRow", (*always, *fields)))  # noqa: PYI024
+    names = list(dict.fromkeys((*always, *fields)))
+    return cast("type[LockedEvent]", namedtuple("NarrowRow", names))  # noqa: PYI024
 
 
 def columns_of(row_type: type[LockedEvent], **replaced: Any) -> list[ColumnElement[Any]]:

@@ -24,6 +24,7 @@ class TimelineKind(StrEnum):
     CLAIMED = "claimed"  # Only for a traced claim. The reason is its traceparent.
     LEASE_EXPIRED = "lease_expired"
     RELEASED = "released"
+    OUTAGE = "outage"  # A release during an outage. See `outages` for the reason.
     LEASE_RELEASED = "lease_released"  # By an operator.
     DELIVERED_EARLY = "delivered_early"
     REJECTED = "rejected"

@@ -63,6 +63,7 @@ class Change(NamedTuple):
         not_before: The end of the delay, for the state `DELAYED`.
         note: The caller's text for the timeline. It is also the `reason`, unless the server has one.
         actor: The public id of the client or member that made the change.
+        outage: The reason, for a release during an outage.
     """
 
     row: LockedEvent
@@ -77,6 +78,7 @@ class Change(NamedTuple):
     not_before: datetime | None = None
     note: str | None = None
     actor: str | None = None
+    outage: str | None = None
 
 
 def decide(
@@ -234,7 +236,7 @@ def _build_columns(change: Change, now: datetime) -> _UnsettledColumns:
     if change.failure is not None:
         return columns._replace(releases=0)
     if trigger is Trigger.RELEASE:
-        releases = 0 if change.not_before else row.releases + 1
+        releases = 0 if change.not_before or change.outage else row.releases + 1
         return columns._replace(attempts=row.attempts - 1, releases=releases)
     if trigger is Trigger.REVOKE:
         return columns._replace(attempts=row.attempts - 1)
@@ -299,7 +301,8 @@ def _write_timelines(session: Session, changes: Sequence[Change], now: datetime)
     """Record what departs from the normal path: the trigger, and then an unexpected outcome."""
     entries = []
     for change in [change for change in changes if change.trigger in _TIMELINE_KINDS]:
-        row, kind = change.row, _TIMELINE_KINDS[change.trigger]
+        row = change.row
+        kind = TimelineKind.OUTAGE if change.outage else _TIMELINE_KINDS[change.trigger]
         consumer = row.consumer if change.trigger in _CLAIM_ENDS else None
         entry = TimelineEntry(row.event_id, kind, row.claim_generation, consumer or None)
         entries.append(entry._replace(reason=change.note, actor=change.actor))

@@ -20,6 +20,7 @@ from restante.storage.tables.auth import device_authorization
 from restante.storage.tables.coordination import assignment
 from restante.storage.tables.inbox import (
     agent_inbox,
+    inbox_outage,
     lease_entry,
     presence,
     queue_entry,
@@ -43,6 +44,8 @@ MAX_LEAD_SECONDS: dict[Column[Any], Any] = {
     commit_mark.c.marked_at: 0,
     device_authorization.c.polled_at: 0,
     failed_attempt.c.window_started_at: 0,
+    inbox_outage.c.reported_at: 0,
+    inbox_outage.c.started_at: 0,
     node.c.seen_at: 0,
     operator_session.c.seen_at: 0,
     operator_session.c.sudo_at: 0,

@@ -1,7 +1,7 @@
 """Find the problems that a tenant's operators should look at first.
 
-These are causes of quarantine, refused webhooks, schedules that paused themselves, and inboxes that
-are nearly full, growing, stalled or unattended.
+These are causes of quarantine, refused webhooks, schedules that paused themselves, long outages,
+logins that end soon, and inboxes that are nearly full, growing, stalled or unattended.
 
 Inboxes are chosen by their last sampled depth, then by the upper bound that publishing maintains,
 so no events are counted to find them.
@@ -9,9 +9,10 @@ so no events are counted to find them.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from itertools import islice
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, func, select
@@ -22,6 +23,7 @@ from restante.accounts.projects import load_projects
 from restante.context import context
 from restante.inbox.indexes import select_events
 from restante.inbox.leasing.claim_order import select_claimable
+from restante.inbox.outages import MAX_REPORT_GAP
 from restante.inbox.publishing.capacity import select_inbox_limit
 from restante.lifecycle import ClaimEnd, Status
 from restante.permissions.principal import PrincipalKind
@@ -31,6 +33,7 @@ from restante.quarantine.jobs import TriageJob
 from restante.quarantine.remaining import list_stopped_jobs
 from restante.quarantine.selection import FailureFilter
 from restante.reporting import inboxes as inbox_reports
+from restante.reporting.ending_logins import EndingLogin, list_ending_logins
 from restante.reporting.escalations import Escalation, list_unread
 from restante.reporting.sources import RefusingSource, list_refusing_sources
 from restante.reporting.stats.depths import Depth
@@ -42,7 +45,7 @@ from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
-from restante.storage.tables.inbox import agent_inbox, inbox, lease_entry, timer_entry
+from restante.storage.tables.inbox import agent_inbox, inbox, inbox_outage, lease_entry, timer_entry
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.tables.stats import inbox_depth, sample
 from restante.webhooks.health import UnhealthyCallbacks, list_unhealthy
@@ -139,7 +142,9 @@ def list_stalled_events(
     cutoff = database_now(session) - STALL_THRESHOLD
     found = []
     for overview in overviews:
-        if not overview.counts[Status.PENDING] and not overview.counts[Status.CLAIMED]:
+        if overview.outage or not (
+            overview.counts[Status.PENDING] or overview.counts[Status.CLAIMED]
+        ):
             continue
         params = {"tenant": tenant_id, "recipient": overview.agent.id, "before": cutoff}
         ends = [row.ended_at for row in _EXPIRED_LEASES.rows(session, params)]
@@ -195,6 +200,8 @@ OFFLINE_WAIT = timedelta(hours=1)
 """Being offline is normal. An offline agent needs attention once an event has waited this long."""
 EXPIRY_WARNING = timedelta(hours=1)
 """An offline agent also needs attention if one of its events expires within this time."""
+LONG_OUTAGE = timedelta(minutes=15)
+"""An outage needs attention once it has lasted this long."""
 MAX_INBOXES = 20
 MAX_CAUSES = 2
 MINOR_CAUSE_SHARE = 0.1
@@ -220,6 +227,8 @@ class Alerts:
         paused: Those with pending events whose agent is paused.
         disabled: Those with pending events whose agent is disabled.
         nearly_full: The nearly full inboxes of the whole tenant.
+        outages: The inboxes of the whole tenant with a long outage, longest first.
+        ending_logins: The logins that end within 7 days.
         stalled: Expired leases in `inboxes` that were not claimed again.
         unread: The latest escalations to operators whose event is still pending.
         refusing_sources: The sources that have refused a delivery recently.
@@ -238,6 +247,8 @@ class Alerts:
     paused: Sequence[inbox_reports.InboxOverview]
     disabled: Sequence[inbox_reports.InboxOverview]
     nearly_full: Sequence[NearlyFullInbox]
+    outages: Sequence[inbox_reports.InboxOverview]
+    ending_logins: Sequence[EndingLogin]
     stalled: Sequence[StalledEvents]
     unread: Sequence[Escalation]
     refusing_sources: Sequence[RefusingSource]
@@ -280,14 +291,8 @@ def load_alerts(session: Session, administrator: Administrator) -> Alerts:
         causes = groups
     now = database_now(session)
     ids = _find_deepest_inboxes(session, administrator.tenant_id, MAX_INBOXES + 1)
-    sampled = load_fresh_depths(session, administrator.tenant_id, ids[:MAX_INBOXES], now)
-    overviews = []
-    for recipient_id in ids[:MAX_INBOXES]:
-        public_id = encode_id(Prefix.AGENT, recipient_id)
-        agent = find_client(session, administrator.tenant_id, PrincipalKind.AGENT, public_id)
-        overview = inbox_reports.load_inbox_overview(session, agent, now, sampled)
-        if any(overview.counts.values()):
-            overviews.append(overview)
+    deepest = _iter_overviews(session, administrator.tenant_id, ids[:MAX_INBOXES], now)
+    overviews = [overview for overview in deepest if any(overview.counts.values())]
     overviews.sort(key=lambda overview: -overview.counts[Status.PENDING])
     escalations, _ = list_unread(session, administrator, limit=MAX_UNREAD)
     not_removed = [item for item in overviews if item.agent.status is not ClientStatus.REMOVED]
@@ -307,6 +312,8 @@ def load_alerts(session: Session, administrator: Administrator) -> Alerts:
         ],
         first_expiry_at=min(filter(None, expiries.values()), default=None),
         nearly_full=list_nearly_full_inboxes(session, administrator),
+        outages=_list_long_outages(session, administrator.tenant_id, now),
+        ending_logins=list_ending_logins(session, administrator, limit=MAX_INBOXES),
         stalled=list_stalled_events(session, administrator, not_removed),
         paused=[item for item in active if item.agent.paused],
         unread=[item for item in escalations if item.status is Status.PENDING],
@@ -317,6 +324,33 @@ def load_alerts(session: Session, administrator: Administrator) -> Alerts:
         stopped_jobs=list_stopped_jobs(session, administrator, limit=MAX_STOPPED_JOBS),
         sampled=load_fresh_total(session, administrator.tenant_id, now),
     )
+
+
+def _iter_overviews(
+    session: Session, tenant_id: bytes, ids: Sequence[bytes], now: datetime
+) -> Iterator[inbox_reports.InboxOverview]:
+    sampled = load_fresh_depths(session, tenant_id, ids, now) if ids else {}
+    for recipient_id in ids:
+        public_id = encode_id(Prefix.AGENT, recipient_id)
+        agent = find_client(session, tenant_id, PrincipalKind.AGENT, public_id)
+        yield inbox_reports.load_inbox_overview(session, agent, now, sampled)
+
+
+def _list_long_outages(
+    session: Session, tenant_id: bytes, now: datetime
+) -> list[inbox_reports.InboxOverview]:
+    query = (
+        select(inbox_outage.c.recipient_id)
+        .where(
+            inbox_outage.c.tenant_id == tenant_id,
+            inbox_outage.c.started_at <= now - LONG_OUTAGE,
+            inbox_outage.c.reported_at > now - MAX_REPORT_GAP,
+        )
+        .order_by(inbox_outage.c.started_at)
+        .limit(SCAN_LIMIT)  # Some of these inboxes may be empty or paused by now.
+    )
+    overviews = _iter_overviews(session, tenant_id, session.scalars(query).all(), now)
+    return list(islice((overview for overview in overviews if overview.outage), MAX_INBOXES))
 
 
 def _find_deepest_inboxes(session: Session, tenant_id: bytes, limit: int) -> list[bytes]:
@@ -354,9 +388,9 @@ def _find_near_expiry(session: Session, recipient_id: bytes, now: datetime) -> d
 
 
 def is_offline(overview: inbox_reports.InboxOverview, now: datetime) -> bool:
-    """Return whether the agent has no stream, no active webhook and no recent request."""
+    """Return whether the agent has no stream, active webhook, recent request or outage."""
     is_connected = overview.streams or overview.has_callback or overview.is_polling(now)
-    return not (is_connected or overview.agent.answered_by_people)
+    return not (is_connected or overview.outage or overview.agent.answered_by_people)
 
 
 GROWTH_PERIOD = timedelta(minutes=15)
@@ -396,6 +430,8 @@ def find_growing_inboxes(
     baselines: Mapping[str, float] = {row.scope: row.amount for row in rows}
     growth = {}
     for overview in overviews:
+        if overview.outage and overview.outage.started_at <= baseline_time:
+            continue  # The outage explains the growth, and has its own alert.
         pending, baseline = overview.counts[Status.PENDING], baselines.get(overview.agent.public_id)
         if baseline is not None and pending - baseline >= max(
             MIN_GROWTH, MIN_GROWTH_RATIO * baseline

@@ -45,6 +45,7 @@ from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.context import context
 from restante.inbox.indexes import select_in_states
+from restante.inbox.outages import MAX_REPORT_GAP
 from restante.inbox.publishing.capacity import select_inbox_limit
 from restante.inbox.publishing.reachability import has_active_callback
 from restante.inbox.summary import STREAM_TIMEOUT
@@ -58,7 +59,14 @@ from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import granted_scope, principal
-from restante.storage.tables.inbox import agent_inbox, inbox, lease_entry, presence, scheduled_event
+from restante.storage.tables.inbox import (
+    agent_inbox,
+    inbox,
+    inbox_outage,
+    lease_entry,
+    presence,
+    scheduled_event,
+)
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.stats import inbox_depth
 from restante.storage.tables.webhooks import callback
@@ -73,6 +81,15 @@ The API's reachability waits longer, because it also decides where work is route
 """
 
 
+@dataclass(frozen=True, slots=True)
+class Outage:
+    """An outage that an agent is waiting out. `reason` is its own text, or None if it was erased."""
+
+    started_at: datetime
+    reported_at: datetime
+    reason: str | None
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InboxOverview:
     """An agent and the contents of its inbox.
@@ -83,6 +100,7 @@ class InboxOverview:
             `pending_approval` or `challenge_failed`. None if it has no such callback.
         counts: The events in each unfinished status, up to COUNT_CAP + 1. A count above
             LIVE_COUNT_CAP may be as old as the last sample.
+        outage: The outage that holds up the events, unless the agent is paused or not active.
     """
 
     agent: Client
@@ -93,6 +111,7 @@ class InboxOverview:
     oldest_pending_at: datetime | None
     head: int
     oldest_cursor: int
+    outage: Outage | None
 
     def is_polling(self, now: datetime) -> bool:
         """Return whether the agent has made a request within `ONLINE_WINDOW`."""
@@ -100,10 +119,12 @@ class InboxOverview:
         return seen_at is not None and now - seen_at < ONLINE_WINDOW
 
     def can_claim(self, now: datetime) -> bool:
-        """Return whether the agent is online, and is neither paused nor disabled."""
+        """Return whether the agent is online, and is not paused, disabled or in an outage."""
         agent = self.agent
         is_online = bool(self.streams) or self.has_callback or self.is_polling(now)
-        return is_online and agent.status is ClientStatus.ACTIVE and not agent.paused
+        return (
+            is_online and agent.status is ClientStatus.ACTIVE and not (agent.paused or self.outage)
+        )
 
 
 def read_inbox(session: Session, administrator: Administrator, public_id: str) -> InboxOverview:
@@ -138,6 +159,11 @@ def load_inbox_overview(
             else min(max(count, getattr(depth, status)), INBOX_COUNT_CAP + 1)
             for status, count in counts.items()
         }
+    has_work = counts[Status.PENDING] or counts[Status.CLAIMED]
+    is_reported = row.reported_at is not None and now - row.reported_at < MAX_REPORT_GAP
+    in_outage = (
+        is_reported and has_work and agent.status is ClientStatus.ACTIVE and not agent.paused
+    )
     return InboxOverview(
         agent=agent,
         streams=row.streams,
@@ -147,6 +173,7 @@ def load_inbox_overview(
         oldest_pending_at=oldest_at,
         head=row.head,
         oldest_cursor=row.oldest_cursor,
+        outage=Outage(row.started_at, row.reported_at, row.reason) if in_outage else None,
     )
 
 
@@ -179,6 +206,7 @@ _OVERVIEW = (
     select(
         inbox.c.head,
         inbox.c.oldest_cursor,
+        *inbox_outage.c["started_at", "reported_at", "reason"],
         select(func.count()).select_from(_SCHEDULED).scalar_subquery().label("scheduled"),
         *(
             select(func.count()).select_from(rows.subquery()).scalar_subquery().label(name)
@@ -216,7 +244,7 @@ _OVERVIEW = (
         .scalar_subquery()
         .label("callback_status"),
     )
-    .select_from(inbox)
+    .outerjoin_from(inbox, inbox_outage, inbox_outage.c.recipient_id == inbox.c.recipient_id)
     .where(inbox.c.recipient_id == bindparam("recipient"))
 )
 
@@ -341,7 +369,11 @@ class InboxFilter:
                 expected = and_(
                     active, not_(principal.c.paused), not_(principal.c.answered_by_people)
                 )
-                return and_(expected, unseen, not_(connected))
+                reports_outage = exists().where(
+                    inbox_outage.c.recipient_id == principal.c.principal_id,
+                    inbox_outage.c.reported_at > self.now - MAX_REPORT_GAP,
+                )
+                return and_(expected, unseen, not_(connected), not_(reports_outage))
             case InboxCategory.AWAY_WITH_MAIL:
                 return and_(self._category_condition(InboxCategory.AWAY), DEPTH.pending > 0)
 

@@ -23,6 +23,7 @@ from restante.inbox.publishing.reachability import get_reachability
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.reporting.assignments import STATE_ORDER, list_assignments, read_assignment
+from restante.reporting.inboxes import read_inbox
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
 
@@ -116,6 +117,9 @@ def _render_assignment(
         decisions=details.decisions,
         events=details.events,
         names=load_names(session, parties),
+        outage=read_inbox(session, current_user.admin, assignment.agent_id).outage
+        if assignment.agent_id
+        else None,
         stuck=unread and assignment.unread_ms is None and _is_offline(session, assignment.agent_id),
         may_reassign=current_user.can(Permission.ASSIGNMENTS_REASSIGN)
         and assignment.state in OPEN_STATES,

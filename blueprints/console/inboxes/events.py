@@ -37,6 +37,7 @@ from restante.reporting.event_detail import (
     read_content,
     read_payload,
 )
+from restante.reporting.inboxes import read_inbox
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
@@ -187,6 +188,9 @@ def _render_event(
         confirming_cancel=confirming_cancel,
         event=event,
         timeline=timeline,
+        outage=read_inbox(session, admin, event.recipient_id).outage
+        if event.status is Status.PENDING
+        else None,
         corrected_by=find_replacement(event),
         chain=chain,
         more_of_chain=len(chain) == MAX_CHAIN_EVENTS,

@@ -19,6 +19,7 @@ _ICON_AND_TITLE = {
     "claimed": ("lease", "Claimed with a trace context"),
     "lease_expired": ("lease", "Lease expired"),
     "released": ("failed", "Released"),
+    "outage": ("paused", "Released during an outage, without using an attempt"),
     "lease_released": ("back", "Lease released"),
     "delivered_early": ("scheduled", "Delivered early"),
     "rejected": ("failed", "Rejected"),
@@ -94,8 +95,8 @@ def _with_last_error(
 
 
 def _grouping_key(entry: TimelineEntry) -> object:
-    """Return a key that is equal for identical failures, and unique for any other entry."""
-    if entry.icon not in ("failed", "lease"):
+    """Return a key that is equal for identical failures or outages, and unique for any other entry."""
+    if entry.icon not in ("failed", "lease", "paused"):
         return id(entry)
     return entry.title, entry.quoted
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from sqlalchemy import bindparam, case
+from sqlalchemy import bindparam, case, exists
 
 from restante.errors import NotFound
 from restante.inbox import locks, ordering, rows
@@ -23,7 +23,7 @@ from restante.permissions.scopes import ScopeAction
 from restante.session import Session
 from restante.storage.clock import clock_offset, database_now
 from restante.storage.mysql.statements import CompiledStatement
-from restante.storage.tables.inbox import agent_inbox, event_content
+from restante.storage.tables.inbox import agent_inbox, event_content, inbox_outage
 from restante.storage.transaction import may_wait, retry_count
 
 
@@ -46,7 +46,8 @@ def lock_for_settle(
     now = found[0].read_at + clock_offset(session) if found else database_now(session)
     own, waits = _own(found, callers), may_wait(session)
     keys = ordering.lock_keys(session, ordering.key_ids(own), nowait=waits, skip_locked=not waits)
-    return LockedEvents({row.event_id: row for row in own}, keys, now)
+    has_outage = any(row.has_outage for row in found[:1])
+    return LockedEvents({row.event_id: row for row in own}, keys, now, has_outage)
 
 
 def find_own_event(
@@ -75,20 +76,22 @@ def _own(events: Iterable[Any], callers: Mapping[bytes, Principal]) -> list[Any]
     return own
 
 
-def _compile_lock(row_type: type[LockedEvent], **replaced: Any) -> CompiledStatement[LockedEvent]:
-    query = rows.join_content(rows.select_by_event_id(*locks.columns_of(row_type, **replaced)))
-    query = query.where(
+def _compile_lock(fields: Iterable[str], **replaced: Any) -> CompiledStatement[Any]:
+    """Compile the locking query. Its column `has_outage` is evaluated once, and takes no lock."""
+    recipients = bindparam("recipients", expanding=True, type_=agent_inbox.c.recipient_id.type)
+    has_outage = exists().where(inbox_outage.c.recipient_id.in_(recipients))
+    row_type = locks.narrow_row(*fields, "has_outage")
+    columns = locks.columns_of(row_type, has_outage=has_outage, **replaced)
+    query = rows.join_content(rows.select_by_event_id(*columns)).where(
         agent_inbox.c.event_id.in_(bindparam("events", expanding=True)),
-        agent_inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)),
+        agent_inbox.c.recipient_id.in_(recipients),
     )
     return CompiledStatement(query.with_for_update(nowait=True), row_type)
 
 
-_LOCK = _compile_lock(LockedEvent)
+_LOCK = _compile_lock(LockedEvent._fields)
 _LOCK_FOR_ACKS = _compile_lock(
-    locks.narrow_row(
-        "claim_ended_by", "key_hash", "finished_at", "cancel_requested", "options", "envelope"
-    ),
+    ("claim_ended_by", "key_hash", "finished_at", "cancel_requested", "options", "envelope"),
     # Only a delivery report needs the envelope.
     envelope=case((event_content.c.options.is_not(None), event_content.c.envelope)),
 )

@@ -16,7 +16,7 @@ from sqlalchemy import bindparam, update
 from restante import lifecycle
 from restante.context import MAX_CLAIM_SECONDS, context
 from restante.errors import NotFound, PayloadTooLarge, RestanteError, StaleClaim
-from restante.inbox import indexes, ordering, rows, transitions
+from restante.inbox import indexes, ordering, outages, rows, transitions
 from restante.inbox.answers import AnsweredBy
 from restante.inbox.delays import delay_error
 from restante.inbox.failures import Failure, FailureOutcome
@@ -172,6 +172,7 @@ def settle_batches(
     ]
     changes = [c for result in results if isinstance(result, Settled) for c in result.changes]
     transitions.change_states(session, changes, locked.keys, locked.now)
+    outages.track_outages(session, changes, locked.now, may_exist=locked.may_have_outage)
     transitions.inform_followers(session)
     return results
 
@@ -243,7 +244,10 @@ def _decide(
         return transitions.decide(
             row, Trigger.FAIL, now, not_before=not_before, failure=error, note=error.code
         )
-    limit = None if settlement.outage else context(session).limits.max_releases
+    if settlement.outage:
+        change = transitions.decide(row, Trigger.RELEASE, now, not_before=not_before)
+        return not_null(change)._replace(outage=settlement.outage)
+    limit = context(session).limits.max_releases
     return transitions.decide(row, Trigger.RELEASE, now, not_before=not_before, max_releases=limit)
 
 

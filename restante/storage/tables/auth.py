@@ -38,6 +38,8 @@ refresh_family = Table(
     Index(None, "principal_id"),
     # Lists the logins that an operator approved.
     Index(None, "approved_by"),
+    # Finds a tenant's logins that end soon.
+    Index(None, "tenant_id", "expires_at"),
     # Finds rows to prune.
     Index(None, "expires_at"),
     **types.TABLE_OPTIONS,

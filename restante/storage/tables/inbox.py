@@ -337,6 +337,21 @@ presence = Table(
     **types.TABLE_OPTIONS,
 )
 
+# The outage that an agent has reported, until it next handles an event.
+inbox_outage = Table(
+    "restante_inbox_outage",
+    types.metadata,
+    Column("recipient_id", types.Id, primary_key=True),
+    Column("tenant_id", types.Id, nullable=False),
+    Column("started_at", types.Instant, nullable=False),
+    Column("reported_at", types.Instant, nullable=False),
+    # The text of the last report, or NULL if it was erased.
+    Column("reason", String(500), nullable=True),
+    # Lists a tenant's outages, longest first.
+    Index(None, "tenant_id", "started_at"),
+    **types.TABLE_OPTIONS,
+)
+
 
 # The Idempotency-Key header of one request that committed.
 idempotency_key = Table(

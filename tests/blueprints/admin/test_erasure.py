@@ -44,6 +44,7 @@ ERASED_COLUMNS = {
     "event_history": "consumer reason",
     "agent_inbox": "consumer",
     "idempotency_key": "result_ids",
+    "inbox_outage": "reason",
     "kept_payload": "payload",
     "memory_entry": "entry_key value",
     "principal": "capabilities description",
@@ -146,6 +147,7 @@ def fill_every_column(world: World, tenant: str, marker: str) -> tuple[Caller, C
     A2AClient(peer, agent.id).send(marker, contextId=marker)
     settle(agent, claim_one(agent, marker), result=marker)
     A2AClient(peer, agent.id).send(marker, contextId=marker)
+    settle(agent, claim_one(agent, marker), "release", outage={"reason": marker})
     claim_one(agent, marker)
     for producer, recipient in ((peer, agent), (agent, peer)):
         producer.publish(recipient, **marked(marker, ordering_key=marker, supersedes_key=marker))

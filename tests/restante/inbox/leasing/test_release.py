@@ -91,6 +91,19 @@ def test_exhausted_attempts_quarantine_the_event(
     assert inbox.take("p") == []
 
 
+def test_outage_releases_never_count_against_the_event(inbox: AgentInbox) -> None:
+    set_rules(inbox.database, max_releases=1)
+    inbox.publish(max_attempts=1)
+    inbox.release(inbox.take_one())
+    for _ in range(3):
+        event = inbox.take_one()
+        inbox.order(Release(event.id, event.generation, outage="The provider is down."))
+    read = inbox.read(event.id)
+    assert (read["status"], read["attempts"], read["last_error"]) == ("pending", 0, None)
+    assert [(e["kind"], e["reason"]) for e in read["timeline"][1:]] == [("outage", None)] * 3
+    assert inbox.release(inbox.take_one())["status"] == "pending"
+
+
 def test_release_loop_quarantines_the_event(inbox: AgentInbox) -> None:
     set_rules(inbox.database, max_releases=3)
     event = inbox.publish().event_id

@@ -1,0 +1,86 @@
+"""Find the device logins and browser logins that a person must renew soon."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+from sqlalchemy import or_, select
+
+from restante.accounts.clients import ClientStatus
+from restante.accounts.operators import Administrator
+from restante.auth.audiences import Audience
+from restante.auth.oauth.refresh_tokens import IDLE_LIFETIME
+from restante.permissions.roles import Permission
+from restante.session import Session
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix
+from restante.storage.loading import RowLoader, as_public_id
+from restante.storage.tables.accounts import credential, principal
+from restante.storage.tables.auth import refresh_family
+
+LOGIN_WARNING = timedelta(days=7)
+
+
+@dataclass(frozen=True, slots=True)
+class EndingLogin:
+    """A login that ends soon. `host` is what the device reported, unverified."""
+
+    id: bytes
+    agent_id: str
+    agent_name: str
+    host: str | None
+    audience: Audience
+    refreshed_at: datetime
+    expires_at: datetime
+
+    @property
+    def ends_at(self) -> datetime:
+        """When the login ends. If that is before `expires_at`, using the login postpones it."""
+        return min(self.expires_at, self.refreshed_at + IDLE_LIFETIME)
+
+
+_LOGINS = RowLoader(
+    EndingLogin,
+    refresh_family,
+    agent_id=as_public_id(refresh_family.c.principal_id, Prefix.AGENT),
+    agent_name=principal.c.name,
+)
+
+
+def list_ending_logins(
+    session: Session, administrator: Administrator, *, limit: int
+) -> list[EndingLogin]:
+    """Return up to `limit` logins of active agents that end within 7 days, earliest end first.
+
+    A login is left out if its device has logged in again and has not used it since. MCP clients
+    abandon logins without revoking them, so theirs count only if they were used in the last 7 days.
+    """
+    administrator.require(Permission.EVENTS_READ)
+    now, login, newer = database_now(session), refresh_family.c, refresh_family.alias("newer").c
+    soon = now + LOGIN_WARNING
+    replacement = select(newer.family_id).where(
+        newer.principal_id == login.principal_id,
+        newer.audience == login.audience,
+        newer.host.is_not_distinct_from(login.host),
+        newer.created_at > login.refreshed_at,
+    )
+    query = (
+        _LOGINS.select()
+        .join(credential, credential.c.credential_id == login.family_id)
+        .join(principal, principal.c.principal_id == login.principal_id)
+        .where(
+            login.tenant_id == administrator.tenant_id,
+            login.expires_at > now,
+            login.refreshed_at > now - IDLE_LIFETIME,
+            or_(login.expires_at <= soon, login.refreshed_at <= soon - IDLE_LIFETIME),
+            or_(login.audience == Audience.API.value, login.refreshed_at > now - LOGIN_WARNING),
+            credential.c.revoked_at.is_(None),
+            principal.c.status == ClientStatus.ACTIVE.value,
+            replacement.limit(1).scalar_subquery().is_(None),
+        )
+        .order_by(login.expires_at)
+        .limit(limit)
+        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+    )
+    return sorted(_LOGINS.all(session, query), key=lambda item: item.ends_at)

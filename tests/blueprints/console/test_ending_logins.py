@@ -1,0 +1,100 @@
+"""Test the overview's alert for logins that end soon."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+from sqlalchemy import update
+
+from restante.accounts.revocation import mark_revoked
+from restante.auth.audiences import Audience
+from restante.auth.oauth.refresh_tokens import ApprovedDevice, create_family
+from restante.session import Session
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, decode_id
+from restante.storage.tables.accounts import credential, principal
+from restante.storage.tables.auth import refresh_family
+from restante.storage.types import not_null
+from tests.blueprints.console.test_outages import list_alerts, visit
+from tests.blueprints.console.test_overview import alert_titles
+from tests.blueprints.support.world import Caller, World, verbs
+
+ALERT = "A login of alice ends within 7 days"
+
+
+def add_login(
+    world: World,
+    agent: Caller,
+    age_days: int,
+    idle_days: int,
+    *,
+    audience: Audience = Audience.API,
+    host: str = "<b>laptop",
+    tenant: str = "acme",
+) -> bytes:
+    def work(session: Session) -> bytes:
+        agent_id, now = not_null(decode_id(Prefix.AGENT, agent.id)), database_now(session)
+        tenant_id = world.tenants[tenant]
+        login = ApprovedDevice(agent_id, tenant_id, "client", (), host=host, audience=audience)
+        family_id = create_family(session, login, now=now - timedelta(days=age_days)).family_id
+        statement = update(refresh_family).filter_by(family_id=family_id)
+        session.execute(statement.values(refreshed_at=now - timedelta(days=idle_days)))
+        return family_id
+
+    return world.state.database.run(work)
+
+
+@pytest.mark.parametrize(
+    ("audience", "age_days", "idle_days", "remedy"),
+    [
+        (Audience.API, 84, 0, "Run restante-agent login on that device."),
+        (Audience.API, 40, 24, "Start the agent to keep this unused login"),
+        (Audience.MCP, 84, 6, "Log in again from the MCP client."),
+    ],
+)
+def test_alert_names_the_device_and_the_remedy(
+    world: World, alice: Caller, audience: Audience, age_days: int, idle_days: int, remedy: str
+) -> None:
+    add_login(world, alice, age_days, idle_days, audience=audience)
+    browser = visit(world, "/overview")
+    assert alert_titles(browser) == [ALERT]
+    assert "on <b>laptop" in browser.page.text
+    assert remedy in browser.page.text
+
+
+def test_distant_ended_abandoned_and_foreign_logins_have_no_alert(
+    world: World, alice: Caller
+) -> None:
+    add_login(world, alice, 82, 22, host="distant")
+    add_login(world, alice, 91, 2, host="ended")
+    add_login(world, alice, 84, 31, host="ended unused")
+    add_login(world, alice, 84, 8, audience=Audience.MCP)
+    world.tenant("globex", "main")
+    add_login(world, world.agent("globex", "other", verbs("main", "read")), 84, 0, tenant="globex")
+    assert list_alerts(world) == []
+
+
+@pytest.mark.usefixtures("database")
+def test_only_a_new_login_of_the_same_device_replaces_one(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    add_login(world, alice, 84, 1)
+    add_login(world, alice, 2, 0)  # The old login was used after this one began.
+    add_login(world, alice, 0, 0, host="desktop")
+    add_login(world, bob, 0, 0)
+    assert list_alerts(world) == [ALERT]
+    add_login(world, alice, 0, 0)
+    assert list_alerts(world) == []
+
+
+def test_revoked_logins_and_inactive_agents_have_no_alert(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    is_login = credential.c.credential_id == add_login(world, bob, 84, 0)
+    add_login(world, alice, 84, 0)
+    assert list_alerts(world) == ["2 logins end within 7 days"]
+    world.state.database.run(lambda s: mark_revoked(s, is_login, database_now(s)))
+    assert list_alerts(world) == [ALERT]
+    world.state.database.run(lambda s: s.execute(update(principal).values(status="disabled")))
+    assert list_alerts(world) == []
