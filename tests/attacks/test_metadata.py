@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from datetime import timedelta
 from typing import Any
 
@@ -10,7 +9,6 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from restante.audit.entries import IN_PROCESS
-from restante.auth.authenticator import KEY_RELOAD_SECONDS
 from restante.auth.server_keys import remove_server_key, rotate_keys
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import server_key
@@ -102,7 +100,6 @@ def test_jo_104_key_rotation_overlaps_old_and_new_keys(alice: Attacker) -> None:
     assert header_of(alice.signed_in().token)["kid"] == old
     now, row = target_server.run(database_now), server_key.update().where(server_key.c.kid == old)
     target_server.change(row.values(signs_until=now - timedelta(seconds=1)))
-    time.sleep(KEY_RELOAD_SECONDS)  # An earlier test may have sent an unknown key id.
     newer = alice.signed_in()
     assert header_of(newer.token)["kid"] in published - {old}
     for _ in range(6):
@@ -116,8 +113,9 @@ def test_jo_104_key_rotation_overlaps_old_and_new_keys(alice: Attacker) -> None:
     )
     ends(newer)
     assert not published & kids(alice)
-    time.sleep(KEY_RELOAD_SECONDS)  # The tokens of the expired key may have paused key reloads.
-    assert alice.signed_in().stats().status == 200
+    # A worker that never knew the expired key pauses its key reloads for 0.1 s (JO-008).
+    newest = alice.signed_in()
+    wait_until(lambda: newest.stats().status == 200, "the replacement key to be accepted")
 
 
 def test_jo_105_metadata_matches_what_the_server_supports(acme: Tenant) -> None:
