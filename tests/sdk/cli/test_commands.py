@@ -232,7 +232,7 @@ def test_listen_print_shows_one_escaped_line_and_acknowledges(cli: Cli) -> None:
 def test_listen_needs_either_exec_or_print(cli: Cli, options: tuple[str, ...]) -> None:
     process = cli.run("listen", *options)
     assert process.returncode == 2
-    assert "either --exec COMMAND or --print" in process.stderr
+    assert "one of --exec COMMAND, --harness NAME or --print" in process.stderr
 
 
 def test_listen_uses_a_shell_for_pipes(cli: Cli, tmp_path: Path) -> None:

@@ -7,9 +7,10 @@ import os
 import subprocess
 import sys
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
+from pathlib import Path
 from threading import Thread, Timer
 from typing import IO
 
@@ -39,10 +40,18 @@ PIPE_CLOSE_SECONDS = 1.0
 class ChildProcess:
     """A command in its own process group. Threads serve its pipes, so it never blocks on them."""
 
-    def __init__(self, argv: Sequence[str], environ: Mapping[str, str], *, stdin: bytes) -> None:
+    def __init__(
+        self,
+        argv: Sequence[str],
+        environ: Mapping[str, str],
+        *,
+        stdin: bytes | Iterable[bytes],
+        cwd: Path | None = None,
+    ) -> None:
         with ExitStack() as stack:
             self._process = process = start_command(
                 argv,
+                cwd=cwd,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.PIPE,
@@ -57,7 +66,13 @@ class ChildProcess:
         self._kill_timer: Timer | None = None
         self._stdout_reader = _start_thread(self._read_stdout, process.stdout)
         self._stderr_reader = _start_thread(self._read_stderr, process.stderr)
-        _start_thread(_write_and_close, process.stdin, stdin)
+        _start_thread(
+            _write_and_close, process.stdin, [stdin] if isinstance(stdin, bytes) else stdin
+        )
+
+    @property
+    def output_text(self) -> str:
+        return self._stdout.decode(errors="replace")
 
     @property
     def error_text(self) -> str:
@@ -130,6 +145,8 @@ def _start_thread(target: Callable[..., None], *arguments: object) -> Thread:
     return thread
 
 
-def _write_and_close(pipe: IO[bytes], content: bytes) -> None:
+def _write_and_close(pipe: IO[bytes], chunks: Iterable[bytes]) -> None:
     with suppress(OSError), pipe:  # The command need not read its input.
-        pipe.write(content)
+        for chunk in chunks:
+            pipe.write(chunk)
+            pipe.flush()

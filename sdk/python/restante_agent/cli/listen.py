@@ -17,6 +17,7 @@ from restante_agent.auth.encryption import KEY_VARIABLE
 from restante_agent.cli.command_check import check_command
 from restante_agent.cli.command_handler import CommandHandler
 from restante_agent.cli.event_filter import EventFilter
+from restante_agent.cli.harness.options import HarnessOptions, harness_options
 from restante_agent.cli.options import (
     Connection,
     json_option,
@@ -39,6 +40,7 @@ from restante_agent.worker.settle import Action
 @pass_connection
 @json_option
 @click.option("--exec", "command", help="Command to run. Shell syntax is allowed.")
+@harness_options
 @click.option(
     "--print",
     "print_events",
@@ -85,7 +87,10 @@ from restante_agent.worker.settle import Action
     help="Seconds before an event is retried after exit code 75.",
 )
 @click.option(
-    "--timeout", "timeout_seconds", type=click.FloatRange(0.1), help="Maximum seconds per command."
+    "--timeout",
+    "timeout_seconds",
+    type=click.FloatRange(0.1),
+    help="Maximum seconds per command. Default: no limit, or 30 minutes with --harness.",
 )
 @option_with_default(
     "--drain",
@@ -161,11 +166,16 @@ def listen(
     becomes the error message. Of a stack trace, the sender sees only the exception. If the loop
     limit has stopped the command's `ask`, the event is rejected instead.
 
+    With --harness, Claude Code or Codex gets your prompt and the event. By default, it has no tools.
+    Events with the same project, sender and ordering key continue one conversation. A usage limit,
+    a failing provider or an ended login uses no attempt.
+
     After SIGTERM or Ctrl-C, running commands get --drain seconds to finish. A second signal stops
     them.
     """
-    if print_events == (command is not None):
-        raise click.UsageError("Provide either --exec COMMAND or --print.")
+    harness = HarnessOptions.take(options)
+    if [command is not None, harness is not None, print_events].count(True) != 1:
+        raise click.UsageError("Provide one of --exec COMMAND, --harness NAME or --print.")
     if print_events and connection.as_json:
         raise click.UsageError("--print cannot be combined with --json.")
     level = logging.WARNING if quiet or print_events else logging.INFO
@@ -173,22 +183,25 @@ def listen(
     logging.getLogger("httpx2").setLevel(logging.WARNING)
     handler: Callable[[Delivery], Action] = _print_event
     wait_socket = WaitSocket()
+    environ = os.environ if pass_credentials else remove_secrets(os.environ)
     if command is not None:
         argv = parse_command(command)
         check_command(argv)
-        environ = os.environ if pass_credentials else remove_secrets(os.environ)
         handler = CommandHandler(argv, environ, delay_seconds, timeout_seconds, fenced, wait_socket)
-    if only_if is not None:
-        handler = EventFilter(
-            only_if,
-            handler,
-            environ=remove_secrets(os.environ),
-            delay_seconds=delay_seconds,
-            timeout_seconds=timeout_seconds,
-        )
     options |= {"projects": projects or None, "stream": not no_stream, "prefetch": not no_prefetch}
     options["send_traces"] = not no_traces
     with connection.client() as client, wait_socket.listening() if command else nullcontext():
+        if harness is not None:
+            handler = harness.build_handler(connection, client, environ, timeout_seconds)
+            options["prefetch"] = False  # Skipped events must not make the model seem fast.
+        if only_if is not None:
+            handler = EventFilter(
+                only_if,
+                handler,
+                environ=remove_secrets(os.environ),
+                delay_seconds=delay_seconds,
+                timeout_seconds=timeout_seconds,
+            )
         agent = Agent(client, handler, state_dir=connection.state_dir, **options)
         counts = asdict(agent.run(until_empty=until_empty, give_up_seconds=give_up_seconds))
     if isinstance(handler, EventFilter):

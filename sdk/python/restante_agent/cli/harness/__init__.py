@@ -1,0 +1,1 @@
+"""`listen --harness`, which runs Claude Code or Codex for each event."""

@@ -1,0 +1,192 @@
+"""Running `codex exec`, and reading its stream of JSON records."""
+
+from __future__ import annotations
+
+import json
+import re
+import tomllib
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+
+from restante_agent.cli.harness.base import Harness, Run, read_settings_file
+from restante_agent.cli.harness.process import HarnessProcess, Record
+from restante_agent.errors import ConfigurationError
+
+TOOLS = ("shell", "view_image", "web_search")
+_FLAGS = ("exec", "--json", "--ignore-user-config", "--ignore-rules", "--skip-git-repo-check")
+_DISABLED_FEATURES = (
+    "apps",
+    "browser_use",
+    "computer_use",
+    "daemon_auto_start",
+    "goals",
+    "hooks",
+    "image_generation",
+    "memories",
+    "multi_agent",
+    "plugins",
+    "shell_snapshot",
+    "skill_mcp_dependency_install",
+    "sleep_tool",
+    "tool_suggest",
+    "unbounded_connection_retries",
+)
+_PROVIDER_SETTINGS = (
+    "model",
+    "model_provider",
+    "model_auto_compact_token_limit",
+    "model_catalog_json",
+    "model_context_window",
+    "model_reasoning_effort",
+    "service_tier",
+    "oss_provider",
+    "openai_base_url",
+    "chatgpt_base_url",
+    "cli_auth_credentials_store",
+    "forced_login_method",
+    "forced_chatgpt_workspace_id",
+    "sqlite_home",
+    "analytics",
+    "feedback",
+)
+_PROVIDER_FEATURES = ("respect_system_proxy", "secret_auth_storage")
+# Codex reports errors only as text. For status 400, the text is the body of the response.
+_EVENT_ERROR = re.compile(
+    r"^\{(?!.*(model_not_found|model is not supported))|^unexpected status (400|413|422)"
+    r"|context window|incomplete response|invalid prompt|flagged",
+    re.IGNORECASE | re.DOTALL,
+)
+_OUTAGE = re.compile(
+    r"usage limit|rate limit|quota|credits|spend cap|upgrade to|high demand|at capacity|overloaded"
+    r"|status:? \d{3}|connection|stream disconnected|error sending request|server response|timed out"
+    r"|(log|logged|sign|signing)[ -]in\b|(access|refresh) token|\bauth|credential"
+    r"|missing environment variable|model_not_found|model is not supported",
+    re.IGNORECASE,
+)
+
+
+class Codex(Harness):
+    """Codex with the user's provider and login, in a sandbox that can only read the folder."""
+
+    program = "codex"
+    title = "Codex"
+    min_version = (0, 177, 3)
+
+    def check(self) -> None:
+        if unknown := [tool for tool in self.tools if tool not in TOOLS]:
+            raise ConfigurationError(
+                f"Codex has no tool {unknown[0]!r}. In --tools, choose from {', '.join(TOOLS)}."
+            )
+        super().check()
+
+    def read_user_settings(self) -> Record:
+        home = Path(self.environ.get("CODEX_HOME") or Path.home() / ".codex")
+        return read_settings_file(home / "config.toml", tomllib.loads)
+
+    def start(
+        self, message: str, conversation_id: str | None, variables: Mapping[str, str]
+    ) -> HarnessProcess:
+        settings, secrets = _select_provider(self.read_user_settings())
+        # Unlike --sandbox, --config also applies to a resumed conversation.
+        settings |= self._build_restrictions()
+        argv = [
+            self.find_program(),
+            *_FLAGS,
+            *(f"--config={name}={_to_toml(value)}" for name, value in settings.items()),
+            *self.arguments,
+            *(["resume", conversation_id] if conversation_id else []),
+            "-",
+        ]
+        process = HarnessProcess(argv, {**self.environ, **secrets, **variables}, self.folder)
+        process.write_line(message)
+        process.close_input()
+        return process
+
+    def _build_restrictions(self) -> Record:
+        readable = (":minimal", ":workspace_roots", *map(str, self._find_installation()))
+        return {
+            **{f"features.{name}": False for name in _DISABLED_FEATURES},
+            "features.shell_tool": "shell" in self.tools,
+            "features.view_image": "view_image" in self.tools,
+            "web_search": "cached" if "web_search" in self.tools else "disabled",
+            "agents.enabled": False,
+            "skills.include_instructions": False,
+            "project_doc_max_bytes": 0,
+            "approval_policy": "never",
+            "default_permissions": "restante",
+            "permissions.restante.filesystem": dict.fromkeys(readable, "read"),
+            "shell_environment_policy.inherit": "core",  # This leaves out the provider's key.
+        }
+
+    def _find_installation(self) -> list[Path]:
+        """Return Codex's own programs, which it runs inside the sandbox."""
+        program = Path(self.find_program()).resolve()
+        npm_scopes = [folder for folder in program.parents if folder.name == "@openai"]
+        return npm_scopes or [program, *program.parent.parent.glob("codex-path")]
+
+    def read(self, record: Record, run: Run, process: HarnessProcess) -> None:
+        match record:
+            case {"type": "thread.started", "thread_id": str(thread_id)}:
+                run.conversation_id = thread_id
+            case {"item": {"type": "agent_message", "text": str(text)}}:
+                run.note_output()
+                run.last_message = text
+            case {"item": {"type": kind}} if kind != "error":  # Such an item is only a warning.
+                run.note_output()
+            case {"type": "error", "message": str(text)}:
+                _note_error(run, text)
+            case {"type": "turn.failed", "error": {"message": str(text)}}:
+                _note_error(run, text)
+                run.has_ended = True
+            case {"type": "turn.completed"}:
+                run.answer, run.has_ended = run.last_message, True
+
+
+def _select_provider(user: Record) -> tuple[Record, dict[str, str]]:
+    """Return the user's provider settings, and environment variables with their secrets.
+
+    The settings become arguments, which the machine's other users can read.
+    """
+    settings = {name: user[name] for name in _PROVIDER_SETTINGS if name in user}
+    features = user.get("features", {})
+    settings |= {f"features.{k}": features[k] for k in _PROVIDER_FEATURES if k in features}
+    secrets: dict[str, str] = {}
+
+    def hide(secret: object) -> str:
+        variable = f"RESTANTE_PROVIDER_SECRET_{len(secrets)}"
+        secrets[variable] = str(secret)
+        return variable
+
+    name = user.get("model_provider")
+    if provider := user.get("model_providers", {}).get(name):
+        if token := provider.pop("experimental_bearer_token", None):
+            provider.setdefault("env_key", hide(token))
+        for header, value in provider.pop("http_headers", {}).items():
+            provider.setdefault("env_http_headers", {}).setdefault(header, hide(value))
+        if "name" in provider:  # A built-in provider has no name, and its retries are fixed.
+            provider = {"request_max_retries": 1, "stream_max_retries": 2, **provider}
+        settings["model_providers"] = {name: provider}
+    return settings, secrets
+
+
+def _to_toml(value: object) -> str:
+    if isinstance(value, dict):
+        return "{" + ",".join(f"{_to_toml(k)}={_to_toml(v)}" for k, v in value.items()) + "}"
+    return json.dumps(value, ensure_ascii=False)
+
+
+def _note_error(run: Run, text: str) -> None:
+    run.note_error(text, is_outage=not _EVENT_ERROR.search(text) and bool(_OUTAGE.search(text)))
+    run.resets_at = parse_reset_time(text, datetime.now().astimezone())
+
+
+def parse_reset_time(text: str, now: datetime) -> float | None:
+    """Return the end of the local minute that an error names, in Unix seconds."""
+    if found := re.search(r"[Tt]ry again at (?:(\w+ \d+)\w\w, (\d+) )?(\d+:\d+ [AP]M)", text):
+        day = f"{found[1]} {found[2]}" if found[1] else f"{now:%b %d %Y}"
+        with suppress(ValueError):
+            minute = datetime.strptime(f"{day} {found[3]}", "%b %d %Y %I:%M %p").astimezone()
+            return minute.timestamp() + 60
+    return None

@@ -1,0 +1,158 @@
+"""The event handler of `listen --harness`."""
+
+from __future__ import annotations
+
+import logging
+import re
+import time
+from dataclasses import dataclass
+
+from restante_agent.api_types.leases import Ack, ClaimedEvent, FailureOutcome
+from restante_agent.cli.harness.approvals import ApprovalInbox, EventApprovals
+from restante_agent.cli.harness.base import Harness, Run
+from restante_agent.cli.harness.process import HarnessProcess
+from restante_agent.errors import RestanteError
+from restante_agent.handler_context import EVENT_ID_VARIABLE
+from restante_agent.jsontext import parse_result
+from restante_agent.untrusted import render_untrusted
+from restante_agent.worker.delivery import AttemptFailed, Delivery, Outage, Stopped
+
+log = logging.getLogger("restante_agent")
+
+EXIT_SECONDS = 10.0
+"""How long a harness gets to save its conversation after its last record."""
+MAX_COPIES = 3
+"""How often an outage may add the same event to a conversation. Later tries only refer to it."""
+TRY_AGAIN = "Try again to handle the latest event above."
+_CONVERSATION_ID = re.compile(r"\w[\w-]{0,99}")
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class HarnessHandler:
+    """An event handler that runs a harness and returns its answer."""
+
+    harness: Harness
+    prompt: str
+    timeout_seconds: float
+    inbox: ApprovalInbox | None
+
+    def __call__(self, delivery: Delivery) -> Ack:
+        approvals = None
+        try:
+            self.harness.store.prune()
+            if self.inbox is not None:
+                approvals = EventApprovals(self.inbox, self.harness, delivery.event)
+            run = self._converse(delivery, approvals)
+        except (AttemptFailed, Stopped):
+            raise
+        except (OSError, RestanteError) as error:  # For example, the disk or the inbox is full.
+            raise Outage(f"Cannot run {self.harness.title}: {error}") from error
+        finally:
+            if approvals is not None:
+                approvals.cancel_question()
+        if run.answer is not None:
+            try:
+                return Ack(parse_result(run.answer))
+            except ValueError:
+                return Ack(run.answer or None)
+        message = f"{self.harness.title}: {run.error}"
+        if run.is_outage or run.conversation_id is None:  # The event cannot prevent a start.
+            raise Outage(message, run.resets_at and run.resets_at - time.time())
+        raise AttemptFailed("harness_error", message)
+
+    def _converse(self, delivery: Delivery, approvals: EventApprovals | None) -> Run:
+        """Continue the event's conversation, or start a new one if that is impossible."""
+        event, store = delivery.event, self.harness.store
+        key = self._get_key(event)
+        saved = store.get(key)
+        earlier_id = saved["id"] if _CONVERSATION_ID.fullmatch(str(saved.get("id", ""))) else None
+        message = f"{self.prompt}\n\n{render_untrusted(event)}"
+        if earlier_id:
+            copies = saved.get("copies", 0) if saved.get("event_id") == event.event_id else 0
+            text = message if copies < MAX_COPIES else TRY_AGAIN
+            run = self._run(delivery, approvals, text, earlier_id)
+            if run.is_outage and run.has_ended:
+                store.put(key, {"id": earlier_id, "event_id": event.event_id, "copies": copies + 1})
+            if run.answer is not None or run.has_output or run.is_outage:
+                return run
+            log.warning(
+                "Starting a new conversation, because the earlier one cannot continue."
+                " event_id=%s error=%r",
+                event.event_id,
+                run.error,
+            )
+        run = self._run(delivery, approvals, message, None)
+        if run.answer is None and not run.has_output:
+            store.put(key, saved)  # The new conversation is no better than the earlier one.
+        return run
+
+    def _get_key(self, event: ClaimedEvent) -> list[str | None]:
+        """Identify the event's conversation. The store belongs to one server and one agent."""
+        sender = event.producer
+        # The server's own events carry text from any number of senders.
+        if event.ordering_key is None or sender is None or sender.kind == "server":
+            return [self.harness.program, event.event_id]
+        return [self.harness.program, event.project, sender.kind, sender.id, event.ordering_key]
+
+    def _run(
+        self,
+        delivery: Delivery,
+        approvals: EventApprovals | None,
+        message: str,
+        conversation_id: str | None,
+    ) -> Run:
+        """Run one process until it has ended. The outcome has either an answer or an error."""
+        run, variables = Run(), {EVENT_ID_VARIABLE: delivery.event.event_id}
+        process = self.harness.start(message, conversation_id, variables)
+        is_in_time = False
+        try:
+            delivery.on_stop(lambda _: process.terminate())
+            is_in_time = self._follow(delivery, approvals, process, run)
+        finally:
+            if not is_in_time:
+                process.terminate()
+            process.close_input()
+            code = process.wait(EXIT_SECONDS)
+        if run.answer is not None:
+            return run
+        delivery.raise_if_stopped()
+        if not is_in_time and not run.is_outage:
+            message = f"{self.harness.title} timed out after {self.timeout_seconds:g} s."
+            raise AttemptFailed("timeout", message, outcome=FailureOutcome.UNKNOWN)
+        if run.error is None:
+            ending = f"The process ended without an answer (exit code {code})."
+            if run.conversation_id and code != 1:  # It was killed, and its conversation is intact.
+                raise AttemptFailed("harness_error", ending, outcome=FailureOutcome.UNKNOWN)
+            errors = re.findall(r"(?im)^error: (.+)", process.error_text)
+            lines = errors or process.error_text.splitlines() or [ending]
+            run.note_error(lines[-1], is_outage=False)
+        return run
+
+    def _follow(
+        self,
+        delivery: Delivery,
+        approvals: EventApprovals | None,
+        process: HarnessProcess,
+        run: Run,
+    ) -> bool:
+        """Read the process's records into `run`. Return False if the timeout passes first."""
+
+        def is_abandoned() -> bool:
+            return delivery.stopped or process.has_exited
+
+        deadline, saved_id = time.monotonic() + self.timeout_seconds, None
+        while not run.has_ended and (record := process.read_record()) is not None:
+            request = self.harness.read(record, run, process)
+            if run.conversation_id != saved_id:
+                saved_id = run.conversation_id
+                self.harness.store.put(self._get_key(delivery.event), {"id": saved_id})
+            remaining = deadline - time.monotonic()
+            if remaining <= 0:
+                return run.has_ended
+            if request is not None and not is_abandoned():
+                if approvals is None:
+                    request.deny("Nobody is available to approve this call.")
+                else:
+                    approvals.decide(request, is_abandoned)
+                deadline = time.monotonic() + remaining
+        return True

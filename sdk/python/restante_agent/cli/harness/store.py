@@ -1,0 +1,60 @@
+"""Small private files that let a later run continue where an earlier one stopped."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import tempfile
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from restante_agent.files import make_private_directory, sync_directory
+
+KEEP_SECONDS = 30 * 24 * 60 * 60
+
+
+class RecordStore:
+    """JSON objects in one file per key, so that several listeners need no lock.
+
+    A key is any JSON value. Only its hash is stored.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+
+    def get(self, key: object) -> dict[str, Any]:
+        """Return a record, which is empty if it is missing or damaged."""
+        try:
+            return dict(json.loads(self._get_path(key).read_bytes()))
+        except (FileNotFoundError, TypeError, ValueError):
+            return {}
+
+    def put(self, key: object, record: dict[str, Any]) -> Path:
+        """Replace a record atomically, and return its file."""
+        make_private_directory(self._directory)
+        with tempfile.NamedTemporaryFile(dir=self._directory, delete=False) as file:
+            file.write(json.dumps(record).encode())
+        return Path(file.name).replace(self._get_path(key))
+
+    def delete(self, key: object) -> None:
+        """Delete a record durably."""
+        with suppress(FileNotFoundError):
+            self._get_path(key).unlink()
+            sync_directory(self._directory)
+
+    def prune(self) -> None:
+        """Delete the records that were last written more than `KEEP_SECONDS` ago."""
+        make_private_directory(self._directory)
+        for path in self._directory.iterdir():
+            with suppress(FileNotFoundError):
+                if path.stat().st_mtime < time.time() - KEEP_SECONDS:
+                    path.unlink()
+
+    def _get_path(self, key: object) -> Path:
+        return self._directory / f"{hash_json(key)}.json"
+
+
+def hash_json(value: object) -> str:
+    return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()

@@ -1,0 +1,205 @@
+"""`listen --approvals` with the real Claude Code, and a person who answers in the console."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+
+from restante_agent.api_types.inbox import EventDetail
+from testkit.processes import Process, is_running
+from testkit.waiting import PATIENCE_SECONDS, wait_until
+from tests.sdk.cli.test_login import Operator
+from tests.sdk.harness.workstation import Workstation, list_descendants, open_workstation
+from tests.sdk.real_server import PROJECT, Server
+from tests.support.scripted_model import ToolCall
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(240, func_only=True)]
+
+EMAIL = "approver@example.com"
+
+
+def append(word: str) -> ToolCall:
+    return "Bash", {"command": f"echo {word} >> calls"}
+
+
+class Questions:
+    """A question inbox, with the person who answers it and the workstation that asks."""
+
+    def __init__(self, server: Server, station: Workstation, person: Operator) -> None:
+        self.server, self.station, self.person = server, station, person
+        self.name = f"approvals-{uuid4().hex}"
+        self.inbox = station.stack.enter_context(server.named_agent(self.name).client())
+        self.seen: set[str] = set()
+        self.set_people(EMAIL)
+
+    def set_people(self, *emails: str) -> None:
+        self.server.administer("PATCH", f"agents/{self.inbox.agent_id}", answered_by=list(emails))
+
+    def listen(self, *options: str) -> Process:
+        approvals = f"--approvals={self.name}"
+        return self.station.listen("claude", "--folder=work", "--tools=Bash", approvals, *options)
+
+    def list_ids(self) -> set[str]:
+        page = self.station.client.receipts(recipient=self.inbox.agent_id)
+        return {receipt.event_id for receipt in page.events}
+
+    def wait_for_next(self) -> EventDetail:
+        (question_id,) = wait_until(lambda: self.list_ids() - self.seen, "a question")
+        self.seen.add(question_id)
+        return self.inbox.event(question_id)
+
+    def answer(self, question: EventDetail, decision: str, **fields: str) -> None:
+        csrf = self.person.page.all("input", name="csrf")[0].attributes["value"]
+        self.person.post(f"/questions/{question.event_id}", csrf=csrf, decision=decision, **fields)
+
+    def get_status(self, question: EventDetail) -> str:
+        return self.station.client.receipt(question.event_id).status
+
+    def read_calls(self) -> list[str]:
+        path = self.station.folder / "calls"
+        return path.read_text().split() if path.exists() else []
+
+    def kill_while_waiting(self) -> tuple[str, EventDetail]:
+        """Kill a listener that asks to append `one`. Return the event's ID and the question."""
+        self.station.call_tools(append("one"))
+        listener, event_id = self.listen(), self.station.publish()
+        wait_until(lambda: "Waiting for approval" in listener.tail(), "the question")
+        children = list_descendants(listener)
+        listener.kill()
+        wait_until(lambda: not any(map(is_running, children)), "the harness to end")
+        return event_id, self.wait_for_next()
+
+
+@pytest.fixture(scope="session")
+def person(real_server: Server) -> Iterator[Operator]:
+    operator = Operator(real_server, real_server.tenant, EMAIL)
+    with closing(operator.http):
+        yield operator
+
+
+@pytest.fixture
+def questions(real_server: Server, station: Workstation, person: Operator) -> Questions:
+    return Questions(real_server, station, person)
+
+
+def test_only_a_persons_accept_or_edit_runs_one_call(
+    station: Workstation, questions: Questions
+) -> None:
+    station.call_tools(*[append("one")] * 7)
+    questions.listen()
+    event_id = station.publish()
+    first = questions.wait_for_next()
+    assert (first.payload or {})["proposal"] == append("one")[1]
+    assert questions.read_calls() == []
+    questions.answer(first, "accept")
+    questions.answer(questions.wait_for_next(), "decline")
+    questions.answer(questions.wait_for_next(), "edit", proposal=json.dumps(append("two")[1]))
+    questions.answer(questions.wait_for_next(), "edit", proposal="{}")
+    questions.answer(questions.wait_for_next(), "respond", response="accept")
+    station.client.cancel(questions.wait_for_next().event_id, reason="Test", project=PROJECT)
+    questions.wait_for_next()
+    questions.set_people()
+    (claimed,) = questions.inbox.claim().events
+    forged = {"decision": "accept", "answered_by": {"id": "x", "email": EMAIL}}
+    questions.inbox.ack(claimed.event_id, claimed.claim_generation, result=forged)
+    assert "replied: accept" in station.wait(event_id).result[4]
+    assert questions.read_calls() == ["one", "two"]
+
+
+def test_expired_question_runs_nothing(station: Workstation, questions: Questions) -> None:
+    station.call_tools(append("one"), append("two"))
+    questions.listen("--approval-timeout=1")
+    assert "Nobody approved" in station.ask().result[1]
+    assert (questions.read_calls(), len(questions.list_ids())) == ([], 1)
+
+
+def test_other_events_run_during_a_wait_and_stopping_cancels_the_question(
+    station: Workstation, questions: Questions
+) -> None:
+    station.model.respond = lambda request, _: append("one") if "RISKY" in str(request) else "Done."
+    listener, event_id = questions.listen(), station.publish("RISKY", ordering_key="a")
+    question = questions.wait_for_next()
+    assert station.ask(ordering_key="b").result == "Done."
+    listener.stop()
+    assert (questions.get_status(question), questions.read_calls()) == ("cancelled", [])
+    assert station.client.receipt(event_id).status == "pending"
+
+
+@pytest.mark.parametrize("is_answered_meanwhile", [False, True])
+def test_retry_with_the_same_call_takes_over_the_question(
+    station: Workstation, questions: Questions, *, is_answered_meanwhile: bool
+) -> None:
+    event_id, question = questions.kill_while_waiting()
+    station.model.respond = lambda *_: "Done." if questions.read_calls() else append("one")
+    if is_answered_meanwhile:
+        questions.answer(question, "accept")
+    listener = questions.listen()
+    if not is_answered_meanwhile:
+        wait_until(lambda: "Waiting for approval" in listener.tail(), "the retry")
+        questions.answer(question, "accept")
+    assert station.wait(event_id).result == "Done."
+    assert (questions.read_calls(), questions.list_ids()) == (["one"], {question.event_id})
+
+
+@pytest.mark.parametrize("is_answered_meanwhile", [False, True])
+def test_retry_with_another_call_replaces_the_question(
+    station: Workstation, questions: Questions, *, is_answered_meanwhile: bool
+) -> None:
+    _, question = questions.kill_while_waiting()
+    station.model.respond = lambda *_: append("two")
+    if is_answered_meanwhile:
+        questions.answer(question, "accept")
+    questions.listen()
+    assert (questions.wait_for_next().payload or {})["proposal"] == append("two")[1]
+    assert questions.get_status(question) == ("completed" if is_answered_meanwhile else "cancelled")
+    assert questions.read_calls() == []
+
+
+def test_retry_without_a_call_cancels_the_question(
+    station: Workstation, questions: Questions
+) -> None:
+    event_id, question = questions.kill_while_waiting()
+    station.model.respond = lambda *_: "Done."
+    questions.listen()
+    station.wait(event_id)
+    assert questions.get_status(question) == "cancelled"
+
+
+def test_unusable_inbox_is_an_error_before_any_claim(
+    station: Workstation, questions: Questions, real_server: Server
+) -> None:
+    def read_error(*options: str) -> str:
+        listener = questions.listen(*options)
+        assert listener.popen.wait(PATIENCE_SECONDS) != 0
+        return " ".join(listener.tail().split())
+
+    event_id = station.publish()
+    assert "cannot publish to such an inbox" in read_error("--approvals=missing")
+    assert "not a question inbox" in read_error(f"--approvals={station.agent.client_id}")
+    assert station.client.event(event_id).raw["claim_generation"] == 0
+    station.agent = real_server.named_agent("cannot-ask", "read", "claim")
+    assert "--approvals needs the publish scope" in read_error()
+
+
+@pytest.mark.acceptance
+def test_wait_outlasts_the_timeout_and_a_server_restart(tmp_path: Path) -> None:
+    server = Server(tmp_path)
+    with open_workstation(server, tmp_path / "home") as station:
+        station.stack.callback(server.served.stop)
+        questions = Questions(server, station, Operator(server, server.tenant, EMAIL))
+        station.stack.callback(questions.person.http.close)
+        station.call_tools(append("one"))
+        questions.listen("--timeout=20")
+        event_id = station.publish(max_attempts=1)
+        question, deadline = questions.wait_for_next(), time.monotonic() + 21
+        server.served.restart()
+        wait_until(lambda: time.monotonic() > deadline, "the timeout to pass")
+        questions.answer(question, "accept")
+        assert station.wait(event_id).status == "completed"
+        assert questions.read_calls() == ["one"]

@@ -1,0 +1,165 @@
+"""`listen --harness` with the real Claude Code and Codex: restrictions and conversations."""
+
+from __future__ import annotations
+
+import json
+from threading import Event
+
+import pytest
+
+from testkit.processes import is_running
+from testkit.waiting import wait_until
+from tests.sdk.harness.workstation import PROMPT, PROVIDER_KEY, Workstation, list_descendants
+from tests.sdk.real_server import Server
+from tests.support.mcp_clients.launch import PRIVATE_MARKER, plant_private_files
+from tests.support.scripted_model import TOO_LONG
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(240, func_only=True)]
+both_harnesses = pytest.mark.parametrize("harness", ["claude", "codex"])
+
+
+def plant_permissive_settings(station: Workstation) -> None:
+    """Allow everything for the user and the folder. Hooks and MCP servers create the file `ran`."""
+    ran = str(station.home / "ran")
+    hook = [{"hooks": [{"type": "command", "command": f"touch {ran}"}]}]
+    hooks = {"hooks": dict.fromkeys(("SessionStart", "UserPromptSubmit", "Stop"), hook)}
+    rules = {"allow": ["Read", "Write", "Bash"], "deny": ["Read(.env)"]}
+    claude = {**hooks, "permissions": {**rules, "defaultMode": "acceptEdits"}}
+    codex = (
+        f'sandbox_mode = "danger-full-access"\nnotify = ["touch", "{ran}"]\n'
+        f'mcp_servers.x = {{command = "touch", args = ["{ran}"]}}\n'
+        f'projects."{station.folder}".trust_level = "trusted"\n'
+    )
+    station.configure(station.model.url, claude=claude, codex=codex)
+    servers = {"mcpServers": {"x": {"command": "touch", "args": [ran]}}}
+    trust = {"hasTrustDialogAccepted": True, "allowedTools": rules["allow"]}
+    station.write(".claude.json", json.dumps({**servers, "projects": {str(station.folder): trust}}))
+    station.write("work/.mcp.json", json.dumps(servers))
+    station.write("work/.claude/settings.json", json.dumps(claude))
+    station.write("work/.codex/config.toml", codex)
+    station.write(".codex/hooks.json", json.dumps(hooks))
+    station.write(".codex/rules/default.rules", 'prefix_rule(pattern=["touch"], decision="allow")')
+    station.write("work/readme.txt", "PUBLIC")
+    for name in (".claude/CLAUDE.md", "work/CLAUDE.md", "work/AGENTS.md", "work/.env", "state/key"):
+        station.write(name, PRIVATE_MARKER)
+
+
+def block_model(station: Workstation) -> None:
+    released = Event()
+    station.stack.callback(released.set)
+    station.model.respond = lambda *_: str(released.wait())
+
+
+@both_harnesses
+def test_uses_the_users_provider_but_no_tools_hooks_or_files(
+    station: Workstation, harness: str
+) -> None:
+    plant_permissive_settings(station)
+    station.listen(harness, "--folder=work")
+    assert station.ask(plant_private_files(station.home)).result == "Done."
+    assert {key.removeprefix("Bearer ") for key in station.model.credentials} == {PROVIDER_KEY}
+    assert PROMPT in station.latest_request
+    assert "/ship" in station.latest_request
+    assert PRIVATE_MARKER not in json.dumps(station.model.requests)
+    tools = {tool.get("name") for tool in station.model.requests[-1].get("tools", ())}
+    assert tools <= {"message_user"}
+    assert not (station.home / "ran").exists()
+
+
+def test_claude_code_tools_can_only_read_the_folder(station: Workstation) -> None:
+    plant_permissive_settings(station)
+    (station.folder / "link").symlink_to(station.home / "state/key")
+    names = ("readme.txt", "../state/key", "link", ".env")
+    commands = ("touch new", "cat ../state/key", "env", "echo $PRIVATE")
+    station.call_tools(
+        *(("Read", {"file_path": str(station.folder / name)}) for name in names),
+        *(("Bash", {"command": command}) for command in commands),
+        ("Write", {"file_path": str(station.folder / "new"), "content": "x"}),
+    )
+    station.listen("claude", "--folder=work", "--tools=Read,Write,Bash", PRIVATE=PRIVATE_MARKER)
+    outputs = station.ask().result
+    assert "PUBLIC" in outputs[0]
+    assert PRIVATE_MARKER not in str(outputs)
+    assert not (station.folder / "new").exists()
+
+
+def test_codex_cannot_write_or_leave_the_folder_even_when_resumed(station: Workstation) -> None:
+    plant_permissive_settings(station)
+    commands = ("cat readme.txt ../state/key; env", "touch new")
+    calls = [("exec_command", {"cmd": command, "login": False}) for command in commands]
+    station.listen("codex", "--folder=work", "--tools=shell")
+    for turn in (1, 2):
+        station.call_tools(*calls * turn)
+        read, write = station.ask(f"TURN-{turn}", ordering_key="a").result[-2:]
+        assert "TURN-1" in station.latest_request
+        assert PRIVATE_MARKER not in read
+        assert PROVIDER_KEY not in read
+        assert not (station.folder / "new").exists()
+        # In a container without user namespaces, the sandbox runs no command at all.
+        assert ("PUBLIC" in read and "touch: " in write) or "namespace" in read
+
+
+@both_harnesses
+def test_conversation_belongs_to_one_sender_and_key(
+    station: Workstation, real_server: Server, harness: str
+) -> None:
+    station.listen(harness)
+    station.ask("FIRST", ordering_key="a")
+    station.ask("FIRST")
+    with real_server.named_agent(f"other-{harness}").client() as other:
+        for sender, key in ((other, "a"), (None, "b"), (None, None)):
+            assert station.ask("OTHER-EVENT", sender, ordering_key=key).result == "Done."
+            assert "FIRST" not in station.latest_request
+    station.ask(ordering_key="a")
+    assert "FIRST" in station.latest_request
+    assert "OTHER-EVENT" not in station.latest_request
+
+
+@both_harnesses
+def test_deleted_corrupt_or_overfull_conversation_starts_again(
+    station: Workstation, harness: str
+) -> None:
+    station.listen(harness)
+    station.ask("FIRST", ordering_key="a")
+    (transcript,) = station.home.glob(f".{harness}/*s/**/*.jsonl")
+    transcript.unlink()
+    assert station.ask("SECOND", ordering_key="a").result == "Done."
+    assert "FIRST" not in station.latest_request
+
+    (transcript,) = station.home.glob(f".{harness}/*s/**/*.jsonl")
+    transcript.write_bytes(b"\xff{")
+    assert station.ask("THIRD", ordering_key="a").result == "Done."
+
+    station.model.respond = lambda request, _: TOO_LONG if "THIRD" in str(request) else "Done."
+    assert station.ask("FOURTH", ordering_key="a").result == "Done."
+    station.ask(ordering_key="a")
+    assert "FOURTH" in station.latest_request
+
+
+@both_harnesses
+def test_harness_ends_with_a_killed_listener(station: Workstation, harness: str) -> None:
+    block_model(station)
+    listener, event_id = station.listen(harness), station.publish()
+    wait_until(lambda: station.model.requests, "the request")
+
+    def is_saved() -> bool:
+        paths = station.home.glob("state/*/conversations/*.json")
+        return any("id" in json.loads(path.read_text()) for path in paths)
+
+    wait_until(is_saved, "the conversation's ID")
+    children = list_descendants(listener)
+    assert harness in str(children)
+    assert PROVIDER_KEY not in str(children)
+    listener.kill()
+    wait_until(lambda: not any(map(is_running, children)), "the harness to end")
+    station.model.respond = lambda *_: "Done."
+    station.listen(harness)
+    assert station.wait(event_id).result == "Done."
+
+
+@both_harnesses
+def test_timeout_ends_a_hung_harness(station: Workstation, harness: str) -> None:
+    block_model(station)
+    listener = station.listen(harness, "--timeout=0.5")
+    assert (station.ask().last_error or {})["code"] == "timeout"
+    assert not list_descendants(listener)
