@@ -50,6 +50,7 @@ from restante.egress.connection import (
 from restante.inbox.publishing.reachability import ReachabilityCache
 from restante.inbox.read_marks import ReadBuffer
 from restante.instrumentation import combine_listeners
+from restante.member_notifications.notifier import MemberNotifier
 from restante.notifications.console_feed import ChangedTopics, ConsoleStream
 from restante.notifications.hub import Hub
 from restante.notifications.presence import PresenceBuffer
@@ -125,6 +126,11 @@ def make_egress(settings: Settings) -> Egress:
     return Egress(
         settings.egress_policy, resolver=resolver, connect=connector, before_wait=end_turn
     )
+
+
+def make_member_notifier(database: Database, settings: Settings, egress: Egress) -> MemberNotifier:
+    """Create a sender of members' notifications."""
+    return MemberNotifier(database, egress, settings.secret_keys, settings.public_url)
 
 
 @dataclass(frozen=True, slots=True)

@@ -46,6 +46,7 @@ TOOLS: dict[str, Callable[[], object]] = {
     "Caddy": debian.caddy,
     "Tinyproxy": debian.tinyproxy,
     "promtool": debian.promtool,
+    "ntfy": debian.ntfy,
     "libfaketime": clocks.install_faketime,
     "axe-core": axe_core.script,
     "oidc-provider": identity_providers.install_npm_provider,

@@ -38,7 +38,16 @@ from blueprints.console.inboxes import (
 )
 from blueprints.console.inboxes import listing as inboxes
 from blueprints.console.json_viewer import read_json, read_json_string, view_json
-from blueprints.console.login import account, consent, device, oidc, passkeys, sign_in, sudo
+from blueprints.console.login import (
+    account,
+    consent,
+    device,
+    notifications,
+    oidc,
+    passkeys,
+    sign_in,
+    sudo,
+)
 from blueprints.console.onboarding import checklist, connect, new_agent, send_event
 from blueprints.console.publishing import schedules, source_secrets, sources
 from blueprints.console.quarantine import amend, jobs, redrive
@@ -54,7 +63,7 @@ blueprint = Blueprint("console", __name__)
 errors.register_error_pages(blueprint)
 for _module in (
     *(overview, search, event_list, live, layout, incident),
-    *(sign_in, oidc, sudo, account, passkeys, device, consent),
+    *(sign_in, oidc, sudo, account, passkeys, notifications, device, consent),
     *(inboxes, agent, credentials, a2a, agent_settings, events, assignments, rooms),
     *(new_agent, connect, send_event, checklist, metrics),
     *(agent_list_actions, bulk_cancel, leases, erasure),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
+from typing import Any
 
 from flask import Response, request, url_for
 
@@ -14,7 +14,6 @@ from blueprints.console.layout import SectionBlueprint, load_badges, render_page
 from blueprints.console.responses import redirect
 from blueprints.console.sparklines import sparkline
 from blueprints.console.user import current_user
-from restante.accounts.operators import Administrator
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import load_trends
@@ -24,11 +23,11 @@ from restante.reporting.alerts import (
     MAX_INBOXES,
     MAX_PRODUCERS,
     Alerts,
-    find_growing_inboxes,
     load_alerts,
 )
 from restante.reporting.alerts import MAX_NEARLY_FULL as NEARLY_FULL_COUNT_CAP
 from restante.reporting.assignments import COUNT_CAP as UNROUTABLE_COUNT_CAP
+from restante.reporting.attention import Alert, build_alerts
 from restante.reporting.checklist import load_checklist
 from restante.reporting.inboxes import INBOX_COUNT_CAP
 from restante.reporting.stats.depths import EMPTY
@@ -39,8 +38,6 @@ from restante.reporting.stats.tenant_history import load_fresh_total
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.webhooks.callbacks import COUNT_CAP as CALLBACK_COUNT_CAP
-from restante.webhooks.callbacks import Callback, count_callbacks, list_for_review
-from restante.webhooks.callbacks import Status as CallbackStatus
 
 blueprint = SectionBlueprint("overview", __name__, section="overview")
 
@@ -57,19 +54,11 @@ def index(session: Session) -> Response:
     if not current_user.can(Permission.EVENTS_READ):
         return redirect(url_for("console.platform.index"))
     admin = current_user.admin
-    summary = load_alerts(session, admin)
     history, now = load_charts(session), database_now(session)
-    growth = find_growing_inboxes(session, summary.inboxes)
     layout_context, show_all = load_badges(session, COUNT_CAP), request.args.get("needs") == "all"
-    counts = {name: badge.count for name, badge in layout_context["badges"].items()}
-    alerts, left_out = build_alerts(
-        summary,
-        growing=growth,
-        unroutable=counts["assignments"],
-        suspended=count_callbacks(session, admin, CallbackStatus.SUSPENDED),
-        to_approve=counts["callbacks"],
-        limit=None if show_all else MAX_ALERTS,
-    )
+    summary = load_alerts(session, admin, unroutable=layout_context["badges"]["assignments"].count)
+    all_alerts = build_alerts(summary)
+    alerts = all_alerts if show_all else all_alerts[:MAX_ALERTS]
     return render_page(
         "overview.html",
         session,
@@ -78,11 +67,9 @@ def index(session: Session) -> Response:
         show_all=show_all,
         summary=summary,
         alerts=alerts,
-        left_out=left_out,
-        growing=growth,
-        pending_callbacks=_callbacks_awaiting_approval(session, admin)
-        if counts["callbacks"]
-        else (),
+        left_out=len(all_alerts) - len(alerts),
+        growing=summary.growth,
+        pending_callbacks=summary.to_approve[:MAX_CALLBACKS_NAMED],
         count_caps={
             "unroutable": UNROUTABLE_COUNT_CAP,
             "callbacks": CALLBACK_COUNT_CAP,
@@ -99,11 +86,6 @@ def index(session: Session) -> Response:
         has_blocked_inboxes=any(find_obstacle(inbox, now) for inbox in summary.inboxes),
         sparkline=sparkline,
     )
-
-
-def _callbacks_awaiting_approval(session: Session, admin: Administrator) -> Sequence[Callback]:
-    status = CallbackStatus.PENDING_APPROVAL
-    return list_for_review(session, admin, limit=MAX_CALLBACKS_NAMED, status=status).items
 
 
 def _load_figures(
@@ -153,48 +135,3 @@ def _load_alert_trends(
             # A single sample shows no trend.
             trends[kind] = sparkline(totals) if len(totals) - totals.count(None) > 1 else ""
     return trends
-
-
-class Alert(NamedTuple):
-    """One alert. The template chooses the wording by `kind`."""
-
-    kind: str
-    subject: Any
-
-
-def build_alerts(
-    summary: Alerts,
-    *,
-    growing: Mapping[str, int],
-    unroutable: int,
-    suspended: int,
-    to_approve: int,
-    limit: int | None = MAX_ALERTS,
-) -> tuple[list[Alert], int]:
-    """Return up to `limit` alerts, most severe first, and the number of alerts left out."""
-    growing_inboxes = [inbox for inbox in summary.inboxes if inbox.agent.public_id in growing]
-    growing_inboxes.sort(key=lambda inbox: -growing[inbox.agent.public_id])
-    alerts = [Alert("cause", cause) for cause in summary.causes]
-    others = {
-        "causes": summary.minor_causes,
-        "stopped_jobs": summary.stopped_jobs,
-        "filling": summary.nearly_full,
-        "outages": summary.outages,
-        "failing_webhooks": summary.webhooks.failing,
-        "refusing_sources": summary.refusing_sources,
-        "paused_schedules": summary.paused_schedules,
-        "growing": growing_inboxes,
-        "untaken": summary.stalled,
-        "failed_challenges": summary.webhooks.challenge_failed,
-        "unroutable": unroutable,
-        "unread": summary.unread,
-        "ending_logins": summary.ending_logins,
-        "away": summary.away,
-        "suspended": suspended,
-        "to_approve": to_approve,
-        "paused": summary.paused,
-        "disabled": summary.disabled,
-    }
-    alerts += [Alert(kind, subject) for kind, subject in others.items() if subject]
-    visible = alerts[:limit]
-    return visible, len(alerts) - len(visible)

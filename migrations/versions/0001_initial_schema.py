@@ -195,6 +195,20 @@ def create_account_tables() -> None:
         sa.Index(None, "oidc_hash"),
     )
     create_table(
+        "restante_member_channel",
+        sa.Column("operator_id", ID, primary_key=True),
+        sa.Column("format", ascii_text(8), nullable=False),
+        sa.Column("destination_encrypted", BLOB, nullable=False),
+        sa.Column("saved_at", INSTANT, nullable=False),
+        sa.Column("history", BLOB, nullable=False),
+        sa.Column("due_at", INSTANT, nullable=False),
+        sa.Column("attempted_at", INSTANT),
+        sa.Column("failures", sa.Integer(), nullable=False),
+        sa.Column("result_at", INSTANT),
+        sa.Column("error", sa.String(255)),
+        sa.Index(None, "due_at"),
+    )
+    create_table(
         "restante_sign_in_link",
         sa.Column("link_hash", HASH, primary_key=True),
         sa.Column("purpose", ascii_text(8), nullable=False),

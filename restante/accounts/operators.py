@@ -27,7 +27,13 @@ from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.loading import RowLoader
-from restante.storage.tables.accounts import operator, operator_session, sign_in_link, tenant
+from restante.storage.tables.accounts import (
+    member_channel,
+    operator,
+    operator_session,
+    sign_in_link,
+    tenant,
+)
 from restante.storage.tenant_status import TenantStatus
 from restante.storage.transaction import retry_on_duplicate
 
@@ -197,7 +203,7 @@ def disable_operator(
     *,
     audit: AuditContext = IN_PROCESS,
 ) -> None:
-    """Disable an operator and delete their sessions and sign-in links, or raise NotFound."""
+    """Disable an operator and delete their sessions, links and notification URL, or raise NotFound."""
     result = session.execute(
         update(operator)
         .where(operator.c.operator_id == operator_id, operator.c.tenant_id == tenant_id)
@@ -205,7 +211,7 @@ def disable_operator(
     )
     if not result.rowcount:
         raise NotFound
-    for table in (operator_session, sign_in_link):
+    for table in (operator_session, sign_in_link, member_channel):
         session.execute(delete(table).where(table.c.operator_id == operator_id))
     cancel_unused_approvals(session, operator_id)
     target = encode_id(Prefix.OPERATOR, operator_id)

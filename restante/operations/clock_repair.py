@@ -13,9 +13,15 @@ from sqlalchemy import Column, case, delete, exists, func, select, update
 from restante.accounts.throttle import HOUR
 from restante.inbox import indexes, locks, transitions
 from restante.lifecycle import State, Trigger
+from restante.member_notifications.notifier import MAX_BACKOFF
 from restante.session import Session
 from restante.storage.clock import CLOCK_TOLERANCE, clock_offset, database_now, utc_now_plus
-from restante.storage.tables.accounts import failed_attempt, operator_session, principal
+from restante.storage.tables.accounts import (
+    failed_attempt,
+    member_channel,
+    operator_session,
+    principal,
+)
 from restante.storage.tables.auth import device_authorization
 from restante.storage.tables.coordination import assignment
 from restante.storage.tables.inbox import (
@@ -46,6 +52,7 @@ MAX_LEAD_SECONDS: dict[Column[Any], Any] = {
     failed_attempt.c.window_started_at: 0,
     inbox_outage.c.reported_at: 0,
     inbox_outage.c.started_at: 0,
+    member_channel.c.due_at: MAX_BACKOFF.total_seconds(),
     node.c.seen_at: 0,
     operator_session.c.seen_at: 0,
     operator_session.c.sudo_at: 0,

@@ -16,11 +16,12 @@ from restante.auth import server_keys
 from restante.auth.login import oidc_state
 from restante.auth.signatures import signing_keys
 from restante.crypto import DecryptionFailed, Encryptor
+from restante.member_notifications import channels
 from restante.session import Session
 from restante.sources import secrets as source_secrets
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.accounts import oidc_transaction, server_key
+from restante.storage.tables.accounts import member_channel, oidc_transaction, server_key
 from restante.storage.tables.auth import signing_key
 from restante.storage.tables.sources import source_secret
 from restante.storage.tables.webhooks import callback_secret
@@ -72,6 +73,12 @@ ENCRYPTED_COLUMNS = (
         source_secret.c.secret_id,
         purpose=lambda _: source_secrets.ENCRYPTION_PURPOSE,
         context=lambda row: source_secrets.encryption_context(row.secret_id),
+    ),
+    EncryptedColumn(
+        member_channel.c.destination_encrypted,
+        member_channel.c.operator_id,
+        purpose=lambda _: channels.ENCRYPTION_PURPOSE,
+        context=lambda row: row.operator_id.hex(),
     ),
 )
 

@@ -27,7 +27,7 @@ from restante.storage.loading import count_rows
 from restante.storage.pagination import Page
 from restante.storage.tables.accounts import principal, project
 from restante.storage.tables.audit import audit_entry
-from restante.storage.tables.inbox import agent_inbox, queue_entry
+from restante.storage.tables.inbox import agent_inbox, inbox, queue_entry
 from restante.storage.tables.questions import answer, answerer
 from restante.storage.types import not_null
 
@@ -47,6 +47,15 @@ class QueuedQuestion(NamedTuple):
     def public_id(self) -> str:
         """The public id of the event."""
         return encode_id(Prefix.EVENT, self.event_id)
+
+
+class QuestionDeadline(NamedTuple):
+    """The times of an open question, and the name of its inbox."""
+
+    available_at: datetime
+    event_id: bytes
+    expires_at: datetime | None
+    inbox_name: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,6 +88,20 @@ def list_inboxes(session: Session, person: Operator) -> list[Client]:
 def count_open(session: Session, person: Operator) -> int:
     """Count the questions that an operator can answer now, up to `COUNT_CAP` + 1."""
     return count_rows(session, _select_open(person, database_now(session)).limit(COUNT_CAP + 1))
+
+
+def list_deadlines(
+    session: Session, person: Operator, now: datetime, *, limit: int
+) -> list[QuestionDeadline]:
+    """Return up to `limit` of an operator's open questions, with one query that takes no locks."""
+    query = _select_open(person, now).add_columns(agent_inbox.c.expires_at, principal.c.name)
+    return [QuestionDeadline(*row) for row in session.execute(query.limit(limit))]
+
+
+def sum_inbox_heads(session: Session, person: Operator) -> int:
+    """Return a number that grows whenever an event arrives in an inbox that an operator answers."""
+    heads = select(inbox.c.head).join(answerer, answerer.c.agent_id == inbox.c.recipient_id)
+    return sum(session.scalars(heads.where(answerer.c.operator_id == person.id)))
 
 
 def find_queue(

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
@@ -27,12 +28,13 @@ from restante.inbox.outages import MAX_REPORT_GAP
 from restante.inbox.publishing.capacity import select_inbox_limit
 from restante.lifecycle import ClaimEnd, Status
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.roles import Permission
+from restante.permissions.roles import Permission, role_allows
 from restante.quarantine.causes import FailureCause, list_groups
 from restante.quarantine.jobs import TriageJob
 from restante.quarantine.remaining import list_stopped_jobs
 from restante.quarantine.selection import FailureFilter
 from restante.reporting import inboxes as inbox_reports
+from restante.reporting.assignments import count_unroutable
 from restante.reporting.ending_logins import EndingLogin, list_ending_logins
 from restante.reporting.escalations import Escalation, list_unread
 from restante.reporting.sources import RefusingSource, list_refusing_sources
@@ -48,6 +50,7 @@ from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, inbox, inbox_outage, lease_entry, timer_entry
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.tables.stats import inbox_depth, sample
+from restante.webhooks import callbacks
 from restante.webhooks.health import UnhealthyCallbacks, list_unhealthy
 
 MAX_NEARLY_FULL = 20
@@ -235,6 +238,10 @@ class Alerts:
         paused_schedules: The schedules that paused themselves.
         webhooks: The outbound webhooks that are failing or have failed their challenge.
         stopped_jobs: The redrives that their test event stopped, until someone acts on them.
+        growth: The growth of those of `inboxes` that are falling behind, by the agent's public id.
+        unroutable: The number of assignments that no agent can take.
+        suspended: The suspended outbound webhooks.
+        to_approve: The outbound webhooks that await approval, if the reader may approve them.
         sampled: The tenant's totals at the last sample, or None if there is no recent sample.
     """
 
@@ -255,7 +262,17 @@ class Alerts:
     paused_schedules: Sequence[Schedule]
     webhooks: UnhealthyCallbacks
     stopped_jobs: Sequence[TriageJob]
+    growth: Mapping[str, int]
+    unroutable: int
+    suspended: Sequence[callbacks.Callback]
+    to_approve: Sequence[callbacks.Callback]
     sampled: Depth | None
+
+    @property
+    def growing(self) -> list[inbox_reports.InboxOverview]:
+        """The inboxes that are falling behind, fastest first."""
+        found = [item for item in self.inboxes if item.agent.public_id in self.growth]
+        return sorted(found, key=lambda item: -self.growth[item.agent.public_id])
 
     def total(self, status: Status) -> tuple[int, bool]:
         """Return the number of events with a status in all inboxes, and whether there may be more.
@@ -282,8 +299,13 @@ class Alerts:
         return min((item for item in known if item is not None), default=None)
 
 
-def load_alerts(session: Session, administrator: Administrator) -> Alerts:
-    """Load the tenant's current alerts, with a few index-bounded queries per examined inbox."""
+def load_alerts(
+    session: Session, administrator: Administrator, *, unroutable: int | None = None
+) -> Alerts:
+    """Load the tenant's current alerts, with a few index-bounded queries per examined inbox.
+
+    A caller that has already counted the unroutable assignments passes the count in `unroutable`.
+    """
     administrator.require(Permission.EVENTS_READ)
     groups = list_groups(session, administrator, FailureFilter())
     causes = [c for c in groups[:MAX_CAUSES] if c.count >= MINOR_CAUSE_SHARE * groups[0].count]
@@ -300,6 +322,10 @@ def load_alerts(session: Session, administrator: Administrator) -> Alerts:
     active = [item for item in waiting if item.agent.status is ClientStatus.ACTIVE]
     offline = [item for item in active if not item.agent.paused and is_offline(item, now)]
     expiries = {item.agent.id: _find_near_expiry(session, item.agent.id, now) for item in offline}
+    review = partial(
+        callbacks.list_for_review, session, administrator, limit=callbacks.COUNT_CAP + 1
+    )
+    can_approve = administrator.role and role_allows(administrator.role, Permission.CALLBACKS_WRITE)
     return Alerts(
         causes=causes,
         minor_causes=groups[len(causes) :],
@@ -322,6 +348,10 @@ def load_alerts(session: Session, administrator: Administrator) -> Alerts:
         paused_schedules=list_self_paused(session, administrator, limit=MAX_PRODUCERS),
         webhooks=list_unhealthy(session, administrator),
         stopped_jobs=list_stopped_jobs(session, administrator, limit=MAX_STOPPED_JOBS),
+        growth=find_growing_inboxes(session, overviews),
+        unroutable=count_unroutable(session, administrator) if unroutable is None else unroutable,
+        suspended=review(status=callbacks.Status.SUSPENDED).items,
+        to_approve=review(status=callbacks.Status.PENDING_APPROVAL).items if can_approve else (),
         sampled=load_fresh_total(session, administrator.tenant_id, now),
     )
 

@@ -23,6 +23,7 @@ from pathlib import Path
 from restante.accounts.quotas.volume import MEASURE_SECONDS
 from restante.inbox.timers import TIMER_COLUMNS
 from restante.instrumentation import combine_listeners
+from restante.member_notifications.notifier import MemberNotifier
 from restante.notifications.hub import Deduplicator
 from restante.notifications.notify import Notification
 from restante.notifications.peers import LocalPeers
@@ -40,12 +41,13 @@ from restante.storage.transaction import Database
 from restante.webhooks.relay import Relay
 from restante_server.config import Settings
 from restante_server.engine_context import build_engine_context
-from restante_server.extensions import AppState, make_egress
+from restante_server.extensions import AppState, make_egress, make_member_notifier
 from restante_server.jobs import passes, stats, streams
 from restante_server.jobs.base import Job, JobGroup, JobResult, log
 from restante_server.jobs.cleanup import delete_expired_rows
 from restante_server.jobs.clock import ClockChecker
 from restante_server.jobs.due_work import DueWorkPoller
+from restante_server.jobs.member_notifications import MemberNotificationJob
 from restante_server.jobs.notifications import HostPolling, NotificationPollJob
 from restante_server.jobs.occurrences import publish_due_occurrences
 from restante_server.jobs.retention import apply_retention
@@ -62,8 +64,10 @@ LOCK_RETRY_SECONDS = 1.0
 READ_TIMEOUT_SECONDS = 10
 
 
-def make_maintenance_jobs(database: Database, relay: Relay | None = None) -> list[Job]:
-    """Create the maintenance jobs. Webhook delivery is included only if `relay` is given."""
+def make_maintenance_jobs(
+    database: Database, relay: Relay | None = None, notifier: MemberNotifier | None = None
+) -> list[Job]:
+    """Create the maintenance jobs. Those that send requests need `relay` or `notifier`."""
     job, indexer = partial(Job, database), SearchIndexer()
     measure_usage = partial(stats.measure_usage, meter=UsageMeter(database))
     jobs = [
@@ -83,6 +87,8 @@ def make_maintenance_jobs(database: Database, relay: Relay | None = None) -> lis
     ]
     if relay is not None:
         jobs.append(WebhookJob(relay))
+    if notifier is not None:
+        jobs.append(MemberNotificationJob(notifier))
     return [*jobs, job("due_work", 0.5, DueWorkPoller(jobs).run)]
 
 
@@ -140,8 +146,14 @@ def _detect_rewinds(detector: RewindDetector, *databases: Database) -> list[Job]
 class HostMaintenance:
     """Runs the maintenance jobs in a web process, once that process holds the host's lock."""
 
-    def __init__(self, database: Database, folder: Path, relay: Relay | None = None) -> None:
-        self.jobs = JobGroup(make_maintenance_jobs(database, relay))
+    def __init__(
+        self,
+        database: Database,
+        folder: Path,
+        relay: Relay | None = None,
+        notifier: MemberNotifier | None = None,
+    ) -> None:
+        self.jobs = JobGroup(make_maintenance_jobs(database, relay, notifier))
         self._lock = HostLock(folder / LOCK_FILE)
         self._stopping = threading.Event()
         self._is_running = False
@@ -213,7 +225,8 @@ class Runtime:
             relay = make_relay(
                 self.database, state.settings, state.challenger.egress, state.tracer_provider
             )
-            self.maintenance = HostMaintenance(self.database, folder, relay)
+            notifier = make_member_notifier(self.database, state.settings, state.egress)
+            self.maintenance = HostMaintenance(self.database, folder, relay, notifier)
 
     def start(self) -> None:
         """Start exchanging notifications with other processes, and start the jobs."""
@@ -265,8 +278,13 @@ def maintain(settings: Settings, folder: Path, *, once: bool) -> Mapping[str, Jo
         ),
     )
     tracer_provider = make_tracer_provider(os.environ)
-    relay = make_relay(database, settings, make_egress(settings), tracer_provider)
-    jobs = [*make_maintenance_jobs(database, relay), _make_history_job(database, counters)]
+    egress = make_egress(settings)
+    relay = make_relay(database, settings, egress, tracer_provider)
+    notifier = make_member_notifier(database, settings, egress)
+    jobs = [
+        *make_maintenance_jobs(database, relay, notifier),
+        _make_history_job(database, counters),
+    ]
     checks = _detect_rewinds(RewindDetector(), database)
     peers.start()
     try:

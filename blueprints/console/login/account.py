@@ -1,7 +1,8 @@
-"""The operator's own account: passkeys and sessions."""
+"""The operator's own account: passkeys, notifications and sessions."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 from flask import Blueprint, Response, request, url_for
@@ -12,6 +13,7 @@ from blueprints.console.user import current_user
 from restante.auth.login.passkeys import MAX_NAME_LENGTH, list_passkeys
 from restante.auth.login.sessions import list_sessions, revoke_all_sessions, revoke_session
 from restante.context import SessionTimeouts
+from restante.member_notifications.channels import find_channel
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante_server.extensions import app_state
@@ -45,9 +47,18 @@ def revoke_other_sessions(session: Session) -> Response:
 
 
 def render_account(
-    session: Session, *, status: int = 200, renaming: str | None = None, error: str | None = None
+    session: Session,
+    *,
+    status: int = 200,
+    renaming: str | None = None,
+    error: str | None = None,
+    errors: Mapping[str, str] | None = None,
 ) -> Response:
-    """Render the account page. `renaming` is the id of the passkey that `error` is about."""
+    """Render the account page.
+
+    `renaming` is the id of the passkey that `error` is about. `errors` belong to the notification
+    forms, by field.
+    """
     sessions, party = list_sessions(session, current_user.operator.id), app_state().relying_party
     return render(
         "login/account.html",
@@ -57,6 +68,8 @@ def render_account(
         renaming=renaming,
         max_name_length=MAX_NAME_LENGTH,
         error=error,
+        errors=errors or {},
+        channel=find_channel(session, current_user.operator.id),
         # The sort is stable, so the other sessions keep their order.
         sessions=sorted(sessions, key=lambda login: login.session_id != current_user.session_id),
         now=database_now(session),

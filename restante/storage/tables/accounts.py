@@ -229,6 +229,31 @@ operator = Table(
     **types.TABLE_OPTIONS,
 )
 
+# The URL at which one operator is notified (see restante/member_notifications/).
+member_channel = Table(
+    "restante_member_channel",
+    types.metadata,
+    Column("operator_id", types.Id, primary_key=True),
+    # "ntfy" or "slack".
+    Column("format", types.ascii_text(8), nullable=False),
+    # JSON: [URL, token].
+    Column("destination_encrypted", types.Blob, nullable=False),
+    Column("saved_at", types.Instant, nullable=False),
+    # JSON: the IDs of the questions and alerts that were reported or are about to be.
+    Column("history", types.Blob, nullable=False),
+    # The time of the next check.
+    Column("due_at", types.Instant, nullable=False),
+    # The start of the last attempt, and the number of consecutive failed ones, without tests.
+    Column("attempted_at", types.Instant, nullable=True),
+    Column("failures", Integer, nullable=False),
+    # The result of the last attempt or test. The error is NULL after a success.
+    Column("result_at", types.Instant, nullable=True),
+    Column("error", String(255), nullable=True),
+    # Finds the channels to check.
+    Index(None, "due_at"),
+    **types.TABLE_OPTIONS,
+)
+
 # One single-use invitation, sign-in link or recovery link.
 sign_in_link = Table(
     "restante_sign_in_link",

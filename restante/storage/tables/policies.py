@@ -207,6 +207,7 @@ POLICIES: Mapping[Table, Policy] = {
     accounts.operator: Policy(_TENANT, _CONFIGURATION, SHORT_ROWS, exported=True),
     accounts.sign_in_link: Policy(_OPERATOR, Job.CLEANUP, SHORT_ROWS),
     accounts.passkey: Policy(_OPERATOR, _CONFIGURATION, _SETTINGS),
+    accounts.member_channel: Policy(_OPERATOR, _CONFIGURATION, _SETTINGS, suspends=True),
     accounts.used_challenge: Policy(_NO_TENANT, Job.CLEANUP, SHORT_ROWS),
     accounts.operator_session: Policy(_OPERATOR, Job.CLEANUP, SHORT_ROWS),
     accounts.oidc_transaction: Policy(

@@ -60,7 +60,7 @@ OTHER_TEXT_TABLES = {
     "search_term source source_count tenant oauth_client",
     "operators and their sessions": "oidc_transaction operator operator_session passkey",
     "keys and tokens": "authorization_code callback_secret server_key signing_key source_secret "
-    "subscribe_ticket",
+    "member_channel subscribe_ticket",
     "the audit log, which is permanent and gets no content": "audit_entry",
     "erased, and checked by the tests of questions": "answer",
     "erased, and checked by the tests of webhook attempts": "callback_response",

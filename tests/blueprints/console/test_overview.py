@@ -296,8 +296,6 @@ def test_overview_runs_no_duplicate_count_queries(
         table: sum(f"FROM {table} " in item for item in counts)
         for table in ("restante_assignment", "restante_callback")
     }
-    assert actual == {"restante_assignment": 1, "restante_callback": 2}, (
-        "one count each for pending and suspended callbacks"
-    )
+    assert actual == {"restante_assignment": 1, "restante_callback": 1}
     failures = [item for item in statements if "FROM restante_event_failure" in item]
     assert 0 < len(failures) == len(set(failures))

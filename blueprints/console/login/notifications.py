@@ -1,0 +1,73 @@
+"""The forms with which members set up their own notifications, on the account page."""
+
+from __future__ import annotations
+
+import time
+
+from flask import Blueprint, Response, request, url_for
+
+from blueprints.console.forms import field_errors
+from blueprints.console.guard import permission_required
+from blueprints.console.login.account import render_account
+from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
+from restante.errors import RateLimited, ValidationFailed
+from restante.member_notifications.channels import delete_channel, save_channel
+from restante.member_notifications.messages import UNREACHABLE
+from restante.member_notifications.notifier import TESTS_PER_MINUTE, record_test
+from restante.permissions.roles import Permission
+from restante.session import Session
+from restante_server.extensions import app_state, make_member_notifier, run_in_db_session
+
+blueprint = Blueprint("notifications", __name__)
+
+
+@blueprint.post("/account/notifications")
+@permission_required(Permission.EVENTS_READ, changes=())
+def save(session: Session) -> Response:
+    """Save the URL, the format and the token. They are secrets, so the form is never a draft."""
+    settings = app_state().settings
+    try:
+        save_channel(
+            session,
+            current_user.operator,
+            message_format=request.form.get("format", ""),
+            url=request.form.get("url", "").strip(),
+            token=request.form.get("token", "").strip(),
+            policy=settings.egress_policy,
+            secret_keys=settings.secret_keys,
+            audit=current_user.origin,
+        )
+    except ValidationFailed as error:
+        return render_account(session, status=422, errors=field_errors(error))
+    return _redirect_to_account()
+
+
+@blueprint.post("/account/notifications/test")
+@permission_required(Permission.EVENTS_READ, changes=(), own_transactions=True)
+def send_test() -> Response:
+    """Send a test message, and show the result."""
+    state, started = app_state(), time.monotonic()
+    notifier = make_member_notifier(state.database, state.settings, state.egress)
+    try:
+        with state.challenger.acquire_slot():
+            channel, error = notifier.send_test(current_user.operator)
+            if error == UNREACHABLE:
+                state.challenger.pad_failure_time(started)
+    except RateLimited:
+        errors = {"test": f"You can send {TESTS_PER_MINUTE} tests a minute. Wait, then try again."}
+        return run_in_db_session(lambda s: render_account(s, status=429, errors=errors))
+    run_in_db_session(lambda session: record_test(session, channel, error))
+    return _redirect_to_account()
+
+
+@blueprint.post("/account/notifications/delete")
+@permission_required(Permission.EVENTS_READ, changes=())
+def turn_off(session: Session) -> Response:
+    """Delete the URL and the token."""
+    delete_channel(session, current_user.operator, audit=current_user.origin)
+    return _redirect_to_account()
+
+
+def _redirect_to_account() -> Response:
+    return redirect(url_for("console.account.index", _anchor="notifications"))

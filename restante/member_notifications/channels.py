@@ -1,0 +1,154 @@
+"""Store the URL and the token with which a member is notified."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from enum import StrEnum
+from typing import Any
+
+import orjson
+from sqlalchemy import delete, insert, update
+
+from restante.accounts.operators import Operator, lock_operator
+from restante.audit.chain import record
+from restante.audit.entries import IN_PROCESS, Action, AuditContext
+from restante.crypto import Encryptor
+from restante.egress.errors import BlockReason, EgressRefused
+from restante.egress.policy import Policy, check_url
+from restante.egress.url import parse_url
+from restante.errors import ValidationFailed
+from restante.session import Session
+from restante.storage.clock import database_now
+from restante.storage.loading import RowLoader
+from restante.storage.tables.accounts import member_channel
+
+ENCRYPTION_PURPOSE = "member-channel"
+MAX_TOKEN_LENGTH = 1_024
+ATTEMPT_TIMEOUT = timedelta(seconds=75)
+"""The wait after an attempt with an unknown result: its longest duration, plus a minute."""
+ALLOW_HINT = (
+    "For a private address or an unusual port, the server's administrator must add the host and "
+    "port to RESTANTE_EGRESS_ALLOW"
+)
+
+
+class MessageFormat(StrEnum):
+    """The kind of request that the receiver expects."""
+
+    NTFY = "ntfy"
+    SLACK = "slack"
+
+
+@dataclass(frozen=True, slots=True)
+class Channel:
+    """A member's notification settings and their state. `id` is the member's ID."""
+
+    id: bytes
+    format: MessageFormat
+    destination_encrypted: bytes = field(repr=False)
+    saved_at: datetime
+    history: bytes
+    due_at: datetime
+    attempted_at: datetime | None
+    failures: int
+    result_at: datetime | None
+    error: str | None
+
+    def decrypt_destination(self, secret_keys: Sequence[str]) -> tuple[str, str]:
+        """Return the URL and the token, which may be empty. Raises DecryptionFailed."""
+        encryptor = Encryptor(secret_keys, ENCRYPTION_PURPOSE)
+        url, token = orjson.loads(encryptor.decrypt(self.destination_encrypted, self.id.hex()))
+        return url, token
+
+
+_CHANNELS = RowLoader(Channel, member_channel)
+
+
+def find_channel(session: Session, member_id: bytes, *, lock: bool = False) -> Channel | None:
+    """Return a member's channel, or None if notifications are off."""
+    query = _CHANNELS.select().where(member_channel.c.operator_id == member_id)
+    return _CHANNELS.first(session, query.with_for_update() if lock else query)
+
+
+def update_channel(session: Session, member_id: bytes, **values: Any) -> None:
+    """Set columns of a member's channel."""
+    session.execute(update(member_channel).filter_by(operator_id=member_id).values(values))
+
+
+def save_channel(
+    session: Session,
+    member: Operator,
+    *,
+    message_format: str,
+    url: str,
+    token: str = "",
+    policy: Policy,
+    secret_keys: Sequence[str],
+    audit: AuditContext = IN_PROCESS,
+) -> None:
+    """Turn on a member's notifications, or replace all of their settings.
+
+    The URL and the token are encrypted as one value, so a token never goes to another URL.
+    Everything that is open is reported to the new URL.
+
+    Raises:
+        ValidationFailed: A value is invalid, or `policy` does not allow the URL.
+    """
+    if message_format not in set(MessageFormat):
+        raise ValidationFailed.at("/format", "must be ntfy or slack")
+    _check_url(url, policy)
+    if len(token) > MAX_TOKEN_LENGTH or not re.fullmatch("[!-~]*", token):
+        detail = f"must be at most {MAX_TOKEN_LENGTH:,} ASCII characters, without spaces"
+        raise ValidationFailed.at("/token", detail)
+    lock_operator(session, member.id)
+    previous, now = find_channel(session, member.id, lock=True), database_now(session)
+    encryptor = Encryptor(secret_keys, ENCRYPTION_PURPOSE)
+    values: dict[str, Any] = {
+        "format": message_format,
+        "destination_encrypted": encryptor.encrypt(orjson.dumps([url, token]), member.id.hex()),
+        "saved_at": now,
+        "history": b"{}",
+        "due_at": now,
+        "failures": 0,
+    }
+    if previous is None:
+        session.execute(insert(member_channel).values(operator_id=member.id, **values))
+    else:
+        values["due_at"] = compute_earliest_attempt(previous, now)
+        update_channel(session, member.id, result_at=None, error=None, **values)
+    _audit(session, member, audit, f"notification URL saved ({message_format})")
+
+
+def compute_earliest_attempt(channel: Channel, now: datetime) -> datetime:
+    """Return the first time at which another message keeps to the limit of one a minute."""
+    last = channel.attempted_at
+    return now if last is None else max(now, min(last, now) + ATTEMPT_TIMEOUT)
+
+
+def delete_channel(session: Session, member: Operator, *, audit: AuditContext = IN_PROCESS) -> None:
+    """Turn off a member's notifications, if they are on."""
+    if session.execute(delete(member_channel).filter_by(operator_id=member.id)).rowcount:
+        _audit(session, member, audit, "notifications turned off")
+
+
+def _check_url(url: str, policy: Policy) -> None:
+    detail = "must be an https:// URL without a user name, password, fragment or spaces"
+    try:
+        target = parse_url(url)
+    except EgressRefused:
+        raise ValidationFailed.at("/url", detail) from None
+    try:
+        check_url(url, policy)
+    except EgressRefused as error:
+        if error.reason is not BlockReason.SCHEME:
+            detail = "must be a URL that the server may call"
+        raise ValidationFailed.at("/url", f"{detail}. {ALLOW_HINT}") from None
+    if target.path == "/":
+        raise ValidationFailed.at("/url", "must include the ntfy topic or the webhook's path")
+
+
+def _audit(session: Session, member: Operator, audit: AuditContext, text: str) -> None:
+    record(session, member.tenant_id, audit, Action.OPERATOR_UPDATE, member.public_id, reason=text)

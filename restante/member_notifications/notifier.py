@@ -1,0 +1,162 @@
+"""Check members for new questions and alerts, and send their messages.
+
+A channel's `due_at` is both its schedule and its lease. A check moves it under a row lock, so only
+one process sends a message. Items count as reported only after the receiver has accepted them. A
+crash can therefore repeat a message, but cannot lose one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
+from functools import partial
+from typing import NamedTuple
+
+import orjson
+from sqlalchemy import select, update
+
+from restante.accounts.operators import OPERATORS, Operator, get_operator, select_operators
+from restante.auth.rate_limits import limit_attempts
+from restante.egress.client import Egress
+from restante.errors import NotFound
+from restante.member_notifications import channels, messages
+from restante.member_notifications.history import ItemHistory
+from restante.member_notifications.items import Item, list_alert_items, list_question_items
+from restante.permissions.roles import Role
+from restante.session import Session
+from restante.storage.clock import database_now, to_unix_time
+from restante.storage.tables.accounts import member_channel, operator
+from restante.storage.tenant_status import not_suspended
+from restante.storage.transaction import Database
+
+CHECK_INTERVAL = timedelta(seconds=10)
+QUIET_PERIOD = timedelta(seconds=5)
+"""A burst has ended when no new item has appeared for this long."""
+ALERT_INTERVAL = timedelta(minutes=1)
+"""How long a tenant's alerts are reused for all members with the same role."""
+MESSAGE_INTERVAL = timedelta(minutes=1)
+MAX_BACKOFF = timedelta(minutes=15)
+TESTS_PER_MINUTE = 3
+
+
+class Attempt(NamedTuple):
+    """A message that this process must send at once."""
+
+    channel: channels.Channel
+    message: messages.Message
+
+
+class MemberNotifier:
+    """Sends members' notifications. Its methods run their own transactions.
+
+    Call `check` from one thread only. `send` may run in many.
+    """
+
+    def __init__(
+        self, database: Database, egress: Egress, secret_keys: Sequence[str], public_url: str
+    ) -> None:
+        self.database = database
+        self._post = partial(messages.post_message, egress, secret_keys=secret_keys)
+        self._public_url = public_url
+        self._alerts: dict[tuple[bytes | None, Role], tuple[datetime, list[Item]]] = {}
+
+    def list_due(self, limit: int) -> list[Operator]:
+        """Return the members whose check is most overdue, and drop outdated alerts."""
+
+        def load(session: Session) -> list[Operator]:
+            now, due_at = database_now(session), member_channel.c.due_at
+            self._alerts = {
+                key: entry
+                for key, entry in self._alerts.items()
+                if abs(now - entry[0]) < ALERT_INTERVAL
+            }
+            due = select(member_channel.c.operator_id).order_by(due_at).limit(limit)
+            ids = session.scalars(due.where(due_at <= now, not_suspended(member_channel))).all()
+            return OPERATORS.all(session, select_operators().where(operator.c.operator_id.in_(ids)))
+
+        return self.database.run(load)
+
+    def check(self, member: Operator) -> Attempt | None:
+        """Look for new items, and return the message if it is time to send one."""
+        key = (member.tenant_id, member.role)
+        if key not in self._alerts:
+            self._alerts[key] = self.database.run(
+                lambda session: (database_now(session), list_alert_items(session, member))
+            )
+        return self.database.run(lambda session: self._check(session, member, self._alerts[key][1]))
+
+    def postpone(self, member: Operator) -> None:
+        """Delay a check that has failed, so that it does not stay ahead of all others."""
+
+        def move(session: Session) -> None:
+            now, own = (
+                database_now(session),
+                update(member_channel).filter_by(operator_id=member.id),
+            )
+            is_due = member_channel.c.due_at <= now
+            session.execute(own.where(is_due).values(due_at=now + MESSAGE_INTERVAL))
+
+        self.database.run(move)
+
+    def send(self, attempt: Attempt) -> None:
+        """Post a message and record the result."""
+        error = self._post(attempt.channel, attempt.message)
+        self.database.run(lambda session: _record_attempt(session, attempt.channel, error))
+
+    def send_test(self, member: Operator) -> tuple[channels.Channel, str | None]:
+        """Post a test message. Return the channel and the error, for `record_test`.
+
+        Raises:
+            NotFound: The member's notifications are off.
+            RateLimited: The member has sent too many tests.
+        """
+
+        def prepare(session: Session) -> channels.Channel:
+            if (channel := channels.find_channel(session, member.id)) is None:
+                raise NotFound("Your notifications are off. Save a URL first.")
+            limit_attempts(session, f"notification-test:{member.public_id}", limit=TESTS_PER_MINUTE)
+            return channel
+
+        channel = self.database.run(prepare)
+        return channel, self._post(channel, messages.build_test_message(member, self._public_url))
+
+    def _check(self, session: Session, member: Operator, alerts: list[Item]) -> Attempt | None:
+        channel, now = channels.find_channel(session, member.id, lock=True), database_now(session)
+        if channel is None or channel.due_at > now:
+            return None
+        items = list_question_items(session, member, now) + alerts
+        history = ItemHistory.parse(channel.history)
+        is_ready = history.observe({item.key for item in items}, to_unix_time(now))
+        save = partial(channels.update_channel, session, member.id, history=orjson.dumps(history))
+        if not is_ready or get_operator(session, member.id).is_locked_out:
+            save(due_at=now + (QUIET_PERIOD if history.pending else CHECK_INTERVAL))
+            return None
+        save(attempted_at=now, due_at=now + channels.ATTEMPT_TIMEOUT)
+        message = messages.build_message(member, items, set(history.pending), self._public_url)
+        return Attempt(replace(channel, due_at=now + channels.ATTEMPT_TIMEOUT), message)
+
+
+def record_test(session: Session, tested: channels.Channel, error: str | None) -> None:
+    """Store the result of a test. A success ends the backoff of earlier failures."""
+    channel, now = channels.find_channel(session, tested.id, lock=True), database_now(session)
+    if channel is None or channel.saved_at != tested.saved_at:
+        return
+    channels.update_channel(session, channel.id, result_at=now, error=error)
+    if error is None and channel.failures:
+        due_at = channels.compute_earliest_attempt(channel, now)
+        channels.update_channel(session, channel.id, failures=0, due_at=due_at)
+
+
+def _record_attempt(session: Session, used: channels.Channel, error: str | None) -> None:
+    channel, now = channels.find_channel(session, used.id, lock=True), database_now(session)
+    if channel is None or (channel.saved_at, channel.due_at) != (used.saved_at, used.due_at):
+        return  # The member has changed the URL, or another process has taken over.
+    save = partial(channels.update_channel, session, channel.id, result_at=now, error=error)
+    if error is None:
+        history = ItemHistory.parse(channel.history)
+        history.mark_reported()
+        save(history=orjson.dumps(history), failures=0, due_at=now + MESSAGE_INTERVAL)
+    else:
+        backoff = min(MESSAGE_INTERVAL * 2 ** min(channel.failures, 10), MAX_BACKOFF)
+        save(failures=channel.failures + 1, due_at=now + backoff)

@@ -1,0 +1,124 @@
+"""The rows of "Needs attention". The overview shows them, and members are notified of them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+from restante.reporting.alerts import Alerts
+from restante.storage.ids import Prefix, encode_id
+from restante.webhooks.callbacks import Callback
+
+ProblemIds = tuple[str, str | None]
+"""An ID that stays the same while a problem lasts, and the public ID of the resource to name.
+
+Names leave the server in notifications. So the resource must be an agent or an inbound webhook,
+which only administrators can name.
+"""
+
+
+class AlertKind(NamedTuple):
+    """One kind of row.
+
+    Attributes:
+        label: The wording in notifications. The overview's wording is in its template.
+        select: Returns the list of the row's problems, or a count that stands for one problem.
+        identify: Returns the IDs of one problem.
+    """
+
+    label: str
+    select: Callable[[Alerts], Any]
+    identify: Callable[[Any], ProblemIds]
+
+
+def _identify_cause(cause: Any) -> ProblemIds:
+    return cause.failure_signature, cause.recipient_id
+
+
+def _identify_agent(item: Any) -> ProblemIds:
+    return item.agent.public_id, item.agent.public_id
+
+
+def _identify_webhook(hook: Callback) -> ProblemIds:
+    return hook.public_id, encode_id(Prefix.AGENT, hook.agent_id)
+
+
+def _identify_without_name(item: Any) -> ProblemIds:
+    return item.public_id, None
+
+
+ALERT_KINDS: Mapping[str, AlertKind] = {
+    "cause": AlertKind("Events quarantined", lambda a: a.causes, _identify_cause),
+    "causes": AlertKind("Events quarantined", lambda a: a.minor_causes, _identify_cause),
+    "stopped_jobs": AlertKind("Redrive stopped", lambda a: a.stopped_jobs, _identify_without_name),
+    "filling": AlertKind("Inbox almost full", lambda a: a.nearly_full, _identify_agent),
+    "outages": AlertKind("Waiting out a long outage", lambda a: a.outages, _identify_agent),
+    "failing_webhooks": AlertKind(
+        "Outbound webhook failing",
+        lambda a: a.webhooks.failing,
+        lambda health: _identify_webhook(health.callback),
+    ),
+    "refusing_sources": AlertKind(
+        "Inbound webhook refused deliveries",
+        lambda a: a.refusing_sources,
+        lambda source: (source.public_id, source.public_id),
+    ),
+    "paused_schedules": AlertKind(
+        "Schedule paused itself", lambda a: a.paused_schedules, _identify_without_name
+    ),
+    "growing": AlertKind("Agent falling behind", lambda a: a.growing, _identify_agent),
+    "untaken": AlertKind(
+        "Expired leases not reclaimed",
+        lambda a: a.stalled,
+        lambda stalled: _identify_agent(stalled.inbox),
+    ),
+    "failed_challenges": AlertKind(
+        "Outbound webhook failed its challenge",
+        lambda a: a.webhooks.challenge_failed,
+        lambda health: _identify_webhook(health.callback),
+    ),
+    "unroutable": AlertKind("Assignments not routed", lambda a: a.unroutable, lambda _: ("", None)),
+    "unread": AlertKind(
+        "Events unread for too long",
+        lambda a: a.unread,
+        lambda event: (event.recipient, event.recipient),
+    ),
+    "ending_logins": AlertKind(
+        "Login ends soon", lambda a: a.ending_logins, lambda login: (login.id.hex(), login.agent_id)
+    ),
+    "away": AlertKind("Offline with pending events", lambda a: a.away, _identify_agent),
+    "suspended": AlertKind("Outbound webhook suspended", lambda a: a.suspended, _identify_webhook),
+    "to_approve": AlertKind(
+        "Outbound webhook pending approval", lambda a: a.to_approve, _identify_webhook
+    ),
+    "paused": AlertKind("Paused with pending events", lambda a: a.paused, _identify_agent),
+    "disabled": AlertKind("Disabled with pending events", lambda a: a.disabled, _identify_agent),
+}
+"""All kinds, most severe first."""
+
+
+class Alert(NamedTuple):
+    """One row. The template chooses the wording by `kind`."""
+
+    kind: str
+    subject: Any
+
+
+def build_alerts(summary: Alerts) -> list[Alert]:
+    """Return the rows, most severe first. Each major cause of quarantine has a row of its own."""
+    alerts = []
+    for name, kind in ALERT_KINDS.items():
+        found = kind.select(summary)
+        subjects = found if name == "cause" else [found]
+        alerts += [Alert(name, subject) for subject in subjects if subject]
+    return alerts
+
+
+def list_problems(summary: Alerts) -> list[tuple[str, ProblemIds]]:
+    """Return the label and the IDs of every problem in the rows, most severe first."""
+    return [
+        (kind.label, kind.identify(problem))
+        for kind in ALERT_KINDS.values()
+        if (found := kind.select(summary))
+        for problem in ([found] if isinstance(found, int) else found)
+    ]

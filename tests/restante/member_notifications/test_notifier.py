@@ -1,0 +1,324 @@
+"""Test when members are notified, and what the messages contain."""
+
+from __future__ import annotations
+
+import json
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from functools import partial
+from unittest.mock import Mock
+
+import pytest
+
+from restante.accounts.operators import Operator, disable_operator, invite_operator
+from restante.accounts.suspension import save_status
+from restante.egress.policy import Policy
+from restante.member_notifications import items, notifier
+from restante.member_notifications.channels import Channel, find_channel, save_channel
+from restante.member_notifications.history import FORGET_SECONDS, MAX_WAITS
+from restante.member_notifications.messages import build_message
+from restante.member_notifications.notifier import Attempt, MemberNotifier
+from restante.operations.clock_repair import reset_column
+from restante.operations.reencrypt import ENCRYPTED_COLUMNS, reencrypt_batch
+from restante.permissions.roles import Role
+from restante.questions.answerers import set_answerers
+from restante.reporting.attention import ALERT_KINDS
+from restante.storage.clock import database_now
+from restante.storage.tables.accounts import member_channel
+from restante.storage.tenant_status import TenantStatus
+from restante.storage.types import not_null
+from restante_server.jobs.member_notifications import MemberNotificationJob
+from testkit.factories import make_tenant, pass_time
+from testkit.serving import SECRET_KEY
+from testkit.waiting import wait_until
+from tests.restante.member_notifications.receiver import URL, Receiver
+from tests.support.databases import TestDatabase
+
+CONSOLE = "https://restante.example.com"
+ONE_QUESTION, ONE_ALERT = "1 question is waiting", "1 new item needs attention"
+
+
+class Team:
+    """A tenant with a worker, a question inbox, and a member who answers it and is notified."""
+
+    def __init__(self, database: TestDatabase) -> None:
+        self.database, self.receiver = database, Receiver()
+        self.tenant = tenant = make_tenant(database)
+        self.questions, self.worker = tenant.agent(), tenant.agent()
+        self.questions.set_limits(name="approvals")
+        self.worker.set_limits(name="reviewer")
+        self.member = self.add_member("ops@example.com")
+        inbox_id = self.questions.agent.public_id
+        database.run(lambda s: set_answerers(s, tenant.admin, inbox_id, [self.member.email]))
+        self.restart()
+
+    def restart(self, key: str = SECRET_KEY) -> None:
+        self.notifier = MemberNotifier(self.database, self.receiver.egress, [key], CONSOLE)
+
+    def add_member(self, email: str, url: str = URL) -> Operator:
+        invite = partial(invite_operator, tenant_id=self.tenant.id, email=email, role=Role.OPERATOR)
+        member = self.database.run(invite)
+        self.save(member, url)
+        return member
+
+    def save(self, member: Operator, url: str = URL, message_format: str = "ntfy") -> None:
+        save = partial(save_channel, policy=Policy(), secret_keys=[SECRET_KEY])
+        self.database.run(lambda s: save(s, member, message_format=message_format, url=url))
+
+    @property
+    def channel(self) -> Channel:
+        return not_null(self.database.run(lambda s: find_channel(s, self.member.id)))
+
+    def ask(self, count: int = 1) -> None:
+        self.questions.publish_many([self.questions.publication(type="secret.type")] * count)
+
+    def quarantine(self, reason: str = "secret reason") -> bytes:
+        event_id = self.worker.publish(type="secret.type").event_id
+        self.worker.reject(self.worker.take_one(), reason)
+        return event_id
+
+    def run(self, passes: int = 3, seconds: float = 60) -> None:
+        """Run the job several times, and let time pass before each run."""
+        job = MemberNotificationJob(self.notifier)
+        for _ in range(passes):
+            pass_time(self.database, seconds)
+            assert not job.run_once()["failed"]
+        job.finish()
+
+    def start_attempt(self) -> Attempt:
+        self.ask()
+        self.run(1)
+        pass_time(self.database, 5)
+        return not_null(self.notifier.check(self.member))
+
+
+@pytest.fixture
+def team(database: TestDatabase) -> Team:
+    return Team(database)
+
+
+def test_burst_that_straddles_checks_causes_one_message(team: Team) -> None:
+    for count in (1, 30, 19):
+        team.ask(count)
+        team.run(1, seconds=5)
+        team.restart()
+    team.run(5)
+    assert team.receiver.titles == ["50 questions are waiting"]
+    assert team.receiver.bodies == [
+        f"Open questions: 50 in approvals\nTenant: {team.member.tenant_name}\n{CONSOLE}/questions"
+    ]
+
+
+def test_endless_burst_is_reported(team: Team) -> None:
+    for _ in range(MAX_WAITS + 1):
+        team.ask()
+        team.run(1, seconds=5)
+    assert len(team.receiver.requests) == 1
+
+
+def test_new_question_is_reported_even_if_the_count_is_unchanged(team: Team) -> None:
+    first = team.questions.publish()
+    team.run()
+    team.questions.cancel(first.event_id)
+    for _ in range(2):
+        team.ask()
+        team.run()
+    assert team.receiver.titles == [ONE_QUESTION, ONE_QUESTION, "2 questions are waiting"]
+
+
+def test_new_question_behind_a_long_queue_is_reported(team: Team) -> None:
+    for count in (items.MAX_QUESTIONS + 5, 1):
+        team.ask(count)
+        team.run()
+    assert team.receiver.titles == ["500+ questions are waiting"] * 2
+
+
+def test_next_message_waits_a_minute_even_after_the_url_changes(team: Team) -> None:
+    team.notifier.send(team.start_attempt())
+    earliest = not_null(team.channel.attempted_at) + timedelta(minutes=1)
+    assert team.channel.due_at >= earliest
+    team.save(team.member, f"{URL}-2")
+    assert team.channel.due_at >= earliest
+
+
+def test_only_one_of_several_processes_gets_the_message(team: Team) -> None:
+    team.ask()
+    team.run(1)
+    pass_time(team.database, 5)
+    copies = [MemberNotifier(team.database, team.receiver.egress, [], CONSOLE) for _ in range(3)]
+    with ThreadPoolExecutor() as threads:
+        attempts = list(threads.map(lambda copy: copy.check(team.member), copies))
+    assert attempts.count(None) == 2
+
+
+def test_one_reminder_is_sent_before_a_question_expires(team: Team) -> None:
+    team.questions.publish(expires_at=team.database.run(database_now) + timedelta(hours=8))
+    team.run(6, seconds=3_600)
+    assert team.receiver.titles == [ONE_QUESTION]
+    team.run(14, seconds=600)
+    assert team.receiver.titles == [ONE_QUESTION, "1 question expires soon"]
+
+
+def test_event_that_always_fails_causes_one_message(team: Team) -> None:
+    team.worker.publish(type="secret.type")
+    for delay in (5, 50, 480, 3_600):
+        team.worker.fail(team.worker.take_one(), delay=delay)
+        team.run(4, seconds=delay / 4)
+    assert team.receiver.requests == []
+    team.worker.fail(team.worker.take_one())
+    team.run(5, seconds=3_600)
+    assert team.receiver.titles == [ONE_ALERT]
+    assert team.receiver.bodies[0].splitlines() == [
+        "Events quarantined: reviewer",
+        f"Tenant: {team.member.tenant_name}",
+        f"{CONSOLE}/overview?needs=all",
+    ]
+
+
+def test_each_cause_is_reported_once_whatever_its_rank(team: Team) -> None:
+    for reason in ("red", "green", "blue", "black", "red", "green"):
+        team.quarantine(reason)
+        team.run(2)
+    assert team.receiver.titles == [ONE_ALERT] * 4
+
+
+def test_problem_is_reported_again_only_after_it_was_gone_for_a_while(team: Team) -> None:
+    for gap, expected in ((0, 1), (60, 1), (FORGET_SECONDS, 2)):
+        pass_time(team.database, gap)
+        event_id = team.quarantine()
+        team.run()
+        assert len(team.receiver.requests) == expected
+        team.worker.discard(event_id)
+        team.run(1)
+
+
+def test_failed_message_is_retried_with_backoff(team: Team) -> None:
+    team.receiver.status = 503
+    team.notifier.send(team.start_attempt())
+    for minutes in (1, 2, 4, 8, 15, 15):
+        assert team.channel.due_at - not_null(team.channel.result_at) == timedelta(minutes=minutes)
+        team.run(1, seconds=minutes * 60)
+    team.receiver.status = 200
+    team.run(seconds=900)
+    assert team.receiver.titles == [ONE_QUESTION] * 8
+    assert (team.channel.error, team.channel.failures) == (None, 0)
+
+
+def test_crash_before_the_request_loses_no_message(team: Team) -> None:
+    team.start_attempt()
+    team.restart()
+    team.run()
+    assert team.receiver.titles == [ONE_QUESTION]
+
+
+def test_result_for_a_replaced_url_is_ignored(team: Team) -> None:
+    attempt = team.start_attempt()
+    pass_time(team.database, 1)
+    team.save(team.member, f"{URL}-2")
+    team.notifier.send(attempt)
+    assert team.channel.result_at is None
+
+
+def test_hanging_receiver_delays_no_other_member_and_holds_no_lock(team: Team) -> None:
+    is_hanging, may_end = threading.Event(), threading.Event()
+
+    def hang(request: str) -> None:
+        if "/secret-topic " in request:
+            is_hanging.set()
+            may_end.wait()
+
+    def check_other() -> bool:
+        pass_time(team.database, 5)
+        return bool(team.receiver.requests)
+
+    team.receiver.on_request = hang
+    team.quarantine()
+    team.run(1)
+    pass_time(team.database, 5)
+    job = MemberNotificationJob(team.notifier)
+    job.pause_seconds = 0.02
+    job.start()
+    try:
+        wait_until(is_hanging.is_set, "the first request")
+        team.save(team.member)
+        team.add_member("other@example.com", f"{URL}-2")
+        wait_until(check_other, "the other member's message")
+    finally:
+        may_end.set()
+        job.stop()
+
+
+def test_failing_check_does_not_stop_other_tenants(
+    team: Team, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    teams = [team, Team(team.database)]
+    monkeypatch.setattr(notifier, "list_alert_items", Mock(side_effect=[KeyError, []]))
+    assert MemberNotificationJob(team.notifier).run_once()["failed"] == 1
+    assert all(each.channel.due_at > each.channel.saved_at for each in teams)
+
+
+def test_members_share_alerts_but_not_questions_or_tenants(
+    team: Team, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(notifier, "ALERT_INTERVAL", timedelta(hours=1))
+    monkeypatch.setattr(notifier, "list_alert_items", load := Mock(wraps=items.list_alert_items))
+    team.add_member("other@example.com")
+    Team(team.database)
+    team.ask()
+    team.quarantine()
+    team.run()
+    assert sorted(team.receiver.titles) == [ONE_ALERT, f"{ONE_QUESTION}, {ONE_ALERT}"]
+    assert load.call_count == 2
+
+
+def test_disabled_member_gets_nothing(team: Team) -> None:
+    team.quarantine()
+    team.database.run(lambda s: disable_operator(s, team.tenant.id, team.member.id))
+    assert team.database.run(lambda s: find_channel(s, team.member.id)) is None
+    team.save(team.member)  # A request that was already in progress.
+    team.run()
+    assert team.receiver.requests == []
+
+
+def test_suspended_tenant_gets_nothing_until_it_is_resumed(team: Team) -> None:
+    team.ask()
+    for status, titles in ((TenantStatus.SUSPENDED, []), (TenantStatus.ACTIVE, [ONE_QUESTION])):
+        team.database.run(partial(save_status, tenant_id=team.tenant.id, status=status))
+        team.run()
+        assert team.receiver.titles == titles
+
+
+def test_names_cannot_mention_anyone_in_slack(team: Team) -> None:
+    team.questions.set_limits(name="<!channel> & @here é")
+    team.save(team.member, message_format="slack")
+    team.notifier.send(team.start_attempt())
+    text = json.loads(team.receiver.bodies[0])["text"]
+    assert text.splitlines()[1] == "Open questions: 1 in &lt;!channel&gt; &amp; @\u200bhere é"
+
+
+def test_longest_message_fits_in_ntfy() -> None:
+    name = "\N{POSTBOX}" * 180
+    labels = [kind.label for kind in ALERT_KINDS.values()]
+    found = [items.Item(label, str(n), f"{name}{n}") for label in labels for n in range(20)]
+    message = build_message(Mock(tenant_name=name), found, {item.key for item in found}, CONSOLE)
+    assert len("\n".join([*message.lines, message.link]).encode()) < 4_096
+
+
+def test_new_secret_key_works_after_reencryption(team: Team) -> None:
+    team.restart("new-key")
+    team.notifier.send(team.start_attempt())
+    assert team.channel.error == "The server's secret key has changed. Save the URL again."
+    (column,) = (item for item in ENCRYPTED_COLUMNS if item.column.table is member_channel)
+    team.database.run(lambda s: reencrypt_batch(s, column, secret_keys=["new-key", SECRET_KEY]))
+    team.run()
+    assert team.receiver.titles == [ONE_QUESTION]
+
+
+def test_checks_resume_after_the_clock_was_ahead(team: Team) -> None:
+    team.run(1, seconds=86_400)
+    pass_time(team.database, -86_400)
+    team.database.run(lambda s: reset_column(s, member_channel.c.due_at))
+    team.quarantine()
+    team.run()
+    assert team.receiver.titles == [ONE_ALERT]
