@@ -34,6 +34,7 @@ from blueprints.console.inboxes import (
     events,
     leases,
     metrics,
+    retries,
     rooms,
 )
 from blueprints.console.inboxes import listing as inboxes
@@ -66,7 +67,7 @@ for _module in (
     *(sign_in, oidc, sudo, account, passkeys, notifications, device, consent),
     *(inboxes, agent, credentials, a2a, agent_settings, events, assignments, rooms),
     *(new_agent, connect, send_event, checklist, metrics),
-    *(agent_list_actions, bulk_cancel, leases, erasure),
+    *(agent_list_actions, bulk_cancel, leases, retries, erasure),
     conversations,
     *(sources, source_secrets, schedules),
     *(answering, question_inboxes),

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from datetime import datetime
+from typing import NamedTuple
+
 from sqlalchemy import select, update
 
+from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
 from restante.inbox import locks, rows, timeline, timers, transitions
@@ -14,8 +19,19 @@ from restante.lifecycle import State, Trigger, effective_state
 from restante.permissions.roles import Permission
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.inbox import scheduled_event
+from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.tables.inbox import agent_inbox, scheduled_event
+from restante.storage.tables.quarantine import event_failure
+
+
+class FailedClaim(NamedTuple):
+    """The error with which an event's latest claim ended."""
+
+    event_id: bytes
+    generation: int
+    code: str
+    message: str
+    failed_at: datetime
 
 
 def deliver_now(
@@ -44,15 +60,68 @@ def deliver_now(
     if event.state is State.SCHEDULED:
         was_waiting = _append_scheduled(session, event)
     else:
-        was_waiting = event.state is State.DELAYED and _end_delay(session, event, generation)
+        was_waiting = event.state is State.DELAYED and bool(
+            _end_delays(session, {event.event_id: generation})
+        )
     if was_waiting:
         generation = 0 if event.state is State.SCHEDULED else generation
-        kind, actor = TimelineKind.DELIVERED_EARLY, administrator.audit.actor.label
-        entry = TimelineEntry(event.event_id, kind, generation, actor=actor)
-        timeline.add_entries(session, [entry], database_now(session))
+        _write_timelines(session, administrator, {event.event_id: generation})
         target = encode_id(Prefix.EVENT, event.event_id)
         administrator.record(session, Action.EVENT_DELIVER, target)
     return was_waiting
+
+
+def load_failed_claims(
+    session: Session, agent: Client, event_ids: Collection[str]
+) -> dict[str, FailedClaim]:
+    """Return, by public id, the errors of those of an agent's events whose latest claim failed."""
+    event, failure = agent_inbox.c, event_failure.c
+    columns = (
+        event.event_id,
+        event.claim_generation,
+        failure.code,
+        failure.message,
+        failure.failed_at,
+    )
+    found = session.execute(
+        rows.select_by_event_id(*columns)
+        .join_from(agent_inbox, event_failure, failure.event_id == event.event_id)
+        .where(
+            event.event_id.in_([decode_id(Prefix.EVENT, public_id) for public_id in event_ids]),
+            failure.recipient_id == agent.id,
+            failure.failed_at >= event.claimed_at,
+        )
+    )
+    return {encode_id(Prefix.EVENT, row.event_id): FailedClaim(*row) for row in found}
+
+
+def retry_failed(
+    session: Session,
+    administrator: Administrator,
+    agent: Client,
+    event_ids: Collection[str],
+    *,
+    failed_by: datetime,
+) -> int:
+    """End the delays that follow failed attempts, write one audit entry, and return how many ended.
+
+    An event that its sender scheduled, or that its agent postponed without an error, keeps waiting.
+
+    Args:
+        session: The open transaction.
+        administrator: The caller.
+        agent: The owner of the inbox, which the caller has loaded for its tenant.
+        event_ids: The public ids of up to a few hundred events.
+        failed_by: Later failures are skipped, so that a repeated request uses no further attempt.
+    """
+    administrator.require(Permission.EVENTS_REDRIVE)
+    claims = load_failed_claims(session, agent, event_ids).values()
+    generations = {c.event_id: c.generation for c in claims if c.failed_at <= failed_by}
+    if ended := _end_delays(session, generations):
+        _write_timelines(session, administrator, ended)
+        reason = f"events retried: {len(ended)}"
+        administrator.record(session, Action.EVENT_DELIVER, agent.public_id, reason=reason)
+    return len(ended)
 
 
 def _append_scheduled(session: Session, event: rows.LocatedEvent) -> bool:
@@ -68,8 +137,18 @@ def _append_scheduled(session: Session, event: rows.LocatedEvent) -> bool:
     return True
 
 
-def _end_delay(session: Session, event: rows.LocatedEvent, generation: int) -> bool:
-    locked = locks.lock_events(session, [event.row])
-    seen = locked.where(lambda row: row.claim_generation == generation)
+def _end_delays(session: Session, generations: dict[bytes, int]) -> dict[bytes, int]:
+    """End the delays that follow these claim generations, and return the entries that had one."""
+    locked = locks.lock_events(session, locks.locate_events(session, generations))
+    seen = locked.where(lambda row: row.claim_generation == generations[row.event_id])
     delayed = seen.where(lambda row: effective_state(row, locked.now) is State.DELAYED)
-    return bool(transitions.apply_trigger(session, delayed, Trigger.RETRY))
+    changes = transitions.apply_trigger(session, delayed, Trigger.RETRY)
+    return {change.row.event_id: change.row.claim_generation for change in changes}
+
+
+def _write_timelines(
+    session: Session, administrator: Administrator, generations: dict[bytes, int]
+) -> None:
+    kind, actor = TimelineKind.DELIVERED_EARLY, administrator.audit.actor.label
+    entries = [TimelineEntry(id_, kind, number, actor=actor) for id_, number in generations.items()]
+    timeline.add_entries(session, entries, database_now(session))

@@ -26,6 +26,7 @@ from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
+from restante.storage.loading import count_rows
 from restante.storage.numbering import load_numbering
 from restante.storage.pagination import Page
 from restante.storage.tables.inbox import (
@@ -41,6 +42,7 @@ COMPLETED_SCAN_LIMIT = 10_000
 """The maximum number of events scanned for a page of completed events, which have no index."""
 FINAL_COUNT_CAP = 1_000
 """The number of entries that a count of finished events reads."""
+DELAYED_COUNT_CAP = 1_000
 _NUMBER = agent_inbox.c.sequence_number
 
 
@@ -104,6 +106,7 @@ def list_events(
     limit: int,
     token: str | None = None,
     newest_first: bool = True,
+    only_delayed: bool = False,
 ) -> Page[InboxEvent]:
     """Return a page of an inbox's events.
 
@@ -112,7 +115,8 @@ def list_events(
     short or empty and still have a next page.
 
     `agent` is an agent that the caller has already loaded for this tenant. `status` is the status
-    to list, or None for all unfinished events.
+    to list, or None for all unfinished events. `only_delayed` narrows the pending events to those
+    that wait for a retry.
 
     Raises:
         PageTokenInvalid: The token does not belong to this list.
@@ -121,6 +125,9 @@ def list_events(
     list_key = ("inbox", agent.public_id, status or "", str(newest_first))
     after = pagination.decode(session, list_key, token)
     statuses = set(Status) - FINAL_STATUSES if status is None else {status}
+    states = [state for state, shown in STATUS_BY_STATE.items() if shown in statuses]
+    if only_delayed:
+        states = [State.DELAYED]
     page = _Range(agent.id, newest_first, limit + 1)
     numbered: Sequence[Any] = []
     unnumbered: Sequence[Any] = []
@@ -130,7 +137,7 @@ def list_events(
         if status is Status.COMPLETED:
             numbers, next_position = _find_completed(session, part)
         else:
-            numbers = _find_by_status(session, administrator.tenant_id, statuses, part)
+            numbers = _find_by_state(session, administrator.tenant_id, states, part)
         numbered = _load_events(session, part, numbers)
     if not isinstance(after, int) or not newest_first:
         part = page._replace(after=after if isinstance(after, list) else None)
@@ -186,6 +193,13 @@ class EventCount(NamedTuple):
 
     events: int
     is_partial: bool
+
+
+def count_delayed(session: Session, agent: Client) -> EventCount:
+    """Count an inbox's events that wait for a retry, up to `DELAYED_COUNT_CAP`."""
+    query = indexes.select_in_states(State.DELAYED).where(inbox.c.recipient_id == agent.id)
+    count = count_rows(session, query.limit(DELAYED_COUNT_CAP + 1))
+    return EventCount(min(count, DELAYED_COUNT_CAP), count > DELAYED_COUNT_CAP)
 
 
 def count_finished(session: Session, overview: InboxOverview) -> dict[Status, EventCount]:
@@ -254,11 +268,10 @@ def load_cursor_positions(session: Session, agent: Client) -> dict[str, int]:
     return positions if session.scalar(claimed.limit(1)) is None else {}
 
 
-def _find_by_status(
-    session: Session, tenant_id: bytes, statuses: set[Status], page: _Range
+def _find_by_state(
+    session: Session, tenant_id: bytes, states: Sequence[State], page: _Range
 ) -> list[int]:
     """Return the next sequence numbers. Each project, state and priority is one index range."""
-    states = [state for state, status in STATUS_BY_STATE.items() if status in statuses]
     ranges: list[tuple[Any, dict[str, Any]]] = [
         (queue_entry, {"project_id": project.id, "state": state.value, "rank": rank})
         for project in load_projects(session, tenant_id).values()
@@ -266,7 +279,7 @@ def _find_by_status(
         if state not in (State.SCHEDULED, State.CLAIMED)
         for rank, _ in iter_ranks(session, page.recipient_id, project.id, state)
     ]
-    if Status.CLAIMED in statuses:
+    if State.CLAIMED in states:
         ranges.append((lease_entry, {}))
     numbers: set[int] = set()
     for entries, prefix in ranges:

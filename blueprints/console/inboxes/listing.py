@@ -22,6 +22,7 @@ from blueprints.console.sparklines import sparkline
 from blueprints.console.user import current_user
 from restante.accounts.agents import pause_agent
 from restante.accounts.clients import ClientStatus, set_status
+from restante.inbox.deliver_now import load_failed_claims
 from restante.lifecycle import Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
@@ -90,6 +91,7 @@ def show(session: Session, agent_id: str) -> Response:
     # The scheduled event that is due next matters most.
     default_order = "oldest" if state is Status.SCHEDULED else "newest"
     order = request.args["order"] if request.args.get("order") in ORDERS else default_order
+    retrying = state is Status.PENDING and "retrying" in request.args
     rows, token = inbox_events.list_events(
         session,
         admin,
@@ -98,7 +100,9 @@ def show(session: Session, agent_id: str) -> Response:
         limit=EVENTS_PER_PAGE,
         token=request.args.get("page"),
         newest_first=order == "newest",
+        only_delayed=retrying,
     )
+    event_ids = [row.event_id for row in rows]
     counts = {
         status: inbox_events.EventCount(
             min(count, inboxes.INBOX_COUNT_CAP), count > inboxes.INBOX_COUNT_CAP
@@ -120,6 +124,10 @@ def show(session: Session, agent_id: str) -> Response:
         counts=counts | inbox_events.count_finished(session, inbox),
         rows=rows,
         page_token=token,
+        retrying=retrying,
+        retried=parse_count(request.args.get("retried", "")),
+        delayed=inbox_events.count_delayed(session, inbox.agent),
+        failures=load_failed_claims(session, inbox.agent, event_ids) if retrying else {},
         in_flight=in_flight,
         read_positions=inbox_events.load_cursor_positions(session, inbox.agent),
         more_in_flight=more_in_flight is not None,

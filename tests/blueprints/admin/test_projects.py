@@ -39,6 +39,14 @@ def test_created_project_is_listed_and_usable(world: World, admin: Caller) -> No
     assert len(agent.claim()) == 1
 
 
+def test_retry_defaults_are_stored_and_cleared(admin: Caller) -> None:
+    chosen = {"max_attempts": 2, "backoff": {"base_seconds": 0.5, "max_seconds": 60}}
+    for changes in (chosen, dict.fromkeys(chosen)):
+        updated = admin.call("PATCH", "admin/projects/main", json=changes).json
+        assert {name: updated[name] for name in changes} == changes
+        assert admin.get("admin/projects").json["projects"][0] == updated
+
+
 def test_duplicate_slug_returns_422(world: World, admin: Caller) -> None:
     response = admin.post("admin/projects", {"slug": "main"})
     assert faults(response) == ["/slug"]

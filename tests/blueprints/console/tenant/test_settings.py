@@ -52,6 +52,20 @@ def test_project_is_created_and_configured(world: World, admin: Browser, alice: 
     assert rows(admin) == ["main", "other", "third"]
 
 
+def test_retry_defaults_apply_at_once_and_can_be_cleared(admin: Browser, alice: Caller) -> None:
+    path = "/projects/main"
+    for attempts, base, maximum in (("2", "0.5", "60"), ("", "", "")):
+        typed = {"max_attempts": attempts, "backoff": base, "backoff_max": maximum}
+        admin.get(path)
+        admin.send(path, **typed)
+        admin.follow()
+        assert typed.items() <= admin.page.form(path).items()
+        alice.publish(alice)
+        assert alice.claim()[0]["max_attempts"] == int(attempts or 5)
+    assert admin.send(path, backoff="9", backoff_max="1").status_code == 422
+    assert "A delay is 9, but must be" in admin.page.text
+
+
 def test_invalid_project_input_returns_422(world: World, admin: Browser) -> None:
     before = len(audit_entries(world))
     admin.get("/projects")
@@ -64,6 +78,8 @@ def test_invalid_project_input_returns_422(world: World, admin: Browser) -> None
         ("on_quarantine", "never"),
         ("max_hops", "0"),
         ("max_hops", ""),
+        ("max_attempts", "101"),
+        ("backoff", "5"),
         ("unread_after_seconds", "-1"),
         ("unread_after_seconds", "99999999"),
         ("unread_escalate_to", "nobody"),

@@ -1,0 +1,63 @@
+"""Retry all failed events of an inbox without waiting for their delays."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from functools import partial
+
+from flask import Response, request, url_for
+
+from blueprints.api.call import Affects
+from blueprints.console.forms import InvalidInput
+from blueprints.console.guard import permission_required
+from blueprints.console.inboxes.agent import load_inbox
+from blueprints.console.layout import SectionBlueprint
+from blueprints.console.responses import redirect
+from blueprints.console.user import current_user
+from restante.inbox.deliver_now import retry_failed
+from restante.lifecycle import Status
+from restante.permissions.roles import Permission
+from restante.reporting.inbox_events import list_events
+from restante.session import Session
+from restante_server.extensions import run_in_db_session
+
+blueprint = SectionBlueprint("retries", __name__, section="inboxes")
+
+EVENTS_PER_TRANSACTION = 200
+EVENTS_PER_REQUEST = 10_000
+
+
+@blueprint.post("/inboxes/<agent_id>/retry")
+@permission_required(Permission.EVENTS_REDRIVE, own_transactions=True, changes=Affects.EVENTS)
+def retry_all(agent_id: str) -> Response:
+    """Retry the events that had failed when the form was shown, oldest first."""
+    admin = current_user.admin
+    agent = run_in_db_session(lambda session: load_inbox(session, agent_id).agent)
+    list_url = partial(
+        url_for, "console.inboxes.show", agent_id=agent_id, state="pending", retrying="yes"
+    )
+    try:
+        shown_at = datetime.fromisoformat(request.form.get("shown_at", "")).replace(tzinfo=None)
+    except ValueError:
+        message = "The form has no valid time in shown_at. Reload the page and try again."
+        raise InvalidInput(message, back_url=list_url()) from None
+
+    def retry_page(session: Session, token: str | None) -> tuple[int, str | None]:
+        page = list_events(
+            session,
+            admin,
+            agent,
+            Status.PENDING,
+            limit=EVENTS_PER_TRANSACTION,
+            token=token,
+            newest_first=False,
+            only_delayed=True,
+        )
+        event_ids = [event.event_id for event in page.items]
+        return retry_failed(session, admin, agent, event_ids, failed_by=shown_at), page.next_token
+
+    retried, token = run_in_db_session(partial(retry_page, token=None))
+    while token and retried < EVENTS_PER_REQUEST:
+        count, token = run_in_db_session(partial(retry_page, token=token))
+        retried += count
+    return redirect(list_url(retried=retried, more="yes" if token else None))
