@@ -194,6 +194,7 @@ class Client(_BaseClient):
         proxy: The URL of a proxy, or "" to connect directly. By default, HTTPS_PROXY and NO_PROXY
             apply. Loopback is always reached directly.
         ca_file: A PEM file of CA certificates to trust, besides the system's and RESTANTE_CA_FILE.
+            The default is the file that was saved with `login`.
         transport: Replaces the network in tests.
         random: Replaces the source of jitter in tests.
         monotonic: Replaces the monotonic clock in tests.
@@ -230,6 +231,7 @@ class Client(_BaseClient):
         self.session = _build_session(
             base_url, credentials, agent_id, sign, retry, read_seconds, random, monotonic=monotonic
         )
+        ca_file = ca_file or (login.ca_file if login else None)
         route = find_route(self.session.base_url, proxy, ca_file)
         open_transport = partial(Transport, transport, monotonic, route=route)
         self._resources = ProcessLocal(partial(_Resources, open_transport))
@@ -466,6 +468,7 @@ class AsyncClient(AsyncApi):
         self.session = _build_session(
             base_url, credentials, agent_id, sign, retry, read_seconds, random, monotonic=monotonic
         )
+        ca_file = ca_file or (login.ca_file if login else None)
         route = find_route(self.session.base_url, proxy, ca_file)
         open_transport = partial(AsyncTransport, transport, monotonic, route=route)
         self._resources = LoopLocal(

@@ -347,7 +347,7 @@ def _try_refresh(
     """Make one attempt while holding the lock. Return None if the login was replaced meanwhile."""
     store = login.store
     if (stored := store.read()) is None:
-        raise _make_login_expired(store)
+        raise LoginExpired("invalid_grant", store.describe_end())
     if not fresh and (token := login.reuse_token(stored, rejected)):
         return token
     store.write(stored)  # Do not use up the refresh token if its successor cannot be saved.
@@ -372,8 +372,8 @@ def _try_refresh(
         current = store.read()
         if current is not None and current.refresh_token != stored.refresh_token:
             return None
-        store.forget()
-        raise _make_login_expired(store)
+        store.mark_ended()
+        raise LoginExpired("invalid_grant", store.describe_end())
     return error
 
 
@@ -386,14 +386,6 @@ def _quick_retry_delay(error: RestanteError, random: Random) -> float | None:
     if isinstance(error, ServerError):
         return min(2.0, error.retry_after_seconds or random.uniform(0.0, 0.5))
     return None
-
-
-def _make_login_expired(store: SavedLogin) -> LoginExpired:
-    return LoginExpired(
-        "invalid_grant",
-        f"The login of {store.agent_id} at {store.base_url} is no longer valid. Log in again"
-        f" with `restante-agent login --url {store.base_url} --agent {store.agent_id}`.",
-    )
 
 
 def _acquire_lock(store: SavedLogin, random: Random) -> Exchange[None]:

@@ -6,8 +6,9 @@ import base64
 import json
 import os
 import secrets
+import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from restante_agent.auth.encryption import EncryptionKeys, Keychain, KeySource, system_keychain
-from restante_agent.errors import ConfigurationError
+from restante_agent.errors import ConfigurationError, LoginExpired
 from restante_agent.files import (
     FileLock,
     make_private_directory,
@@ -30,6 +31,7 @@ from restante_agent.urls import validate_base_url
 ANY_AGENT = "restante-agent"
 """The OAuth client ID for a login whose agent the operator chooses."""
 _FILE_NAME = "login.json"
+_ENDED_FILE_NAME = "login-ended.json"
 _FILE_VERSION = 1
 _NONCE_BYTES = 12
 
@@ -56,6 +58,7 @@ class SavedLogin:
         base_url: The server's origin, such as ``https://inbox.example``.
         agent_id: The agent's ID (``agt_...``).
         agent_name: The agent's name, if it is known.
+        ca_file: The absolute path of a PEM file of CA certificates that clients of this login trust.
         base: The state directory. Default: the user's state directory.
         environ: The environment in which to look for RESTANTE_AGENT_KEY. Default: `os.environ`.
         keychain: A function that returns the keychain for the encryption key.
@@ -68,13 +71,16 @@ class SavedLogin:
         agent_id: str,
         *,
         agent_name: str | None = None,
+        ca_file: str | None = None,
         base: Path | None = None,
         environ: Mapping[str, str] | None = None,
         keychain: Callable[[], Keychain] = system_keychain,
     ) -> None:
         self.base_url, self.agent_id, self.agent_name = base_url, agent_id, agent_name
+        self.ca_file, self._base = ca_file, base
         directory = state_directory(base_url, agent_id, base)
         self.path = directory / _FILE_NAME
+        self._ended_path = directory / _ENDED_FILE_NAME
         self._lock = FileLock(directory / "login.lock")
         environ = os.environ if environ is None else environ
         account = f"{agent_id} at {base_url}"  # An input to key derivation: do not change it.
@@ -87,6 +93,18 @@ class SavedLogin:
         """Return the agent and the server, as in ``reviewer (agt_...) at https://inbox.example``."""
         agent = f"{self.agent_name} ({self.agent_id})" if self.agent_name else self.agent_id
         return f"{agent} at {self.base_url}"
+
+    def describe_end(self) -> str:
+        """Return the message for a login that has ended, with the command that replaces it."""
+        command = ["restante-agent", "login", "--url", self.base_url, "--agent", self.agent_id]
+        if self.ca_file:
+            command += ["--ca-file", self.ca_file]
+        if self._base:
+            command += ["--state-dir", str(self._base.absolute())]
+        return (
+            f"The login of {self.describe()} is no longer valid. It has expired or was revoked, or"
+            f" the agent lost its access. Log in again with `{shlex.join(command)}`."
+        )
 
     def try_lock(self) -> bool:
         """Take the lock without waiting, and return whether that succeeded."""
@@ -120,7 +138,7 @@ class SavedLogin:
         if (document := self._read_document()) is None:
             self.begin(tokens)
         else:
-            self.agent_name = document.get("agent_name")
+            self.agent_name, self.ca_file = document.get("agent_name"), document.get("ca_file")
             self._encrypt_to_file(tokens, KeySource(document["key"]))
 
     def begin(self, tokens: StoredTokens) -> str:
@@ -128,14 +146,22 @@ class SavedLogin:
         with self._translate_os_errors():
             make_private_directory(self.path.parent)
             source, location = self._keys.ensure_key()
-        self._encrypt_to_file(tokens, source)
+            self._encrypt_to_file(tokens, source)
+            self._ended_path.unlink(missing_ok=True)
         return location
+
+    def mark_ended(self) -> None:
+        """Delete tokens that the server has rejected, and leave a note for `find_login`."""
+        self.forget()
+        with self._translate_os_errors():
+            write_private(self._ended_path, json.dumps(self._get_public_fields()).encode() + b"\n")
 
     def forget(self) -> None:
         """Delete the tokens and their encryption key. This does not revoke them."""
         source = self.place()
         with self._translate_os_errors():
             self.path.unlink(missing_ok=True)
+            self._ended_path.unlink(missing_ok=True)
             sync_directory(self.path.parent)
             if source is not None:
                 self._keys.delete(source)
@@ -152,14 +178,20 @@ class SavedLogin:
             ciphertext = cipher.encrypt(nonce, plaintext, self._associated_data(source))
             document = {
                 "version": _FILE_VERSION,
-                "base_url": self.base_url,
-                "agent_id": self.agent_id,
-                "agent_name": self.agent_name,
+                **self._get_public_fields(),
                 "key": source.value,
                 "nonce": base64.b64encode(nonce).decode(),
                 "sealed": base64.b64encode(ciphertext).decode(),
             }
             write_private(self.path, json.dumps(document).encode() + b"\n")
+
+    def _get_public_fields(self) -> dict[str, str | None]:
+        return {
+            "base_url": self.base_url,
+            "agent_id": self.agent_id,
+            "agent_name": self.agent_name,
+            "ca_file": self.ca_file,
+        }
 
     def _associated_data(self, source: KeySource) -> bytes:
         """Bind the ciphertext to this login, so that login files cannot be swapped."""
@@ -200,29 +232,45 @@ def _read_login_file(path: Path) -> dict[str, Any] | None:
     return document
 
 
+def _read_ended_file(path: Path) -> dict[str, Any] | None:
+    with suppress(
+        ConfigurationError, OSError, ValueError, KeyError, TypeError
+    ):  # It is only a note.
+        document: dict[str, Any] = json.loads(read_private(path) or b"")
+        if isinstance(document["base_url"], str) and isinstance(document["agent_id"], str):
+            return document
+    return None
+
+
 def list_logins(
     server: str | None,
     agent: str | None,
     *,
     base: Path | None = None,
     environ: Mapping[str, str] | None = None,
+    ended: bool = False,
 ) -> list[SavedLogin]:
-    """Return the saved logins for a validated base URL and an agent's name or ID. None is any."""
+    """Return the saved logins for a validated base URL and an agent's name or ID. None is any.
+
+    With `ended`, return the logins that the server has rejected instead. They have no tokens.
+    """
+    name, read = (_ENDED_FILE_NAME, _read_ended_file) if ended else (_FILE_NAME, _read_login_file)
     matches = []
     with check_state_directory(root := state_root(base)):
-        paths = sorted(root.glob(f"*/{_FILE_NAME}"))
+        paths = sorted(root.glob(f"*/{name}"))
     for path in paths:
-        if (document := _read_login_file(path)) is None:
+        if (document := read(path)) is None:
             continue
         login = SavedLogin(
             document["base_url"],
             document["agent_id"],
             agent_name=document.get("agent_name"),
+            ca_file=document.get("ca_file"),
             base=base,
             environ=environ,
         )
         if (
-            login.path == path
+            login.path.parent == path.parent
             and server in (None, login.base_url)
             and agent in (None, login.agent_id, login.agent_name)
         ):
@@ -261,6 +309,7 @@ def find_login(
 
     Raises:
         ConfigurationError: No login matches, several match, or a login file is unusable.
+        LoginExpired: The matching login has expired or was revoked.
 
     """
     server = validate_base_url(url) if url else None
@@ -271,6 +320,8 @@ def find_login(
         )
     if login := choose_login(list_logins(server, agent, base=base, environ=environ)):
         return login
+    if ended := list_logins(server, agent, base=base, ended=True):
+        raise LoginExpired("invalid_grant", " ".join(login.describe_end() for login in ended))
     if others := list_logins(None, None, base=base, environ=environ):
         advice = f"The saved logins are: {_describe_all(others)}. To add one, run"
     else:

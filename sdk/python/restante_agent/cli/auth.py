@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import socket
 import sys
 import time
 from contextlib import closing, suppress
+from pathlib import Path
 from random import SystemRandom
 from typing import TypeVar
 
@@ -15,10 +17,10 @@ import click
 from restante_agent import clock
 from restante_agent.auth.encryption import KeySource
 from restante_agent.auth.login import DeviceCodes, log_in, log_out
-from restante_agent.auth.store import ANY_AGENT, SavedLogin, list_logins
+from restante_agent.auth.store import ANY_AGENT, SavedLogin, choose_login, list_logins
 from restante_agent.cli.options import Connection, json_option, pass_connection
 from restante_agent.cli.output import print_json, print_table, print_text
-from restante_agent.errors import ConfigurationError
+from restante_agent.errors import ConfigurationError, LoginExpired
 from restante_agent.messages import Exchange
 from restante_agent.protocol.network import find_route
 from restante_agent.protocol.transport import Transport
@@ -45,10 +47,11 @@ def login(connection: Connection, scopes: tuple[str, ...]) -> None:
     agent has the name, the admin can create it while approving. Without --agent, the admin chooses.
 
     The saved login is shared by all processes that run as the current user. A process uses the
-    login when no client secret is set.
+    login when no client secret is set. The path of --ca-file is saved with the login.
     """
     client_id, name = _parse_agent(connection.client_id or ANY_AGENT)
     url = validate_base_url(connection.require_url())
+    ca_file = connection.ca_file and str(Path(os.path.expanduser(connection.ca_file)).absolute())  # noqa: PTH111 - Path.expanduser raises for an unknown user
 
     def show_codes(codes: DeviceCodes) -> None:
         lines = [
@@ -70,13 +73,15 @@ def login(connection: Connection, scopes: tuple[str, ...]) -> None:
         scopes=list(dict.fromkeys(" ".join(scopes).split())),
         host=socket.gethostname(),
         show_codes=show_codes,
-        open_store=lambda agent_id: SavedLogin(url, agent_id, base=connection.state_dir),
+        open_store=lambda agent_id: SavedLogin(
+            url, agent_id, ca_file=ca_file, base=connection.state_dir
+        ),
         wall=time.time,
         random=SystemRandom(),
         agent_name=name,
     )
     try:
-        result = _run(connection, url, exchange)
+        result = _run(connection, url, ca_file, exchange)
     except KeyboardInterrupt:
         print("\nrestante-agent: The login was cancelled. Nothing was saved.", file=sys.stderr)
         sys.exit(130)
@@ -131,11 +136,20 @@ def logout(connection: Connection, *, local: bool) -> None:
 
     If the server cannot be reached, the login is not deleted. Use --local to delete it anyway.
     """
-    store = connection.find_login()
-    existed = _run(connection, store.base_url, log_out(store, random=SystemRandom(), local=local))
+    try:
+        store = connection.find_login()
+    except LoginExpired:
+        url = validate_base_url(connection.url) if connection.url else None
+        ended = list_logins(url, connection.client_id, base=connection.state_dir, ended=True)
+        if (chosen := choose_login(ended)) is None:
+            raise
+        store, local = chosen, True
+    ca_file = None if local else connection.ca_file or store.ca_file
+    exchange = log_out(store, random=SystemRandom(), local=local)
+    existed = _run(connection, store.base_url, ca_file, exchange)
     account = store.describe()
     text = f"Logged out {account}."
-    if local:
+    if local and existed:
         text = f"Deleted the login of {account}. Its tokens stay valid until they expire."
     connection.print_result(
         {"url": store.base_url, "agent_id": store.agent_id, "revoked": existed and not local},
@@ -167,7 +181,7 @@ def whoami(connection: Connection) -> None:
         print_table(["", ""], identity.items())
 
 
-def _run(connection: Connection, base_url: str, exchange: Exchange[T]) -> T:
-    route = find_route(base_url, connection.proxy, connection.ca_file)
+def _run(connection: Connection, base_url: str, ca_file: str | None, exchange: Exchange[T]) -> T:
+    route = find_route(base_url, connection.proxy, ca_file)
     with closing(Transport(None, clock.elapsed_seconds, route=route)) as sender:
         return sender.run(exchange, sleep=clock.sleep)

@@ -16,6 +16,7 @@ from restante_agent.api_types.leases import Ack
 from restante_agent.auth.encryption import KEY_VARIABLE
 from restante_agent.cli.command_check import check_command
 from restante_agent.cli.command_handler import CommandHandler
+from restante_agent.cli.env_file import env_file_option
 from restante_agent.cli.event_filter import EventFilter
 from restante_agent.cli.harness.options import HarnessOptions, harness_options
 from restante_agent.cli.options import (
@@ -30,6 +31,7 @@ from restante_agent.cli.processes import (
     parse_command,
 )
 from restante_agent.cli.wait_socket import WaitSocket
+from restante_agent.messages import NO_RETRY
 from restante_agent.worker.agent import Agent
 from restante_agent.worker.delivery import Delivery
 from restante_agent.worker.loop import GIVE_UP_SECONDS, MAX_WAITING
@@ -134,6 +136,9 @@ from restante_agent.worker.settle import Action
     help="Pass the event to the command as text instead of JSON. The text is marked as untrusted, "
     "so that you can include it in a model's prompt.",
 )
+@env_file_option
+# `service` runs the start-up checks with this option. Only "access" needs credentials.
+@click.option("--check", type=click.Choice(["options", "access"]), hidden=True)
 @click.option("-q", "--quiet", is_flag=True, help="Log only warnings.")
 def listen(
     connection: Connection,
@@ -151,6 +156,7 @@ def listen(
     no_traces: bool,
     pass_credentials: bool,
     fenced: bool,
+    check: str | None,
     quiet: bool,
     **options: Any,
 ) -> None:
@@ -190,6 +196,8 @@ def listen(
         handler = CommandHandler(argv, environ, delay_seconds, timeout_seconds, fenced, wait_socket)
     options |= {"projects": projects or None, "stream": not no_stream, "prefetch": not no_prefetch}
     options["send_traces"] = not no_traces
+    if check == "options":
+        return
     with connection.client() as client, wait_socket.listening() if command else nullcontext():
         if harness is not None:
             handler = harness.build_handler(connection, client, environ, timeout_seconds)
@@ -203,6 +211,9 @@ def listen(
                 timeout_seconds=timeout_seconds,
             )
         agent = Agent(client, handler, state_dir=connection.state_dir, **options)
+        if check == "access":
+            client.with_options(retry=NO_RETRY).claims()
+            return
         counts = asdict(agent.run(until_empty=until_empty, give_up_seconds=give_up_seconds))
     if isinstance(handler, EventFilter):
         counts["skipped"] = handler.skipped_count

@@ -20,6 +20,7 @@ from restante_agent.cli.outbox import outbox
 from restante_agent.cli.output import EXIT_CODES_HELP
 from restante_agent.cli.rooms import room
 from restante_agent.cli.schedules import schedule
+from restante_agent.cli.service.commands import service
 from restante_agent.cli.wake import WakeSafeParsing, wake
 from restante_agent.cli.webhook_serve import webhook_serve
 from restante_agent.cli.webhooks import webhook
@@ -48,7 +49,7 @@ def main() -> None:
     """
 
 
-for command in (login, logout, whoami, listen, memory, mcp, connect, wake, webhook_serve):
+for command in (login, logout, whoami, listen, service, memory, mcp, connect, wake, webhook_serve):
     main.add_command(command)
 for command in (publish, claim, ack, release, reject, renew, tail, stats):
     main.add_command(command)

@@ -87,6 +87,8 @@ def exit_with_error(error: RestanteError, *, as_json: bool, hint: str = "") -> N
     elif isinstance(error, ValidationFailed) and any(map(_is_missing_type, error.errors)):
         hint = "Pass the event's type with --type, such as --type order.created."
     print_text(f"restante-agent: {text}", stderr=True)
+    for note in getattr(error, "__notes__", ()):
+        print_text(note, stderr=True)
     if hint:
         print_text(hint, stderr=True)
     sys.exit(get_exit_code(error))

@@ -1,0 +1,71 @@
+"""The --env-file option, which gives a listener its secrets without a shell."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+from contextlib import suppress
+from pathlib import Path
+
+import click
+
+from restante_agent.cli.options import FILE_PATH
+
+_ASSIGNMENT = re.compile(r"(?:export\s+)?([A-Za-z_]\w*)=([^\0]*)", re.ASCII)
+_LOADED = "restante_agent.env_file"
+
+
+def get_loaded_variables(context: click.Context) -> dict[str, str]:
+    """Return the variables that the command's --env-file options have set."""
+    loaded: dict[str, str] = context.meta.setdefault(_LOADED, {})
+    return loaded
+
+
+def read_env_file(path: Path) -> dict[str, str]:
+    """Return the variables in a private file. Errors never quote the file's content."""
+    try:
+        mode, text = path.stat().st_mode, path.read_text("utf-8-sig", "surrogateescape")
+    except OSError as error:
+        raise click.BadParameter(f"{path} cannot be read ({error.strerror}).") from error
+    if os.name == "posix" and mode & 0o077:
+        raise click.BadParameter(
+            f"{path} is accessible to other users. Run `chmod 600 {shlex.quote(str(path))}`."
+        )
+    variables = {}
+    for number, line in enumerate(map(str.strip, text.split("\n")), 1):
+        if not line or line.startswith("#"):
+            continue
+        match = _ASSIGNMENT.fullmatch(line)
+        if match is None or (value := _unquote(match[2])) is None:
+            raise click.BadParameter(f"Line {number} of {path} must be NAME=value or NAME='value'.")
+        variables[match[1]] = value
+    return variables
+
+
+def _unquote(text: str) -> str | None:
+    if not text.startswith(("'", '"')):
+        return text
+    with suppress(ValueError):
+        (value,) = shlex.split(text, comments=True)
+        return value
+    return None
+
+
+def _load(context: click.Context, _parameter: click.Parameter, paths: tuple[Path, ...]) -> None:
+    loaded = get_loaded_variables(context)
+    for path in paths:
+        loaded.update(read_env_file(path))
+    os.environ.update(loaded)
+
+
+env_file_option = click.option(
+    "--env-file",
+    type=FILE_PATH,
+    multiple=True,
+    is_eager=True,  # Other options take their defaults from the environment.
+    expose_value=False,
+    callback=_load,
+    help="Private file of NAME=value lines that override the environment, such as the secrets of a"
+    " service. Can be repeated.",
+)

@@ -1,0 +1,174 @@
+"""The process that a service runs, and how it is derived from the arguments of `listen`."""
+
+from __future__ import annotations
+
+import getpass
+import math
+import os
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Literal
+
+import click
+from click.core import ParameterSource
+
+from restante_agent.auth.encryption import KEY_VARIABLE, KeySource
+from restante_agent.auth.store import find_login
+from restante_agent.cli.env_file import get_loaded_variables
+from restante_agent.cli.listen import listen
+from restante_agent.cli.service import environment
+from restante_agent.errors import ConfigurationError, LoginExpired
+from restante_agent.protocol.network import PROXY_VARIABLES
+from restante_agent.storage import state_root
+
+STOP_MARGIN_SECONDS = 40
+"""How long a listener gets after --drain to stop its commands and release their events."""
+_MAX_DRAIN_SECONDS = 86_400
+_CHECK_TIMEOUT_SECONDS = 120
+_FOREGROUND_OPTIONS = ("--until-empty", "--give-up", "--json", "--check")
+_SECRET_VARIABLE = "RESTANTE_CLIENT_SECRET"
+
+
+@dataclass(frozen=True, slots=True)
+class CheckFailure:
+    """The exit code and the error message of a listener that cannot work."""
+
+    exit_code: int
+    message: str
+
+
+@dataclass(frozen=True, slots=True)
+class Listener:
+    """Everything that a service's file records."""
+
+    argv: list[str]
+    folder: str
+    variables: dict[str, str]
+    stop_seconds: int
+
+    def check(self, depth: Literal["options", "access"]) -> CheckFailure | None:
+        """Run the start-up checks of `listen` in the service's environment. Nothing is claimed."""
+        session = {n: os.environ[n] for n in environment.SESSION_VARIABLES if n in os.environ}
+        try:
+            process = subprocess.run(  # noqa: S603 - the user's own command
+                [*self.argv, "--check", depth],
+                cwd=self.folder,
+                env=session | self.variables,
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                timeout=_CHECK_TIMEOUT_SECONDS,
+                check=False,
+            )
+        except OSError as error:
+            return CheckFailure(
+                2, f"{error.filename} cannot be used ({error.strerror}). Install the service again."
+            )
+        except subprocess.TimeoutExpired:
+            return CheckFailure(
+                2, f"The listener did not start in {_CHECK_TIMEOUT_SECONDS} seconds."
+            )
+        if process.returncode == 0:
+            return None
+        output = "\n" + process.stderr.decode(errors="replace")
+        message = output.rpartition("\nrestante-agent: ")[2].rpartition("\nError: ")[2]
+        return CheckFailure(process.returncode, " ".join(message.splitlines()).strip())
+
+
+@dataclass(frozen=True, slots=True)
+class ServicePlan:
+    """A listener, the needed variables that only the shell has, and warnings for the user."""
+
+    listener: Listener
+    missing: list[str]
+    warnings: list[str]
+
+
+def plan_service(words: Sequence[str]) -> ServicePlan:
+    """Return the service for `[restante-agent] listen ARGS`, as this shell would run it.
+
+    Raises:
+        click.UsageError: The arguments are invalid, or make no sense in a service.
+        ConfigurationError: An argument contains a secret.
+
+    """
+    arguments = _strip_command(list(words))
+    context = _parse(arguments)
+    options, loaded = context.params, get_loaded_variables(context)
+    environment.refuse_secrets(arguments, os.environ)
+    shell = {name: value for name, value in os.environ.items() if value and name not in loaded}
+    variables = _get_defaults() | environment.select_settings(shell)
+    needed, warnings = _find_needed_variables(options), []
+    if not options["client_secret_file"] and not os.environ.get(_SECRET_VARIABLE):
+        try:
+            login = find_login(options["url"], options["client_id"], base=options["state_dir"])
+        except (ConfigurationError, LoginExpired) as error:
+            warnings.append(str(error))
+        else:  # Name the agent, so that another agent's login cannot change or break the service.
+            variables |= {"RESTANTE_URL": login.base_url, "RESTANTE_CLIENT_ID": login.agent_id}
+            if login.place() is KeySource.ENVIRONMENT:
+                needed.add(KEY_VARIABLE)
+            elif login.place() is KeySource.KEYCHAIN:
+                warnings.append("The service can start only while your keychain is unlocked.")
+    left_out = shell.keys() - variables.keys() - set(environment.SESSION_VARIABLES)
+    others = left_out - needed - {_SECRET_VARIABLE, KEY_VARIABLE}
+    if secrets := sorted(name for name in others if environment.is_secret(name, shell[name])):
+        warnings.append(
+            f"The service does not get these secrets of your shell: {', '.join(secrets)}. If it"
+            " needs one, save it in a private file, and pass that file to `listen --env-file`."
+        )
+    listener = Listener(
+        argv=[sys.executable, "-P", "-m", "restante_agent", "listen", *arguments],
+        folder=str(Path.cwd()),
+        variables=variables,
+        stop_seconds=math.ceil(min(_MAX_DRAIN_SECONDS, options["drain_seconds"]))
+        + STOP_MARGIN_SECONDS,
+    )
+    return ServicePlan(listener, sorted(needed & left_out), warnings)
+
+
+def _strip_command(words: list[str]) -> list[str]:
+    if words and Path(words[0]).name == "restante-agent":
+        words = words[1:]
+    if words[:1] != ["listen"]:
+        raise click.UsageError(
+            "A service runs a `listen` command, as in `restante-agent service install -- listen"
+            " --exec ./handle.sh`."
+        )
+    return words[1:]
+
+
+def _parse(arguments: Sequence[str]) -> click.Context:
+    context = listen.make_context("restante-agent listen", list(arguments))
+    for parameter in listen.params:
+        source = context.get_parameter_source(parameter.name or "")
+        if parameter.opts[0] in _FOREGROUND_OPTIONS and source is ParameterSource.COMMANDLINE:
+            raise click.UsageError(
+                f"{parameter.opts[0]} is for a listener that exits, but a service keeps running."
+                " Remove the option."
+            )
+    return context
+
+
+def _get_defaults() -> dict[str, str]:
+    variables = {"HOME": str(Path.home()), "RESTANTE_STATE_DIR": str(state_root())}
+    with suppress(KeyError, OSError):  # Claude Code finds its keychain entry by the user's name.
+        variables |= dict.fromkeys(("USER", "LOGNAME"), getpass.getuser())
+    return variables
+
+
+def _find_needed_variables(options: Mapping[str, Any]) -> set[str]:
+    """Return the names of the variables that the listener is known to use if they are set."""
+    needed = {"RESTANTE_URL"}
+    for command in (options["command"], options.get("only_if")):
+        needed |= environment.find_references(command or "")
+    if not options["client_secret_file"]:
+        needed.add(_SECRET_VARIABLE)
+    if harness := options.get("harness"):
+        needed |= environment.find_harness_secrets(harness, os.environ)
+    if harness or options["proxy"] is None:
+        needed.update(PROXY_VARIABLES)
+    return needed
