@@ -165,3 +165,13 @@ caddy: Callable[[], list[str]] = partial(program, "caddy", "caddy")
 tinyproxy: Callable[[], list[str]] = partial(program, "tinyproxy", "tinyproxy-bin")
 promtool: Callable[[], list[str]] = partial(program, "promtool", "prometheus")
 ntfy: Callable[[], list[str]] = partial(program, "ntfy", "ntfy")
+
+
+def systemd_analyze() -> list[str]:
+    """Return the command prefix for systemd-analyze, either installed or from Debian's package."""
+    if own := on_path("systemd-analyze"):
+        return [own]
+    root = unpacked("systemd", "systemd", suite="stable")
+    loader, option, libraries, analyze = command(root, "systemd-analyze")
+    units = f"SYSTEMD_UNIT_PATH={root}/usr/lib/systemd/user:{root}/usr/lib/systemd/system"
+    return ["env", units, loader, option, f"{libraries}:{libraries}/systemd", analyze]

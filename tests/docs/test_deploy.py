@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import shlex
-import shutil
 import subprocess
 import tomllib
 from fnmatch import fnmatch
@@ -16,6 +15,8 @@ import yaml
 
 from restante.storage.url import check_database_url
 from restante_server.config import PREFIX, Settings
+from testkit import debian
+from testkit.unavailable import had
 from tests.docs.command_words import assert_parses
 from tests.docs.pages import ROOT, blocks
 
@@ -80,14 +81,13 @@ def test_systemd_unit_has_required_settings(path: Path) -> None:
 
 @pytest.mark.parametrize("path", UNITS, ids=lambda path: path.name)
 def test_systemd_analyze_accepts_unit(path: Path, tmp_path: Path) -> None:
-    if shutil.which("systemd-analyze") is None:
-        pytest.skip(
-            "systemd-analyze is not installed. The previous test checks the unit files without it."
-        )
     copy = tmp_path / path.name
     copy.write_text(path.read_text().replace("/opt/restante/bin/restante", "/bin/true"))
     result = subprocess.run(
-        ["systemd-analyze", "verify", "--man=no", copy], capture_output=True, text=True, check=False
+        [*had(debian.systemd_analyze), "verify", "--man=no", copy],
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert (result.returncode, result.stderr) == (0, "")
 

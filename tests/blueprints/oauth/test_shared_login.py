@@ -130,6 +130,14 @@ def test_simultaneous_refreshes_keep_the_login_for_an_hour(shared: SharedLogin, 
         assert shared.spent() == 2 * (HOUR_SECONDS // STEP_SECONDS + 1)
 
 
+def test_login_survives_a_week_of_sleep(shared: SharedLogin) -> None:
+    process = shared.start("share")
+    assert shared.ask(process) == ["200"]
+    shared.pass_time(7 * 24 * HOUR_SECONDS)
+    assert shared.ask(process) == ["200"]
+    assert shared.spent() == 2
+
+
 def test_token_reuse_after_the_grace_period_ends_the_login(shared: SharedLogin) -> None:
     process = shared.start("share")
     stolen = shared.tokens().refresh_token

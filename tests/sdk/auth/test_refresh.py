@@ -11,6 +11,7 @@ from typing import Any
 import anyio
 import httpx2
 import pytest
+from click.testing import CliRunner
 
 from restante_agent import (
     NO_RETRY,
@@ -26,6 +27,7 @@ from restante_agent import (
 )
 from restante_agent.auth.login import LOCK_TIMEOUT_SECONDS, LoginCredentials
 from restante_agent.auth.tokens import ClientCredentials
+from restante_agent.cli.main import main
 from tests.sdk.auth.fake_oauth_server import (
     BASE,
     ECHO_TOKEN,
@@ -138,7 +140,7 @@ def test_invalid_grant_deletes_the_login(shared: SharedLogin) -> None:
     shared.server.valid.clear()
     shared.clock.now += 600
     with pytest.raises(
-        LoginExpired, match=f"login of {AGENT} at {BASE} is no longer valid. Log in"
+        LoginExpired, match=f"login of {AGENT} at {BASE} is no longer valid.* Log in"
     ):
         client.perform(ECHO_TOKEN)
     assert shared.open_store().read() is None
@@ -148,6 +150,24 @@ def test_invalid_grant_deletes_the_login(shared: SharedLogin) -> None:
     assert shared.refreshes == before  # A deleted login causes no request.
     shared.log_in()
     assert client.perform(ECHO_TOKEN) == other.perform(ECHO_TOKEN)
+
+
+@pytest.mark.parametrize("log_in_again", [False, True])
+def test_later_commands_report_an_ended_login(shared: SharedLogin, *, log_in_again: bool) -> None:
+    shared.server.valid.clear()
+    with pytest.raises(LoginExpired):
+        shared.client().perform(ECHO_TOKEN)
+    runner = CliRunner(env={"RESTANTE_STATE_DIR": str(shared.directory)})
+    result = runner.invoke(main, ["stats"])
+    assert result.exit_code == 5
+    assert "has expired or was revoked" in result.stderr
+    assert f"login --url {BASE} --agent {AGENT} --state-dir" in result.stderr
+    assert "No credentials" in runner.invoke(main, ["stats", "--agent", "other"]).stderr
+    assert runner.invoke(main, ["whoami"]).exit_code == 5
+    if log_in_again:
+        shared.log_in()
+    assert runner.invoke(main, ["whoami" if log_in_again else "logout"]).exit_code == 0
+    assert not list(shared.directory.glob("*/login-ended.json"))
 
 
 def test_invalid_grant_keeps_a_login_made_in_the_meantime(shared: SharedLogin) -> None:

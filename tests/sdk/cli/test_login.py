@@ -6,18 +6,24 @@ import json
 import os
 import re
 import signal
+import ssl
 import subprocess
 from collections.abc import Iterator
-from dataclasses import dataclass
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 import httpx2
 import pytest
+import trustme
 
 from restante_agent.auth.store import SavedLogin, StoredTokens
+from testkit.ports import free_port
 from testkit.processes import Process
+from testkit.unavailable import had
 from testkit.waiting import wait_until
+from tests.acceptance.proxies import Nginx
 from tests.blueprints.console.support.html import Element, parse
 from tests.sdk.auth.fake_oauth_server import no_keychain
 from tests.sdk.real_server import COMMAND, PROJECT, Server
@@ -37,13 +43,14 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 class Operator:
     """A browser without JavaScript, signed in with an invitation link."""
 
-    def __init__(self, server: Server, tenant: str, email: str) -> None:
+    def __init__(self, server: Server, tenant: str, email: str, **options: Any) -> None:
         link = server.command.json(
             "operator", "invite", "--tenant", tenant, "--email", email, "--role", "tenant_admin"
         )["url"]
-        self.http = httpx2.Client(base_url=server.served.url, follow_redirects=True)
+        url = server.served.settings["RESTANTE_PUBLIC_URL"]
+        self.http = httpx2.Client(base_url=url, follow_redirects=True, **options)
         self.page = parse(self.http.get(link).text)
-        action = link.removeprefix(server.served.url)
+        action = link.removeprefix(url)
         self.post(action, csrf=self.page.one("input", name="csrf").attributes["value"])
 
     def post(self, action: str, **fields: str) -> Element:
@@ -193,6 +200,34 @@ def test_name_selects_the_agent_in_a_tenant_that_requires_signatures(
     (event,) = machine.json("claim")["events"]
     assert event["event_id"] == created["events"][0]["event_id"]
     assert event["producer"]["signed"] is True
+
+
+@pytest.mark.acceptance
+def test_ca_file_is_saved_with_the_login(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    had(Nginx.program)
+    authority, port = trustme.CA(), free_port()
+    authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
+    with ExitStack() as stack:
+        server = Server(tmp_path, RESTANTE_PUBLIC_URL=f"https://localhost:{port}")
+        stack.callback(server.served.stop)
+        upstream = server.served.url.removeprefix("http://")
+        nginx = Nginx(tmp_path / "nginx", authority.issue_cert("localhost"), upstream, port)
+        stack.callback(nginx.stop)
+        machine, agent = Machine(server, tmp_path), server.agent().client_id
+        with monkeypatch.context() as patch:
+            patch.chdir(tmp_path)
+            login = machine.start("--url", nginx.url, "--agent", agent, "--ca-file", "ca.pem")
+        tls = ssl.create_default_context(cafile=tmp_path / "ca.pem")
+        operator = Operator(server, server.tenant, "ops@example.com", verify=tls)
+        stack.callback(operator.http.close)
+        operator.decide("/device/approve", machine.read_code(login))
+        assert machine.wait_for_exit(login) == 0
+        store = SavedLogin(nginx.url, agent, base=tmp_path / "state")
+        tokens = store.read()
+        assert tokens
+        store.write(replace(tokens, access_token=""))  # The next command must refresh.
+        assert machine.json("stats")["head"] == 0
+        assert machine.json("logout")["revoked"]
 
 
 def test_approval_creates_the_named_agent(server: Server, machine: Machine) -> None:

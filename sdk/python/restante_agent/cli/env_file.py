@@ -16,9 +16,9 @@ _ASSIGNMENT = re.compile(r"(?:export\s+)?([A-Za-z_]\w*)=([^\0]*)", re.ASCII)
 _LOADED = "restante_agent.env_file"
 
 
-def get_loaded_variables(context: click.Context) -> dict[str, str]:
-    """Return the variables that the command's --env-file options have set."""
-    loaded: dict[str, str] = context.meta.setdefault(_LOADED, {})
+def get_env_files(context: click.Context) -> dict[Path, dict[str, str]]:
+    """Return the files that the command has loaded, with their variables."""
+    loaded: dict[Path, dict[str, str]] = context.meta.setdefault(_LOADED, {})
     return loaded
 
 
@@ -53,10 +53,10 @@ def _unquote(text: str) -> str | None:
 
 
 def _load(context: click.Context, _parameter: click.Parameter, paths: tuple[Path, ...]) -> None:
-    loaded = get_loaded_variables(context)
+    loaded = get_env_files(context)
     for path in paths:
-        loaded.update(read_env_file(path))
-    os.environ.update(loaded)
+        loaded[path] = read_env_file(path)
+        os.environ.update(loaded[path])
 
 
 env_file_option = click.option(

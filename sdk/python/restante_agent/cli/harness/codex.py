@@ -82,8 +82,7 @@ class Codex(Harness):
         super().check()
 
     def read_user_settings(self) -> Record:
-        home = Path(self.environ.get("CODEX_HOME") or Path.home() / ".codex")
-        return read_settings_file(home / "config.toml", tomllib.loads)
+        return _read_config(self.environ)
 
     def start(
         self, message: str, conversation_id: str | None, variables: Mapping[str, str]
@@ -142,6 +141,20 @@ class Codex(Harness):
                 run.has_ended = True
             case {"type": "turn.completed"}:
                 run.answer, run.has_ended = run.last_message, True
+
+
+def find_provider_variables(environ: Mapping[str, str]) -> set[str]:
+    """Return the names of the variables that the user's own model provider is set up to read."""
+    user = _read_config(environ)
+    provider = user.get("model_providers", {}).get(user.get("model_provider"), {})
+    return set(
+        filter(None, [provider.get("env_key"), *provider.get("env_http_headers", {}).values()])
+    )
+
+
+def _read_config(environ: Mapping[str, str]) -> Record:
+    home = Path(environ.get("CODEX_HOME") or Path.home() / ".codex")
+    return read_settings_file(home / "config.toml", tomllib.loads)
 
 
 def _select_provider(user: Record) -> tuple[Record, dict[str, str]]:

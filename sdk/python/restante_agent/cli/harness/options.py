@@ -10,6 +10,7 @@ from typing import Any, Self
 
 import click
 
+from restante_agent.cli.env_file import get_env_files
 from restante_agent.cli.harness.approvals import ApprovalInbox
 from restante_agent.cli.harness.base import Harness
 from restante_agent.cli.harness.claude import ClaudeCode
@@ -124,7 +125,8 @@ class HarnessOptions:
         prompt = self._read_prompt()
         base_url = client.session.base_url
         state = state_directory(base_url, client.agent_id, connection.state_dir).resolve()
-        self._check_folder(state, connection.secret_file)
+        env_files = get_env_files(click.get_current_context())
+        self._check_folder(state, connection.secret_file, *env_files)
         with check_state_directory(state):
             make_private_directory(state)
             make_private_directory(state / "workspace")

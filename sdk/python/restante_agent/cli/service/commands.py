@@ -26,7 +26,7 @@ MANAGERS: dict[str, Callable[[str], UserService]] = {
     "darwin": LaunchdService,
 }
 _NAME = r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}"
-_EXIT_UNAVAILABLE = 6
+_EXIT_DENIED, _EXIT_UNAVAILABLE = 5, 6
 _MIN_WATCH_SECONDS, _MAX_WATCH_SECONDS = 3.0, 20.0
 
 
@@ -69,15 +69,23 @@ def install(name: str, words: tuple[str, ...], *, print_only: bool) -> None:
         target = _open_service(name)
         plan = plan_service(words)
         content = target.render(plan.listener)
-        if not print_only:
+        if print_only:
+            _check_for_printing(name, plan)
+            click.echo(content, nl=False)
+        else:
             _install(target, plan)
-            return
-        if failure := plan.listener.check("options"):
+
+
+def _check_for_printing(name: str, plan: ServicePlan) -> None:
+    """Exit if the arguments are wrong. Problems with credentials or the server are only warnings."""
+    can_connect = plan.has_credentials and not plan.missing
+    if failure := plan.listener.check("access" if can_connect else "options"):
+        if failure.exit_code not in (_EXIT_DENIED, _EXIT_UNAVAILABLE):
             _exit_with_failure(failure)
-        click.echo(content, nl=False)
-        _warn(plan.warnings)
-        if plan.missing:
-            _warn([_describe_missing(name, plan.missing)])
+        _warn([failure.message])
+    _warn(plan.warnings)
+    if plan.missing:
+        _warn([_describe_missing(name, plan.missing)])
 
 
 def _install(target: UserService, plan: ServicePlan) -> None:

@@ -27,7 +27,7 @@ _SETTINGS = "|".join(
 )
 _HARNESS_PREFIXES = {
     "claude": ("ANTHROPIC_", "CLAUDE_CODE_OAUTH_"),
-    "codex": ("OPENAI_", "CODEX_", "AZURE_OPENAI_"),
+    "codex": ("OPENAI_", "CODEX_"),
 }
 _SECRET_NAME = re.compile(
     r"\w*(SECRET|PASSWORD|PASSWD|TOKEN|APIKEY|_KEY|ACCESS_KEY_ID|TOKEN_BEDROCK|_HEADERS)",

@@ -18,7 +18,8 @@ from click.core import ParameterSource
 
 from restante_agent.auth.encryption import KEY_VARIABLE, KeySource
 from restante_agent.auth.store import find_login
-from restante_agent.cli.env_file import get_loaded_variables
+from restante_agent.cli.env_file import get_env_files
+from restante_agent.cli.harness.codex import find_provider_variables
 from restante_agent.cli.listen import listen
 from restante_agent.cli.service import environment
 from restante_agent.errors import ConfigurationError, LoginExpired
@@ -85,6 +86,7 @@ class ServicePlan:
     listener: Listener
     missing: list[str]
     warnings: list[str]
+    has_credentials: bool
 
 
 def plan_service(words: Sequence[str]) -> ServicePlan:
@@ -97,7 +99,8 @@ def plan_service(words: Sequence[str]) -> ServicePlan:
     """
     arguments = _strip_command(list(words))
     context = _parse(arguments)
-    options, loaded = context.params, get_loaded_variables(context)
+    options, has_credentials = context.params, True
+    loaded = {name for names in get_env_files(context).values() for name in names}
     environment.refuse_secrets(arguments, os.environ)
     shell = {name: value for name, value in os.environ.items() if value and name not in loaded}
     variables = _get_defaults() | environment.select_settings(shell)
@@ -107,6 +110,7 @@ def plan_service(words: Sequence[str]) -> ServicePlan:
             login = find_login(options["url"], options["client_id"], base=options["state_dir"])
         except (ConfigurationError, LoginExpired) as error:
             warnings.append(str(error))
+            has_credentials = False
         else:  # Name the agent, so that another agent's login cannot change or break the service.
             variables |= {"RESTANTE_URL": login.base_url, "RESTANTE_CLIENT_ID": login.agent_id}
             if login.place() is KeySource.ENVIRONMENT:
@@ -127,7 +131,7 @@ def plan_service(words: Sequence[str]) -> ServicePlan:
         stop_seconds=math.ceil(min(_MAX_DRAIN_SECONDS, options["drain_seconds"]))
         + STOP_MARGIN_SECONDS,
     )
-    return ServicePlan(listener, sorted(needed & left_out), warnings)
+    return ServicePlan(listener, sorted(needed & left_out), warnings, has_credentials)
 
 
 def _strip_command(words: list[str]) -> list[str]:
@@ -163,12 +167,14 @@ def _get_defaults() -> dict[str, str]:
 def _find_needed_variables(options: Mapping[str, Any]) -> set[str]:
     """Return the names of the variables that the listener is known to use if they are set."""
     needed = {"RESTANTE_URL"}
-    for command in (options["command"], options.get("only_if")):
+    for command in (options["command"], options["only_if"]):
         needed |= environment.find_references(command or "")
     if not options["client_secret_file"]:
         needed.add(_SECRET_VARIABLE)
-    if harness := options.get("harness"):
+    if harness := options["harness"]:
         needed |= environment.find_harness_secrets(harness, os.environ)
+    if harness == "codex":
+        needed |= find_provider_variables(os.environ)
     if harness or options["proxy"] is None:
         needed.update(PROXY_VARIABLES)
     return needed
