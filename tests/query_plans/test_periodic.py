@@ -17,15 +17,17 @@ from sqlalchemy import delete, insert, update
 from restante.audit.entries import SERVER, Action, AuditEntry
 from restante.auth.access_tokens import Claims
 from restante.auth.login.sessions import Watcher
+from restante.member_notifications import notifier
 from restante.notifications import tailer
 from restante.notifications.console_feed import Topic
 from restante.reporting.stats import usage
 from restante.reporting.stats.samples import SLOT_SECONDS
+from restante.session import Session
 from restante.sources.counts import Outcome
 from restante.sources.refusals import _Unsaved
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
-from restante.storage.tables.accounts import project
+from restante.storage.tables.accounts import member_channel, operator, project
 from restante.storage.tables.coordination import agent_memory
 from restante.storage.tables.inbox import unread_mark
 from restante.storage.tables.webhooks import callback
@@ -58,6 +60,9 @@ def test_periodic_work_does_not_grow_with_history(
     monkeypatch.setattr(tailer, "MAX_GAPS", 10)  # The first poll reads this many recent rows.
     monkeypatch.setattr(streams, "LIVENESS_UPDATE_PASSES", 1)
     monkeypatch.setattr(usage, "RECHECK_BYTES", 0)  # A fixed budget, but more than this history.
+    # The overview's alerts are loaded once a minute. Their cost grows with the number of live logins,
+    # and with failure signatures up to a cap. This test measures the more frequent check.
+    monkeypatch.setattr(notifier, "list_alert_items", lambda *_: [])
     inbox = make_tenant(database).agent()
     memory = {"agent_id": inbox.id, "tenant_id": inbox.tenant.id, "memory_revision": 10**6}
     inbox.run(lambda s: s.execute(insert(agent_memory), memory))
@@ -126,8 +131,19 @@ def run_twice(job: Job) -> None:
         assert not job.run_once().get("failed")
 
 
+def add_notified_member(session: Session, tenant_id: bytes) -> None:
+    """Insert the rows directly, because the made-up history has no valid audit chain."""
+    now, key = database_now(session), {"operator_id": new_id()}
+    member = {"tenant_id": tenant_id, "email": f"{new_id().hex()}@example.com", "created_at": now}
+    session.execute(insert(operator).values(role="tenant_admin", **key, **member))
+    channel = {"format": "ntfy", "destination_encrypted": b"", "history": b"{}", "failures": 0}
+    session.execute(delete(member_channel))
+    session.execute(insert(member_channel).values(saved_at=now, due_at=now, **key, **channel))
+
+
 def give_jobs_work(state: AppState, inbox: AgentInbox) -> None:
-    """Open streams, fill the buffers, and add a webhook and an escalation policy."""
+    """Open streams, fill the buffers, and add a webhook, an escalation policy and a member."""
+    inbox.run(partial(add_notified_member, tenant_id=inbox.tenant.id))
     head, now = inbox.inbox_row().head, inbox.run(database_now)
     inbox.publish()
     state.read_marks.add(inbox.id, inbox.page(after_cursor=head).marks)
