@@ -11,6 +11,7 @@ from flask import Flask, request
 
 from restante.webhooks.challenge import new_challenge
 from restante.webhooks.secrets import compute_challenge_response
+from restante_agent import Outage
 from restante_agent.handler_context import get_handler_context
 from restante_agent.webhook import Delivery, Receiver
 from restante_agent.webhook_adapters import AsgiReceiver, handle_flask_request
@@ -104,6 +105,22 @@ def test_asgi_receiver_handles_deliveries_replays_and_challenges() -> None:
     assert asgi(AsgiReceiver(receiver(), handle), BODY, fields(URL), repeated_header)[0] == 401
     behind_proxy = AsgiReceiver(receiver(), lambda _: None, origin="https://other.example.com")
     assert asgi(behind_proxy, BODY, fields(URL))[0] == 401
+
+
+def test_both_adapters_respond_to_an_outage_with_503() -> None:
+    def handle(_: Delivery) -> None:
+        raise Outage("down", seconds=89.5)
+
+    assert asgi(AsgiReceiver(receiver(), handle), BODY, fields(URL)) == (503, b"")
+    with Flask("receiver").test_request_context(
+        base_url="https://hooks.example.com",
+        method="POST",
+        environ_overrides={"RAW_URI": "/hook/%7e?from=restante"},
+        data=BODY,
+        headers=fields(URL),
+    ):
+        response = handle_flask_request(receiver(), request, handle)
+    assert response == (b"", 503, {"Retry-After": "90"})
 
 
 def test_handlers_of_both_adapters_run_with_the_event_as_the_cause() -> None:

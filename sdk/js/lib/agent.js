@@ -3,17 +3,18 @@
  *
  * Worker.run() claims events through the Fetcher and calls Worker.#handle() for each of them. While a handler runs,
  * leases.js renews its lease. When it returns, settle.js holds the outcome, which usually travels with the next claim.
- * prefetch.js decides how many events to claim.
+ * prefetch.js decides how many events to claim, and outage.js pauses the claims after a handler reports an outage.
  */
 import { Doorbell, SharedDoorbell } from "./doorbell.js";
+import { DowntimeLog } from "./downtime.js";
 import { randomId } from "./encoding.js";
 import * as errors from "./errors.js";
 import { escapeControls } from "./escape.js";
 import { Delivery, LeaseRenewer } from "./leases.js";
-import { DowntimeLog } from "./downtime.js";
+import { OutageWait, SET_ASIDE_SECONDS } from "./outage.js";
 import { platform } from "./platform.js";
 import { MAX_WAIT_SECONDS, PrefetchSize, releaseUnstarted } from "./prefetch.js";
-import { Ack, outcomeOfError, outcomeOfResult, outcomeOfStop, Settler } from "./settle.js";
+import { Ack, leaseOutcome, outcomeOfError, outcomeOfResult, outcomeOfStop, Release, Settler } from "./settle.js";
 import { fetchCurrentState, positionAfterGap } from "./sync.js";
 import { NO_RETRY, PollSchedule, uniform } from "./timing.js";
 
@@ -49,9 +50,9 @@ export class Agent {
     this.client = client;
     this.handler = handler;
     this.log = options.log ?? CONSOLE_LOG;
-    const { projects, consumer, recovery, sendTraces = true } = options;
+    const { projects, consumer, recovery, sendTraces = true, outageErrors = [] } = options;
     const limits = { concurrency, maxWaiting, leaseSeconds, drainSeconds };
-    this.#options = { ...limits, stream, prefetch, projects, consumer, recovery, sendTraces };
+    this.#options = { ...limits, stream, prefetch, projects, consumer, recovery, sendTraces, outageErrors };
   }
 
   /** Handle events until stopped, or until the inbox is empty. Resolves to the number of events by outcome. */
@@ -81,13 +82,17 @@ export class Agent {
 }
 
 /** Throw for a mistake in the program now, so that no event is charged for it. */
-function checkArguments(client, handler, { projects, recovery, log }) {
+function checkArguments(client, handler, { projects, recovery, log, outageErrors = [] }) {
   if (!client?.core) throw new errors.ConfigurationError("client is not a Client. Call new Agent(client, handler).");
   checkFunction("handler", handler);
   if (recovery) checkFunction("recovery", recovery);
   if (log) LOG_LEVELS.forEach((level) => checkFunction(`log.${level}`, log[level]));
   if (projects && !Array.isArray(projects)) {
     throw new errors.ConfigurationError(`projects must be an array, but its type is ${typeof projects}.`);
+  }
+  const isErrorClass = (type) => type === Error || type?.prototype instanceof Error;
+  if (!Array.isArray(outageErrors) || !outageErrors.every(isErrorClass)) {
+    throw new errors.ConfigurationError("outageErrors must be an array of error classes, such as [RateLimitError].");
   }
 }
 
@@ -132,6 +137,7 @@ export class Worker {
   /** Aborted by notify(). It exists only while a loop waits. */
   #changed = null;
   #prefetch;
+  #outage;
   #busySlots = 0;
   /** The deliveries whose handlers wait for another agent. */
   #asking = new Set();
@@ -147,6 +153,7 @@ export class Worker {
     Object.assign(this, { client, handler, options, log, clock, random });
     this.schedule = new PollSchedule({ random, now: clock.now() });
     this.#prefetch = new PrefetchSize(options);
+    this.#outage = new OutageWait(log, clock);
     this.downtime = new DowntimeLog(log, clock);
     this.fetcher = new Fetcher(this);
     this.leases = new LeaseRenewer(this);
@@ -184,12 +191,17 @@ export class Worker {
       // An empty claim proves that the inbox is empty only if the worker held no event. Settling an event can make the
       // next event of its ordering key claimable.
       const wasIdle = this.leases.size === 0;
-      const claim = await this.fetcher.claim(limit, this.#prefetch.next(limit));
+      const size = this.#outage.isActive ? [this.#outage.claimLimit, 0] : [limit, this.#prefetch.next(limit)];
+      const claim = await this.fetcher.claim(...size);
       if (claim === null) continue;
       this.#prefetch.recordClaim(claim.events);
       this.#dispatch(claim, limit);
       limit = 0;
-      if (this.options.untilEmpty && wasIdle && !(claim.events.length || claim.claimable || claim.spent)) return;
+      if (!this.options.untilEmpty || !wasIdle || claim.events.length || claim.claimable || claim.spent) continue;
+      if (!this.#outage.hasSetAside) return this.#outage.throwIfPostponed();
+      await this.sleep(SET_ASIDE_SECONDS, () => this.#stoppedAt !== null);
+      this.#outage.hasSetAside = false;
+      this.schedule.pollNow();
     }
   }
 
@@ -207,7 +219,8 @@ export class Worker {
     while (this.#stoppedAt === null) {
       // An event whose outcome is being sent counts as a slot, so that claims cannot outrun a slow or failing settle.
       const free = this.#slots - Math.max(this.#busySlots, this.leases.size - this.settler.queued);
-      const delay = this.schedule.dueAt() - this.clock.now();
+      if (!this.leases.size) this.#outage.throwIfLongerThan(this.options.giveUpSeconds ?? Infinity);
+      const delay = Math.max(this.schedule.dueAt(), this.#outage.dueAt(this.#asking)) - this.clock.now();
       const canClaim = free > 0 && !this.#waiting.length;
       if (canClaim && delay <= 0) {
         if (hasLingered || this.#busySlots === 0) return free;
@@ -222,14 +235,24 @@ export class Worker {
   }
 
   /** Start at least the first `limit` events of a claim, and let the others wait for a slot. After stop(), start none. */
-  #dispatch({ events, sent_at: sentAt }, limit) {
-    const deliveries = events.map((event) => new Delivery(event, this.clock));
-    for (const delivery of deliveries) this.leases.add(delivery, sentAt, delivery.event.lease_remaining_ms / 1000);
+  #dispatch(claim, limit) {
+    const claimed = claim.events.map((event) => new Delivery(event, this.clock));
+    for (const delivery of claimed) this.leases.add(delivery, claim.sent_at, delivery.event.lease_remaining_ms / 1000);
+    const deliveries = this.#outage.isActive && claimed.length ? this.#keepProbe(claimed, claim) : claimed;
     const starting = this.#stoppedAt === null ? Math.max(limit, this.#slots - this.#busySlots) : 0;
     this.#waiting = deliveries.splice(starting);
     this.#waitingUntil = this.clock.now() + MAX_WAIT_SECONDS;
     for (const delivery of deliveries) this.#supervise(this.#runSlot(delivery));
     this.notify();
+  }
+
+  /** Release all deliveries but the one to try during an outage. Returns an array with that one, if any. */
+  #keepProbe(deliveries, claim) {
+    const isDue = this.#outage.dueAt(this.#asking) <= this.clock.now(); // The outage may have begun during the claim.
+    const probe = isDue ? this.#outage.chooseProbe(deliveries, claim) : null;
+    const others = deliveries.filter((delivery) => delivery !== probe);
+    this.#releaseUnstarted(others, isDue && !probe ? SET_ASIDE_SECONDS : 0);
+    return probe ? [probe] : [];
   }
 
   /** Handle `delivery`, and then waiting deliveries until none is left. */
@@ -272,16 +295,21 @@ export class Worker {
   /** Release the deliveries and send the outcomes that have waited too long. Returns the request's promise, or null. */
   #enforceDeadlines() {
     const now = this.#stoppedAt === null ? this.clock.now() : Infinity; // After stop(), nothing waits.
-    if (this.#waiting.length && now >= this.#waitingUntil) return this.#releaseWaiting();
+    if (this.#waiting.length && (now >= this.#waitingUntil || this.#outage.isActive)) return this.#releaseWaiting();
     return this.settler.queued && now >= this.settler.flushAt ? this.settler.flush() : null;
   }
 
-  /** Return the waiting deliveries to the inbox. The summary does not count them. */
   #releaseWaiting() {
     this.#prefetch.reset();
-    const releases = this.#waiting.splice(0).map((delivery) => {
-      this.log.info(`Releasing a prefetched event event_id=${delivery.event.event_id}`);
-      return this.#supervise(this.#settle(delivery, releaseUnstarted(delivery.event), () => this.schedule.pollNow()));
+    return this.#releaseUnstarted(this.#waiting.splice(0));
+  }
+
+  /** Return deliveries to the inbox. The summary does not count them. */
+  #releaseUnstarted(deliveries, delaySeconds = 0) {
+    const releases = deliveries.map((delivery) => {
+      this.#logEvent(`Releasing a prefetched event event_id=${delivery.event.event_id}`);
+      const release = delaySeconds ? new Release({ delay_seconds: delaySeconds }) : releaseUnstarted(delivery.event);
+      return this.#supervise(this.#settle(delivery, release, () => this.schedule.pollNow()));
     });
     this.settler.flush();
     return Promise.all(releases);
@@ -290,25 +318,45 @@ export class Worker {
   /** Call the handler, unless the event was finished earlier, and pass the outcome to the settler. */
   async #handle(delivery) {
     const { event } = delivery;
-    this.#summary.claimed += 1;
-    this.log.info(`Claimed event_id=${event.event_id} generation=${event.claim_generation}`);
     const finished = await this.state.find(event.event_id);
+    const start = this.#outage.startHandler(delivery);
+    if (start === null) return this.#releaseUnstarted([delivery]);
+    this.#summary.claimed += 1;
+    this.#logEvent(`Claimed event_id=${event.event_id} generation=${event.claim_generation}`);
+    delivery.skipped = finished !== null;
     const outcome = finished === null ? await this.#callHandler(delivery) : new Ack(finished.result);
+    const isInOutage = this.#updateOutage(delivery, start, leaseOutcome(outcome));
     // Record the result first, so that a lost ack does not run the handler twice. A turn is not recorded: it is atomic,
     // so if its event is delivered again, none of the turn has happened.
     if (finished === null && outcome instanceof Ack) await this.state.add(event.event_id, outcome.result);
     // Settling may make the next event of the ordering key claimable. The first poll is a claim that carries the
     // outcome. The second is for an outcome that was sent in another way.
-    const mustPoll = event.ordering_key || this.options.untilEmpty;
+    const mustPoll = event.ordering_key || this.options.untilEmpty || isInOutage;
     if (mustPoll) this.schedule.pollNow();
     const settled = this.#settle(delivery, outcome, (result) => {
       const key = finished !== null && result === "acked" ? "known" : result;
-      this.log.info(`Finished event_id=${event.event_id} outcome=${key}`);
+      this.#logEvent(`Finished event_id=${event.event_id} outcome=${key}`);
       this.#summary[key] += 1;
       if (mustPoll) this.schedule.pollNow();
     });
     this.#supervise(settled);
     if (!this.settler.isQueued(delivery)) await settled; // An outcome with its own request keeps the slot.
+  }
+
+  /** Let a settlement begin, extend or end an outage, and set its delay. Returns whether there is or was an outage. */
+  #updateOutage(delivery, start, settlement) {
+    const wasActive = this.#outage.isActive;
+    if (settlement?.outage) {
+      const { outage, delay_seconds: seconds } = settlement;
+      settlement.delay_seconds = this.#outage.recordOutage(delivery, start, outage.reason, seconds);
+    } else {
+      this.#outage.recordResult(delivery, start, settlement);
+    }
+    return wasActive || this.#outage.isActive;
+  }
+
+  #logEvent(text) {
+    if (!this.#outage.isActive) this.log.info(text);
   }
 
   async #callHandler(delivery) {
@@ -325,7 +373,7 @@ export class Worker {
       const result = await platform.handlerContext.run(delivery, () => this.handler(delivery));
       return outcomeOfResult(delivery, result, this.log);
     } catch (error) {
-      return outcomeOfError(delivery, error, this.log);
+      return outcomeOfError(delivery, error, this.log, this.options.outageErrors);
     } finally {
       delivery.onWait = null; // A call that the handler did not await can outlive it.
       this.#asking.delete(delivery);

@@ -127,8 +127,8 @@ export class Client {
     return this.core.json("POST", path, { body, expects: "event_id", probeOn413: true });
   }
 
-  async release(eventId, generation, { delay_seconds, error } = {}) {
-    const { path, body } = leaseRequest(this.core, "release", eventId, generation, { delay_seconds, error });
+  async release(eventId, generation, { delay_seconds, error, outage } = {}) {
+    const { path, body } = leaseRequest(this.core, "release", eventId, generation, { delay_seconds, error, outage });
     return this.core
       .json("POST", path, { body, expects: "status" })
       .catch(recoverLostResponse("released", { status: "pending", not_before: null }));

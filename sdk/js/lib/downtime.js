@@ -1,7 +1,7 @@
 // Log one line when the server becomes unavailable, and one when it responds again.
 import { Unreachable } from "./errors.js";
 
-const formatNow = () => new Date().toISOString().replace(/\.\d+/, "");
+export const formatNow = () => new Date().toISOString().replace(/\.\d+/, "");
 
 /** The lines include the time, because the default log has none. */
 export class DowntimeLog {

@@ -25,6 +25,7 @@ export class Stopped extends errors.RestanteError {
 /** A claimed event, as passed to the handler. types/agent.d.ts documents the public members. */
 export class Delivery {
   stopReason = null;
+  skipped = false;
   // The next four fields are for the worker only.
   /** Called with 1 when the handler starts to wait for another agent, and with -1 afterwards. */
   onWait = null;

@@ -6,6 +6,7 @@ import { fillIn, parseResults } from "./client.js";
 import { isObject, jsonSize, MAX_DEPTH, omitNulls, toJsonValue } from "./encoding.js";
 import { shortenError, TRUNCATED } from "./error_text.js";
 import * as errors from "./errors.js";
+import { escapeControls } from "./escape.js";
 import { PROXY_LIMIT } from "./http.js";
 import { Stopped } from "./leases.js";
 import { NO_RETRY, retryDelay } from "./timing.js";
@@ -20,6 +21,9 @@ const MAX_BATCH_BYTES = 56 * 1024;
 const QUOTA_DELAY_SECONDS = 60;
 const MAX_RETRY_SECONDS = 5;
 const MAX_REASON_LENGTH = 2_000;
+const MAX_OUTAGE_LENGTH = 500;
+const MIN_OUTAGE_SECONDS = 1;
+export const MAX_OUTAGE_SECONDS = 3600;
 const MAX_CODE_LENGTH = 100;
 const MAX_MESSAGE_LENGTH = 2_000;
 const MAX_TRACE_BYTES = 16 * 1024;
@@ -67,13 +71,21 @@ export class AttemptFailed extends errors.RestanteError {
   }
 }
 
+/** Thrown by a handler when a service that it needs is down. outage.js decides what the worker does. */
+export class Outage extends errors.RestanteError {
+  constructor(reason, seconds = null) {
+    super(safeString(reason ?? ""));
+    Object.assign(this, { reason: this.message, seconds });
+  }
+}
+
 const OUTCOME_CLASSES = { ack: Ack, release: Release, reject: Reject, turn: Turn };
 
 /** Return the API operation for an outcome, or undefined for any other value. */
 const operationOf = (value) => Object.keys(OUTCOME_CLASSES).find((name) => value instanceof OUTCOME_CLASSES[name]);
 
 /** Return the Ack, Release or Reject that ends the lease. A Turn must have been through normalizeTurn(). */
-const leaseOutcome = (outcome) =>
+export const leaseOutcome = (outcome) =>
   outcome instanceof Turn ? (outcome.ack ?? outcome.release ?? outcome.reject) : outcome;
 
 /** The type of each option. The server validates the values. */
@@ -406,11 +418,11 @@ export function outcomeOfResult(delivery, result, log) {
 }
 
 /** Return the outcome for a value that a handler threw, or null if there is nothing to send. Never throws. */
-export function outcomeOfError(delivery, error, log) {
+export function outcomeOfError(delivery, error, log, outageErrors = []) {
   let outcome = failAttempt("error", UNPRINTABLE);
   let stack;
   try {
-    outcome = classifyThrown(delivery, error);
+    outcome = classifyThrown(delivery, error, outageErrors);
     stack = error?.stack;
     if (outcome?.error) outcome.error = withTrace(outcome.error, formatTrace(error));
   } catch {
@@ -422,17 +434,43 @@ export function outcomeOfError(delivery, error, log) {
   return outcome;
 }
 
-function classifyThrown(delivery, error) {
+function classifyThrown(delivery, error, outageErrors) {
   // An aborted fetch() throws either the signal's reason or an AbortError.
   const isAbort = error instanceof Stopped || error?.name === "AbortError";
   if (isAbort && delivery.stopReason !== null) return outcomeOfStop(delivery);
   const loop = findLoopError(error);
   // A retry would ask again, which multiplies the work at every level of the chain.
   if (loop) return new Reject(shorten(loop.reason, MAX_REASON_LENGTH));
+  const release = releaseForOutage(error, outageErrors);
+  if (release) return release;
   if (error instanceof AttemptFailed) return new Release({ delay_seconds: error.delay_seconds, error: error.failure });
   const operation = operationOf(error);
   if (operation) return failAttempt("handler_result", `An outcome (${operation}) must be returned, not thrown.`);
   return failAttempt(error?.name ?? "error", error?.message ?? safeString(error));
+}
+
+/**
+ * Return a Release if `error` is an outage or an AggregateError that contains one, or else null. Its `delay_seconds` is
+ * the wait that the handler asked for.
+ */
+function releaseForOutage(error, outageErrors) {
+  const found = new Set([error]);
+  const releases = [];
+  for (const item of found) {
+    if (item instanceof AttemptFailed || item instanceof Stopped) continue;
+    if (item instanceof AggregateError) item.errors.forEach((member) => found.add(member));
+    if (item instanceof Outage) releases.push(buildOutageRelease(item.reason, item.seconds));
+    else if (outageErrors.some((type) => item instanceof type)) releases.push(buildOutageRelease(item, null));
+  }
+  return releases.sort((a, b) => b.delay_seconds - a.delay_seconds)[0] ?? null;
+}
+
+/** Correct invalid values, because an error here would use up the attempts of every event. */
+function buildOutageRelease(text, seconds) {
+  const wait = seconds > 0 ? Math.min(Math.max(Number(seconds), MIN_OUTAGE_SECONDS), MAX_OUTAGE_SECONDS) : null;
+  const line = escapeControls(safeString(text).replace(/\s+/g, " ").trim());
+  const reason = truncateEnd(line, MAX_OUTAGE_LENGTH) || "No reason was given.";
+  return Object.assign(new Release({ delay_seconds: wait }), { outage: { reason } });
 }
 
 /** Return the AskFailed for the loop limit that `error` is or was caused by, or null. */

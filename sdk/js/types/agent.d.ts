@@ -36,6 +36,8 @@ export interface Delivery<Payload = any> {
   readonly traceparent: string | null;
   /** For a redelivered event, the traceparents that a new trace should link to. Empty on the first attempt. */
   readonly links: string[];
+  /** Set this if the handler acks the event without doing its usual work. The event then does not end an outage. */
+  skipped: boolean;
   /** Throw Stopped if the handler must stop. */
   throwIfStopped(): void;
   /** The latest progress: from report(), or before that from an earlier attempt. */
@@ -82,10 +84,24 @@ export class Turn {
 export class AttemptFailed extends Error {
   constructor(code: string, message?: string, options?: { outcome?: wire.Failure["outcome"]; delay_seconds?: number });
 }
+/**
+ * Throw this from a handler when a service that it needs, such as a model provider, is down. The agent releases its
+ * events without using an attempt and stops claiming. It then tries one event at a time until one succeeds.
+ */
+export class Outage extends Error {
+  /**
+   * @param reason A description for the log and the console, shortened to 500 characters. The sender never sees it.
+   * @param seconds The wait before the next try, limited to between 1 second and 1 hour. If it is not a positive
+   *   number, the wait is 5 seconds and doubles up to 5 minutes.
+   */
+  constructor(reason: string, seconds?: number | null);
+  readonly reason: string;
+  readonly seconds: number | null;
+}
 
 /** A plain value acks the event with that result. A result that cannot be stored rejects the event. */
 export type HandlerResult = void | undefined | wire.Result | Ack | Release | Reject | Turn;
-/** Handles one event. Throwing fails the attempt. */
+/** Handles one event. Throwing anything but an outage fails the attempt. */
 export type Handler = (delivery: Delivery) => HandlerResult | Promise<HandlerResult>;
 
 /** The number of events that a run claimed, and how each ended. Events that were released unstarted do not count. */
@@ -121,6 +137,8 @@ export interface AgentOptions {
   prefetch?: boolean;
   /** Whether to send the stack trace of a failed attempt. The event's sender never gets it. Default: true. */
   sendTraces?: boolean;
+  /** Error classes that count as an Outage, such as a model provider's connection and rate limit errors. */
+  outageErrors?: readonly (abstract new (...args: any[]) => Error)[];
   /**
    * The lease (visibility timeout) in seconds, from 1 to 43,200. Default: 60. It is renewed in the
    * background, so it needs to cover only server downtime, not the handler's run time.
@@ -147,9 +165,10 @@ export class Agent {
   /**
    * Handle events until stop() is called. The agent retries during server downtime, and if it loses access later.
    * @param options.untilEmpty Return once nothing is claimable and every event is settled. Default: false.
-   * @param options.giveUpSeconds With `untilEmpty`, throw if server downtime lasts this long. Null waits forever. Default:
-   *   60.
+   * @param options.giveUpSeconds With `untilEmpty`, throw if server downtime or an outage would last longer. Null
+   *   waits forever. Default: 60.
    * @param options.handleSignals In Node, call stop() on SIGTERM and SIGINT. Default: true.
+   * @throws {Outage} With `untilEmpty`, if events remain in the inbox because of an outage.
    * @throws {RestanteError} For an error that retrying cannot fix, such as wrong credentials. With `untilEmpty`, also
    *   for every access error.
    */

@@ -233,7 +233,7 @@ export class Client {
   /** Complete an event. Repeating the ack is safe. Throws StaleClaim if the lease has ended. */
   ack(eventId: string, claimGeneration: number, options?: { result?: wire.Result }): Promise<{ event_id: string; status: "completed"; completed_at: string; cancel_requested?: boolean }>;
   /** Return an event to the inbox (nack). The attempt counts only if `error` is set. Throws StaleClaim. */
-  release(eventId: string, claimGeneration: number, options?: { delay_seconds?: number; error?: wire.Failure }): Promise<{ status: wire.EventStatus; not_before: string | null }>;
+  release(eventId: string, claimGeneration: number, options?: { delay_seconds?: number; error?: wire.Failure; outage?: { reason: string } }): Promise<{ status: wire.EventStatus; not_before: string | null }>;
   /** Move an event to quarantine (the dead-letter queue). Throws StaleClaim. */
   reject(eventId: string, claimGeneration: number, options: { reason: string }): Promise<{ status: wire.EventStatus }>;
   /** Extend a lease. The response says whether the producer has requested cancellation. Throws StaleClaim. */

@@ -361,7 +361,7 @@ export interface Settlement {
 /** The body of a batch settle request. */
 export interface SettleRequest {
   ack?: (Settlement & { result?: Result })[];
-  release?: (Settlement & { delay_seconds?: number; error?: Failure })[];
+  release?: (Settlement & { delay_seconds?: number; error?: Failure; outage?: { reason: string } })[];
   reject?: (Settlement & { reason: string })[];
   renew?: (Settlement & { lease_seconds?: number; progress?: JsonObject })[];
 }

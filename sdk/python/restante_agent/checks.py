@@ -89,3 +89,15 @@ def _find_target(function: Any) -> Any:
         function = function.func
     is_function = inspect.isroutine(function) or inspect.iscoroutinefunction(function)
     return function if is_function else type(function).__call__
+
+
+def check_outage_errors(classes: object) -> tuple[type[Exception], ...]:
+    """Return `outage_errors` as a tuple, or raise ConfigurationError."""
+    if isinstance(classes, tuple | list) and all(
+        isinstance(item, type) and issubclass(item, Exception) for item in classes
+    ):
+        return tuple(classes)
+    raise ConfigurationError(
+        "outage_errors must be a tuple of exception classes, such as (ConnectionError,), but it"
+        f" is {classes!r}."
+    )

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import inspect
+import logging
+import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping
 from typing import Any
 from urllib.parse import quote, urlsplit
@@ -10,7 +12,7 @@ from urllib.parse import quote, urlsplit
 import anyio.to_thread
 
 from restante_agent.api_types.decoding import decode
-from restante_agent.api_types.leases import ClaimedEvent, Reject
+from restante_agent.api_types.leases import ClaimedEvent, Reject, Release
 from restante_agent.checks import (
     check_blocking_function,
     check_client,
@@ -28,9 +30,20 @@ from restante_agent.webhook import (
     VerificationError,
 )
 from restante_agent.worker.delivery import Delivery as ClaimedDelivery
-from restante_agent.worker.settle import action_for_result, reject_for_loop, settle_once
+from restante_agent.worker.outage import FIRST_WAIT_SECONDS
+from restante_agent.worker.settle import (
+    action_for_result,
+    get_ending,
+    reject_for_loop,
+    release_for_outage,
+    replace_release,
+    settle_once,
+)
+
+log = logging.getLogger("restante_agent")
 
 AsgiMessage = MutableMapping[str, Any]
+_Response = tuple[bytes, int, dict[str, str]]
 _USE_ASGI = "Use AsgiReceiver for an async handler."
 _NEEDS_CLIENT = (
     "The webhook handler returned a result, Release, Reject or Turn, which an HTTP response cannot"
@@ -57,6 +70,7 @@ def handle_flask_request(
             A result that cannot be stored rejects the event. Write ``Ack(200)`` for an integer
             result from 200 to 599. If `handle` raises, Flask responds with 500 and the server retries.
             If the loop limit has stopped its `ask`, `client` rejects the event instead.
+            For an `Outage`, the response is 503, which pauses the webhook and uses no attempt.
         origin: The public scheme and host of the webhook URL, if a proxy changes them.
         client: The client that settles events when `handle` returns a result.
 
@@ -88,6 +102,8 @@ def handle_flask_request(
             returned = handle(received)
             check_handler_ran(returned, _USE_ASGI)
         except Exception as error:  # noqa: BLE001 - other errors are raised again
+            if response := _respond_to_outage(error):
+                return response
             returned = _reject_loop_or_raise(error, received, can_settle=client is not None)
     if (status := _as_status(returned)) is not None:
         return b"", status, {}
@@ -126,13 +142,14 @@ class AsgiReceiver:
         if scope["type"] != "http":
             return
         body = await _read_body(receive)
-        status, content = (413, b"") if body is None else await self._respond(scope, body)
-        headers = [(b"content-type", b"application/json")] if content else []
+        response: _Response = (b"", 413, {}) if body is None else await self._respond(scope, body)
+        content, status, fields = response
+        headers = [(name.lower().encode(), value.encode()) for name, value in fields.items()]
         headers.append((b"content-length", str(len(content)).encode()))
         await send({"type": "http.response.start", "status": status, "headers": headers})
         await send({"type": "http.response.body", "body": content})
 
-    async def _respond(self, scope: Mapping[str, Any], body: bytes) -> tuple[int, bytes]:
+    async def _respond(self, scope: Mapping[str, Any], body: bytes) -> _Response:
         headers = combine_headers(
             (name.decode("latin-1"), value.decode("latin-1")) for name, value in scope["headers"]
         )
@@ -147,9 +164,9 @@ class AsgiReceiver:
                 self._receiver.receive, scope["method"], url, headers, body
             )
         except VerificationError:
-            return 401, b""
+            return b"", 401, {}
         if isinstance(received, ChallengeResponse):
-            return 200, received.body
+            return received.body, 200, {"Content-Type": "application/json"}
         with caused_by(received.body.get("event_id")):
             try:
                 returned = self._handle(received)
@@ -157,13 +174,15 @@ class AsgiReceiver:
                     returned = await returned
                 check_handler_ran(returned, "Await it in the handler.")
             except Exception as error:  # noqa: BLE001 - other errors are raised again
+                if response := _respond_to_outage(error):
+                    return response
                 can_settle = self._client is not None
                 returned = _reject_loop_or_raise(error, received, can_settle=can_settle)
         if (status := _as_status(returned)) is not None:
-            return status, b""
+            return b"", status, {}
         if self._client is None:
             raise ConfigurationError(_NEEDS_CLIENT)
-        return await _settle(self._client, received, returned), b""
+        return b"", await _settle(self._client, received, returned), {}
 
 
 def combine_headers(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
@@ -182,6 +201,15 @@ def _as_status(returned: object) -> int | None:
     return returned if isinstance(returned, int) and 200 <= returned <= 599 else None
 
 
+def _respond_to_outage(error: Exception) -> _Response | None:
+    """Return the response that pauses the webhook if a handler's error is an outage."""
+    if (release := release_for_outage(error)) is None:
+        return None
+    log.warning("The webhook handler reported an outage: %s", release.outage)
+    seconds = release.delay_seconds
+    return b"", 503, {"Retry-After": str(math.ceil(seconds))} if seconds else {}
+
+
 def _reject_loop_or_raise(error: Exception, delivery: Delivery, *, can_settle: bool) -> Reject:
     """Return a Reject if the loop limit caused a handler's error. Raise any other error."""
     reject = reject_for_loop(error)
@@ -198,6 +226,9 @@ async def _settle(client: AsyncApi, delivery: Delivery, returned: object) -> int
         )
     claimed = ClaimedDelivery(decode(ClaimedEvent, delivery.body))
     if (action := action_for_result(claimed, returned)) is not None:
+        if isinstance(ending := get_ending(action), Release) and ending.outage:
+            delay = ending.delay_seconds or FIRST_WAIT_SECONDS  # No worker pauses the deliveries.
+            action = replace_release(action, Release(delay, outage=ending.outage))
         await settle_once(client, claimed, action)
     return 202
 

@@ -95,10 +95,14 @@ class Ack:
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """Return the event to the inbox (nack). The attempt counts only if `error` is set."""
+    """Return the event to the inbox (nack). The attempt counts only if `error` is set.
+
+    `outage` is the reason why the agent cannot handle any event. It excludes `error`.
+    """
 
     delay_seconds: float | None = None
     error: Failure | None = None
+    outage: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

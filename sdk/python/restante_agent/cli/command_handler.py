@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import signal
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -13,13 +12,11 @@ from restante_agent.cli.child_process import ChildProcess
 from restante_agent.cli.wait_socket import WaitSocket
 from restante_agent.handler_context import EVENT_ID_VARIABLE, WAIT_SOCKET_VARIABLE
 from restante_agent.untrusted import encode_word, escape_markup, render_untrusted
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import Delivery, Outage
 from restante_agent.worker.error_text import split_trace
 from restante_agent.worker.settle import Action, make_failure
 
-log = logging.getLogger("restante_agent")
-
-EX_TEMPFAIL = 75
+EX_UNAVAILABLE, EX_TEMPFAIL = 69, 75
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -50,9 +47,8 @@ class CommandHandler:
         environ = {**self.environ, **_event_variables(delivery, self.wait_socket.address)}
         try:
             child = ChildProcess(self.argv, environ, stdin=f"{text}\n".encode())
-        except OSError as error:  # The event is not at fault, so the attempt does not count.
-            log.warning("Cannot start %s: %s", self.argv[0], error.strerror)
-            return Release(delay_seconds=self.delay_seconds)
+        except OSError as error:
+            raise Outage(f"Cannot start {self.argv[0]}: {error.strerror}") from error
         delivery.on_stop(lambda _: child.terminate())
         code = child.wait(self.timeout_seconds)
         if code is None:
@@ -69,6 +65,8 @@ class CommandHandler:
             return Release(delay_seconds=self.delay_seconds)
         name = f"signal_{-code}" if code < 0 else f"exit_{code}"
         message, trace = split_trace(child.error_text)
+        if code == EX_UNAVAILABLE:
+            raise Outage(message or _describe_exit(code))
         return Release(error=make_failure(name, message or _describe_exit(code), trace=trace))
 
 

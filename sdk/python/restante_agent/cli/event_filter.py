@@ -70,6 +70,7 @@ class EventFilter:
 
     def _skip(self, delivery: Delivery) -> Ack:
         log.info("Skipped by --only-if event_id=%s", delivery.event.event_id)
+        delivery.skipped = True
         with self._lock:
             self.skipped_count += 1
         return Ack({"skipped": True})

@@ -107,7 +107,8 @@ from restante_agent.worker.settle import Action
     "give_up_seconds",
     type=click.FloatRange(0),
     default=GIVE_UP_SECONDS,
-    help="With --until-empty, exit with code 6 if the server is unreachable for this many seconds.",
+    help="With --until-empty, exit with code 6 if the server is unreachable for this many seconds, "
+    "or with code 69 if an outage would last longer.",
 )
 @click.option(
     "--no-stream",
@@ -168,9 +169,12 @@ def listen(
 
     Exit code 0 acknowledges the event, and stdout becomes the result. Output that is not JSON is
     stored as a string. Exit code 75 releases the event, which is delivered again after --delay
-    seconds. Any other code records a failed attempt, and one line of stderr (or else of stdout)
+    seconds. Any other code except 69 records a failed attempt, and one line of stderr (or else of stdout)
     becomes the error message. Of a stack trace, the sender sees only the exception. If the loop
     limit has stopped the command's `ask`, the event is rejected instead.
+
+    Exit code 69 reports an outage, such as a model provider that is down. No attempt is used. The
+    listener pauses, and tries one event after 5 seconds, doubling to 5 minutes, until one succeeds.
 
     With --harness, Claude Code or Codex gets your prompt and the event. By default, it has no tools.
     Events with the same project, sender and ordering key continue one conversation. A usage limit,

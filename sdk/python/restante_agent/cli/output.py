@@ -29,6 +29,7 @@ from restante_agent.errors import (
     ValidationFailed,
 )
 from restante_agent.jsontext import escape_controls
+from restante_agent.worker.delivery import Outage
 
 EXIT_CODES_HELP = """\b
 Exit codes:
@@ -41,6 +42,7 @@ Exit codes:
   7  The cursor is no longer valid (410 cursor-gone).
   8  No result arrived in time. The question is still open.
   9  The question was quarantined, cancelled, expired or unroutable.
+  69 Events remain in the inbox because of an outage.
 """
 _EXIT_CODES = (
     (PublishScopeMissing, 5),
@@ -51,6 +53,7 @@ _EXIT_CODES = (
     (CursorGone, 7),
     (AskTimedOut, 8),
     (AskFailed, 9),
+    (Outage, 69),
 )
 _PREVIEW_WIDTH = 60
 PRESENCE_LABELS = {
@@ -84,6 +87,8 @@ def exit_with_error(error: RestanteError, *, as_json: bool, hint: str = "") -> N
         command = "assignment show" if error.assignment_id else "receipt"
         target = error.assignment_id or error.event_id
         hint = f"To wait again, run `restante-agent {command} {target} --wait 60`."
+    elif isinstance(error, Outage):
+        hint = "Events remain in the inbox because of this outage. Run the command again later."
     elif isinstance(error, ValidationFailed) and any(map(_is_missing_type, error.errors)):
         hint = "Pass the event's type with --type, such as --type order.created."
     print_text(f"restante-agent: {text}", stderr=True)

@@ -25,6 +25,7 @@ from restante_agent.checks import (
     check_async_handler,
     check_blocking_function,
     check_client,
+    check_outage_errors,
 )
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
 from restante_agent.clock import Clock, SystemClock
@@ -145,7 +146,8 @@ class Agent(_BaseAgent):
         client: A client with the agent's credentials.
         handler: Receives a `Delivery`. It returns a result (any JSON value, dataclass or Pydantic
             model, or None) to acknowledge the event, or an `Ack`, `Release`, `Reject` or `Turn`.
-            An exception fails the attempt, and a result that cannot be stored rejects the event.
+            An exception other than `Outage` fails the attempt, and a result that cannot be stored
+            rejects the event.
         concurrency: The number of handler threads, from 1 to 1,000.
         max_waiting: How many handlers may wait in `Client.ask` without counting towards
             `concurrency`, from 0 to 1,000. Other events start meanwhile, so a handler that asks
@@ -164,6 +166,8 @@ class Agent(_BaseAgent):
             started after 0.1 seconds is released. If false, claim only for free handlers.
         send_traces: Send the stack trace of a failed attempt. The console shows it, and the
             event's sender never gets it.
+        outage_errors: Exception classes that count as an `Outage`, such as a model provider's
+            connection and rate limit errors.
         clock: Replaces the clock in tests.
         random: Replaces the source of jitter in tests.
 
@@ -189,6 +193,7 @@ class Agent(_BaseAgent):
         stream: bool = True,
         prefetch: bool = True,
         send_traces: bool = True,
+        outage_errors: Sequence[type[Exception]] = (),
         clock: Clock | None = None,
         random: Random | None = None,
     ) -> None:
@@ -204,6 +209,7 @@ class Agent(_BaseAgent):
             stream=stream,
             prefetch=prefetch,
             send_traces=send_traces,
+            outage_errors=check_outage_errors(outage_errors),
         )
         super().__init__(
             BlockingAdapter(client), handler, config, consumer, state_dir, clock, random=random
@@ -220,12 +226,13 @@ class Agent(_BaseAgent):
 
         Args:
             until_empty: Return when no event is claimable and all events are settled.
-            give_up_seconds: With `until_empty`, how long to retry an unavailable server before its
-                error is raised. None retries forever.
+            give_up_seconds: With `until_empty`, how long to retry an unavailable server or wait out
+                an outage before the error is raised. None retries forever.
             handle_signals: Call `stop` on SIGTERM and SIGINT, after the application's own signal
                 handler. This works only in the main thread.
 
         Raises:
+            Outage: With `until_empty`, events remain in the inbox because of an outage.
             RestanteError: Retrying cannot help, as with `NotFound` or `ConfigurationError`. Access
                 errors are raised only if the agent never had access, or with `until_empty`.
                 Otherwise the agent waits until an operator restores its access.
@@ -268,6 +275,7 @@ class AsyncAgent(_BaseAgent):
         stream: bool = True,
         prefetch: bool = True,
         send_traces: bool = True,
+        outage_errors: Sequence[type[Exception]] = (),
         random: Random | None = None,
     ) -> None:
         check_async_handler(handler)
@@ -282,6 +290,7 @@ class AsyncAgent(_BaseAgent):
             stream=stream,
             prefetch=prefetch,
             send_traces=send_traces,
+            outage_errors=check_outage_errors(outage_errors),
         )
         isolated = partial(_call_in_new_context, handler)
         super().__init__(client, isolated, config, consumer, state_dir, None, random=random)

@@ -169,7 +169,7 @@ class DowntimeLog:
             if self._since is None:
                 self._since = self._monotonic()
                 message = "The server became unavailable at %s. Retrying. Cause: %s"
-                log.warning(message, _format_now(), error)
+                log.warning(message, format_now(), error)
         return True
 
     def record_success(self) -> None:
@@ -177,7 +177,7 @@ class DowntimeLog:
             if self._since is not None:
                 seconds, self._since = self._monotonic() - self._since, None
                 message = "The server is available again at %s, after %.0f s."
-                log.warning(message, _format_now(), seconds)
+                log.warning(message, format_now(), seconds)
 
 
 def _is_downtime(error: RestanteError) -> bool:
@@ -186,7 +186,8 @@ def _is_downtime(error: RestanteError) -> bool:
     return isinstance(error, Unreachable) and not isinstance(error, LoginBusy)
 
 
-def _format_now() -> str:
+def format_now() -> str:
+    """Return the current time in UTC, for a log line."""
     return f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 

@@ -85,6 +85,8 @@ class Delivery:
         traceparent: The W3C Trace Context header to send to other services.
         progress: The last value passed to `report`, in this attempt or an earlier one.
         stop_reason: Why the handler should stop, or None.
+        skipped: Set this if the handler acknowledges the event without doing its usual work. The
+            event then does not count as proof that an outage has ended.
 
     """
 
@@ -96,7 +98,7 @@ class Delivery:
         self.progress: Mapping[str, Any] | None = event.progress
         self.unsent_progress: Mapping[str, Any] | None = None
         self.stop_reason: StopReason | None = None
-        self.stop_seen = False
+        self.stop_seen = self.skipped = False
         self.completed: CompletedEvent | None = None  # The journal entry from an earlier delivery.
         self._monotonic = monotonic
         self._deadline = monotonic() + event.lease_remaining_ms / 1000

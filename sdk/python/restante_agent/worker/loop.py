@@ -26,7 +26,7 @@ from functools import partial
 from typing import Any, NoReturn, Protocol
 
 from restante_agent.api_types.inbox import State
-from restante_agent.api_types.leases import Ack, Claim, FailureOutcome, Reject
+from restante_agent.api_types.leases import Ack, Claim, FailureOutcome, Reject, Release
 from restante_agent.checks import (
     USE_ASYNC_AGENT,
     HandlerDidNotRun,
@@ -57,6 +57,7 @@ from restante_agent.tracing import trace_handler
 from restante_agent.worker.backoff import AccessLog, describe_cursor_gone, describe_throttle
 from restante_agent.worker.delivery import Delivery, Stopped, StopReason
 from restante_agent.worker.doorbell import DoorbellListener
+from restante_agent.worker.outage import SET_ASIDE_SECONDS, HandlerStart
 from restante_agent.worker.prefetch import Prefetcher, make_untried_release
 from restante_agent.worker.renewer import LeaseRenewer
 from restante_agent.worker.settle import (
@@ -65,8 +66,10 @@ from restante_agent.worker.settle import (
     action_for_error,
     action_for_result,
     action_for_stop,
+    get_ending,
     make_failure,
     remove_trace,
+    replace_release,
 )
 from restante_agent.worker.settler import Settler, is_refused_batch
 from restante_agent.worker.state import Outcome, Summary, WorkerState
@@ -77,7 +80,7 @@ Recovery = Callable[[CursorGone, State | None], None]
 Job = Callable[[], Coroutine[Any, Any, None]]
 
 GIVE_UP_SECONDS = 60.0
-"""How long a run with `until_empty` retries an unavailable server by default."""
+"""How long a run with `until_empty` waits for the server or the end of an outage by default."""
 MAX_WAITING = 32
 """How many handlers may wait for other agents without occupying a slot, by default."""
 STOP_GRACE_SECONDS = 5.0
@@ -101,6 +104,7 @@ class WorkerConfig:
     stream: bool = True
     prefetch: bool = True
     send_traces: bool = True
+    outage_errors: tuple[type[Exception], ...] = ()
     until_empty: bool = False
     give_up_seconds: float | None = None
 
@@ -202,23 +206,45 @@ class Worker:
 
     async def process(self, delivery: Delivery) -> None:
         """Handle one event unless it is in the journal, and pass the outcome to the settler."""
-        if completed := delivery.completed:
-            await self._settler.settle(delivery, Ack(completed.result), known=True)
-        elif action := await self._run_handler(delivery):
+        with self._state.changed:
+            if (start := self._state.outage.start_handler(delivery)) is None:
+                self._settler.release_untried([delivery])
+                return
+        completed = delivery.completed
+        action = Ack(completed.result) if completed else await self._run_handler(delivery)
+        if action := self._update_outage(delivery, start, action):
             action = action if self._config.send_traces else remove_trace(action)
-            await self._settler.settle(delivery, action)
+            await self._settler.settle(delivery, action, known=bool(completed))
         else:
             with self._state.changed:
                 self._state.finish(delivery, Outcome.STOPPED)
 
+    def _update_outage(
+        self, delivery: Delivery, start: HandlerStart, action: Action | None
+    ) -> Action | None:
+        """Let a handler's action begin, extend or end an outage. Return the action to send."""
+        state, ending = self._state, get_ending(action) if action else None
+        with state.changed:
+            was_active = state.outage.is_active
+            if action and isinstance(ending, Release) and (reason := ending.outage):
+                delay = state.outage.record_outage(delivery, start, reason, ending.delay_seconds)
+                action = replace_release(action, Release(delay, outage=reason))
+            else:
+                state.outage.record_result(delivery, start, ending)
+            if was_active or state.outage.is_active:
+                state.schedule.wake()
+                state.changed.notify_all()
+        return action
+
     async def _claim_events(self) -> None:
-        state = self._state
+        state, outage = self._state, self._state.outage
         must_confirm, limit = False, 0
         while free := await self._wait_for_capacity(claim_when_idle=must_confirm):
             limit = max(limit, free)  # A retry may return the events of the claim that failed.
             with state.changed:
                 prefetch, was_idle = self._prefetcher.count_extra(limit), not len(state.leases)
-            claim = await self._fetcher.fetch(limit, prefetch)
+                size = (outage.get_claim_limit(), 0) if outage.is_active else (limit, prefetch)
+            claim = await self._fetcher.fetch(*size)
             if claim is None:
                 continue
             with state.changed:
@@ -226,13 +252,17 @@ class Worker:
                 # After a claim with settlements, `claimable` is only a lower bound.
                 if claim.events and claim.results:
                     state.schedule.wake()
-            self._start_handlers(self._accept(claim), limit)
+            self._start_handlers(self._keep_probe(self._accept(claim), claim), limit)
             limit = 0
             # Only a claim made while no event was held proves that the inbox is empty, because
             # settling an event can make the next event of its ordering key claimable.
             is_empty = not (claim.events or claim.claimable or claim.spent)
             if self._config.until_empty and was_idle and is_empty:
-                return
+                if not outage.has_set_aside:
+                    outage.raise_if_postponed()
+                    return
+                await state.sleep(SET_ASIDE_SECONDS, unless=lambda: state.stopping)
+                outage.has_set_aside = was_idle = False
             must_confirm = self._config.until_empty and (bool(claim.events) or not was_idle)
 
     async def _wait_for_capacity(self, *, claim_when_idle: bool) -> int:
@@ -248,13 +278,34 @@ class Worker:
                 if claim_when_idle and not len(state.leases):
                     state.schedule.wake()
                 free = self._count_free_slots() - self._settler.backlog
-                delay = state.schedule.due_at() - now
+                if self._config.give_up_seconds is not None and not len(state.leases):
+                    state.outage.raise_if_longer_than(self._config.give_up_seconds)
+                delay = max(state.schedule.due_at(), self._get_probe_time()) - now
                 if free > 0 and delay <= 0:
                     return free
                 if delay > 0:
                     self._settler.flush()  # No claim is coming that could carry them.
                 await state.wait(delay if free > 0 else None)
         return 0
+
+    def _get_probe_time(self) -> float:
+        probe = self._state.outage.probe
+        return self._state.outage.due_at(probe_is_asking=bool(probe and self._waits.get(probe)))
+
+    def _keep_probe(self, deliveries: list[Delivery], claim: Claim) -> list[Delivery]:
+        """Return the events to handle. In an outage, release all but the one to try."""
+        state = self._state
+        with state.changed:
+            if not (state.outage.is_active and deliveries):
+                return deliveries
+            if self._get_probe_time() > state.clock.monotonic():  # It began during the claim.
+                self._settler.release_untried(deliveries)
+            elif probe := state.outage.choose_probe(deliveries, claim):
+                self._settler.release_untried([item for item in deliveries if item is not probe])
+                return [probe]
+            else:
+                self._settler.release_untried(deliveries, SET_ASIDE_SECONDS)
+        return []
 
     def _count_free_slots(self) -> int:
         """Return how many handlers may start. It is negative if handlers resumed after a wait."""
@@ -348,9 +399,12 @@ class Worker:
         self._state.changed.notify_all()
 
     def _release_overdue(self, now: float) -> None:
-        """Release the waiting events if they have waited too long or the worker is stopping."""
-        prefetcher = self._prefetcher
-        if prefetcher.waiting and (self._state.stopping or prefetcher.release_at() <= now):
+        """Release the waiting events if they have waited too long, in an outage and after a stop."""
+        prefetcher, is_paused = (
+            self._prefetcher,
+            self._state.stopping or self._state.outage.is_active,
+        )
+        if prefetcher.waiting and (is_paused or prefetcher.release_at() <= now):
             self._settler.release_untried(prefetcher.take_all())
 
     async def _run_handler(self, delivery: Delivery) -> Action | None:
@@ -374,12 +428,14 @@ class Worker:
                     self._state.fail(error)
                     return make_untried_release(delivery.event)
                 except (Exception, SystemExit) as error:
-                    if not isinstance(error, Stopped):
+                    action = action_for_error(delivery, error, self._config.outage_errors)
+                    is_outage = isinstance(action, Release) and action.outage
+                    if not (is_outage or isinstance(error, Stopped)):
                         event_id = delivery.event.event_id
                         log.warning(
                             "Handler failed event_id=%s error=%r", event_id, error, exc_info=error
                         )
-                    return action_for_error(delivery, error)
+                    return action
         return action_for_stop(delivery)
 
     async def _guard(self, job: Job) -> None:

@@ -40,8 +40,9 @@ from restante_agent.errors import (
 )
 from restante_agent.jsontext import to_json_value
 from restante_agent.protocol.calls.publishing import fill_in_cause, fill_in_project
-from restante_agent.worker.delivery import AttemptFailed, Delivery, Stopped, StopReason
-from restante_agent.worker.error_text import TRUNCATED, shorten_error, shorten_trace
+from restante_agent.worker.delivery import AttemptFailed, Delivery, Outage, Stopped, StopReason
+from restante_agent.worker.error_text import TRUNCATED, remove_colors, shorten_error, shorten_trace
+from restante_agent.worker.outage import MAX_WAIT_SECONDS, MIN_WAIT_SECONDS
 from restante_agent.worker.state import Outcome
 
 log = logging.getLogger("restante_agent")
@@ -49,6 +50,7 @@ log = logging.getLogger("restante_agent")
 Action = Ack | Release | Reject | Turn
 
 MAX_CODE_LENGTH, MAX_MESSAGE_LENGTH, MAX_REASON_LENGTH = 100, 2_000, 2_000
+MAX_OUTAGE_LENGTH = 500
 QUOTA_DELAY_SECONDS = 60
 RETRIED_ERRORS = (*TRANSIENT_ERRORS, *ACCESS_ERRORS, IdempotencyInFlight)
 
@@ -60,7 +62,7 @@ async def settle_once(client: AsyncApi, delivery: Delivery, action: Action) -> O
     A turn for which the tenant has no room releases the event for a minute.
     If a turn lacks the claim scope itself, the fallback raises too, and the turn can be retried.
     """
-    event_id, ending = delivery.event.event_id, _get_ending(action)
+    event_id, ending = delivery.event.event_id, get_ending(action)
     try:
         await send_action(client, delivery, action)
     except QuotaExceeded as error:
@@ -87,7 +89,7 @@ async def settle_once(client: AsyncApi, delivery: Delivery, action: Action) -> O
 
 def get_outcome(action: Action) -> Outcome:
     """Return the outcome of an action that the server accepted."""
-    ending = _get_ending(action)
+    ending = get_ending(action)
     if isinstance(ending, Release):
         return Outcome.FAILED if ending.error else Outcome.RELEASED
     return Outcome.ACKED if isinstance(ending, Ack) else Outcome.REJECTED
@@ -102,13 +104,17 @@ async def send_action(client: AsyncApi, delivery: Delivery, action: Action) -> A
             response = await client.ack(event.event_id, generation, result=action.result)
         case Release():
             response = await client.release(
-                event.event_id, generation, delay_seconds=action.delay_seconds, error=action.error
+                event.event_id,
+                generation,
+                delay_seconds=action.delay_seconds,
+                error=action.error,
+                outage=action.outage,
             )
         case Reject():
             response = await client.reject(event.event_id, generation, reason=action.reason)
         case Turn():
             response = await client.turn(
-                [Settlement(event.event_id, generation, _get_ending(action))],
+                [Settlement(event.event_id, generation, get_ending(action))],
                 memory=_get_writes(action),
                 publish=action.publish,
                 projects=[event.project],
@@ -159,19 +165,25 @@ def action_for_result(delivery: Delivery, result: object) -> Action | None:
         return _normalize_turn(delivery, result)
     if isinstance(result, Reject):
         return _make_reject(_to_text(result.reason) or "The handler rejected the event.")
-    if isinstance(result, Release):
-        return _make_release(result.delay_seconds, result.error)
     if isinstance(result, Failure):
-        return _make_release(None, result)
+        result = Release(error=result)
+    if isinstance(result, Release):
+        if result.outage is not None and result.error is None:
+            return _make_outage_release(result.outage, result.delay_seconds)
+        return _make_release(result.delay_seconds, result.error)
     return _make_ack(delivery.event.event_id, result.result if isinstance(result, Ack) else result)
 
 
-def action_for_error(delivery: Delivery, error: BaseException) -> Action | None:
+def action_for_error(
+    delivery: Delivery, error: BaseException, outage_errors: tuple[type[Exception], ...] = ()
+) -> Action | None:
     """Return the action for an exception that a handler raised."""
     if isinstance(error, Stopped):
         return action_for_stop(delivery)
     if reject := reject_for_loop(error):
         return reject
+    if release := release_for_outage(error, outage_errors):
+        return release
     trace = None
     with suppress(Exception):  # Formatting reads attributes that the handler's code may define.
         trace = "".join(traceback.format_exception(error))
@@ -183,11 +195,32 @@ def action_for_error(delivery: Delivery, error: BaseException) -> Action | None:
 
 def remove_trace(action: Action) -> Action:
     """Return `action` without the stack trace of its error."""
-    ending = _get_ending(action)
+    ending = get_ending(action)
     if not isinstance(ending, Release) or ending.error is None:
         return action
-    release = replace(ending, error=replace(ending.error, trace=None))
+    return replace_release(action, replace(ending, error=replace(ending.error, trace=None)))
+
+
+def replace_release(action: Action, release: Release) -> Action:
+    """Return `release` in place of a release, or of the release in a turn."""
     return replace(action, release=release) if isinstance(action, Turn) else release
+
+
+def release_for_outage(
+    error: BaseException, outage_errors: tuple[type[Exception], ...] = ()
+) -> Release | None:
+    """Return a Release if `error` is an outage or a group that contains one.
+
+    Its `delay_seconds` is the wait that the handler asked for.
+    """
+    if isinstance(error, Outage):
+        return _make_outage_release(error, getattr(error, "seconds", None))
+    if isinstance(error, BaseExceptionGroup):
+        found = filter(None, (release_for_outage(item, outage_errors) for item in error.exceptions))
+        return max(found, key=lambda release: release.delay_seconds or 0, default=None)
+    if isinstance(error, outage_errors) and not isinstance(error, AttemptFailed | Stopped):
+        return _make_outage_release(f"{type(error).__name__}: {_to_text(error)}".rstrip(": "), None)
+    return None
 
 
 def reject_for_loop(error: BaseException) -> Reject | None:
@@ -257,6 +290,16 @@ def _make_release(delay_seconds: float | None, error: Failure | AttemptFailed | 
     return Release(delay_seconds, make_failure(error.code, error.message, error.outcome, trace))
 
 
+def _make_outage_release(reason: object, seconds: Any) -> Release:
+    """Correct invalid values, because an error here would use up the attempts of every event."""
+    wait = None
+    with suppress(TypeError, ValueError, OverflowError):
+        if float(seconds) > 0:
+            wait = min(max(float(seconds), MIN_WAIT_SECONDS), MAX_WAIT_SECONDS)
+    line = jsontext.escape_controls(" ".join(remove_colors(_to_text(reason)).split()))
+    return Release(wait, outage=_truncate(line, MAX_OUTAGE_LENGTH) or "No reason was given.")
+
+
 def _fail_invalid_action(message: str) -> Release:
     return Release(error=make_failure("handler_result", message))
 
@@ -294,7 +337,7 @@ def _normalize_turn(delivery: Delivery, turn: Turn) -> Action:
     )
 
 
-def _get_ending(action: Action) -> Ack | Release | Reject:
+def get_ending(action: Action) -> Ack | Release | Reject:
     """Return the part of an action that ends the lease."""
     if not isinstance(action, Turn):
         return action
@@ -324,7 +367,7 @@ def _is_caused_by_result(action: Action, error: ApiError) -> bool:
     """Return whether the refused content is the result, not another part of the action."""
     if error.slug == PROXY_LIMIT or isinstance(action, Ack):
         return True
-    ending = _get_ending(action)
+    ending = get_ending(action)
     if not isinstance(ending, Ack) or ending.result is None:
         return False
     details = error.errors if isinstance(error, ValidationFailed) else [error.problem.fields]

@@ -126,10 +126,11 @@ class Settler:
             if len(self._ready) == 1:  # `run` starts its timer.
                 state.changed.notify_all()
 
-    def release_untried(self, deliveries: Sequence[Delivery]) -> None:
+    def release_untried(self, deliveries: Sequence[Delivery], delay_seconds: float = 0.0) -> None:
         """Release events that no handler has started, at once. The caller holds `changed`."""
         for delivery in deliveries:
-            release = make_untried_release(delivery.event)
+            event = delivery.event
+            release = Release(delay_seconds) if delay_seconds else make_untried_release(event)
             self._ready.append(Finished(delivery, release, _measure(release), 0.0, alone=False))
         if deliveries:
             self.flush()
@@ -329,4 +330,6 @@ def _measure(action: Action) -> int:
         content = action.reason
     elif isinstance(action, Release) and action.error is not None:
         content = action.error.code + action.error.message + (action.error.trace or "")
+    elif isinstance(action, Release):
+        content = action.outage
     return ITEM_OVERHEAD_BYTES + (0 if content is None else len(jsontext.dumps(content)))

@@ -20,6 +20,7 @@ from restante_agent.storage import Position
 from restante_agent.worker.backoff import DowntimeLog, PollSchedule
 from restante_agent.worker.delivery import Delivery, StopReason
 from restante_agent.worker.leases import LeaseTable
+from restante_agent.worker.outage import OutageWait
 
 log = logging.getLogger("restante_agent")
 
@@ -32,7 +33,7 @@ class Summary:
         claimed: All deliveries.
         acked: Handled and acknowledged.
         known: Acknowledged without running the handler, because it had already succeeded.
-        released: Released without an error, by the handler or before it started.
+        released: Released without an error, by the handler, in an outage or before it started.
         failed: Released as a failed attempt.
         rejected: Moved to quarantine.
         stale: The lease had ended before the event was settled.
@@ -100,6 +101,7 @@ class WorkerState:
         self.clock, self.random, self.changed = clock, random, changed
         self.schedule = PollSchedule(random=random, now=clock.monotonic())
         self.downtime = DowntimeLog(clock.monotonic)
+        self.outage = OutageWait(clock.monotonic)
         self.leases = LeaseTable(random=random)
         self.presumed_lost: list[Delivery] = []  # Expired locally, but perhaps not on the server.
         self.counts: Counter[str] = Counter()
@@ -122,14 +124,16 @@ class WorkerState:
                 event = delivery.event
                 seconds = event.lease_remaining_ms / 1000
                 self.leases.add(delivery, since=since, remaining_seconds=seconds)
-                log.info("Claimed event_id=%s generation=%d", event.event_id, delivery.generation)
+                self._log_event(
+                    "Claimed event_id=%s generation=%d", event.event_id, delivery.generation
+                )
             self.counts["claimed"] += len(deliveries)
             self.changed.notify_all()
         return deliveries
 
     def finish(self, delivery: Delivery, outcome: Outcome) -> None:
         """Stop tracking an event and count its outcome. The caller holds `changed` and notifies."""
-        log.info("Finished event_id=%s outcome=%s", delivery.event.event_id, outcome)
+        self._log_event("Finished event_id=%s outcome=%s", delivery.event.event_id, outcome)
         self.leases.remove(delivery)
         self.counts[outcome] += 1
         expired = delivery.stop_reason is StopReason.LEASE_EXPIRED
@@ -138,6 +142,9 @@ class WorkerState:
             self.schedule.wake()  # The next fetch releases it.
         if delivery.event.ordering_key is not None or outcome is Outcome.RELEASED:
             self.schedule.wake()  # The event, or the next one of its key, may be claimable now.
+
+    def _log_event(self, message: str, *values: object) -> None:
+        log.log(logging.DEBUG if self.outage.is_active else logging.INFO, message, *values)
 
     def stop(self) -> None:
         """Stop claiming. A second call also ends the wait for running handlers."""

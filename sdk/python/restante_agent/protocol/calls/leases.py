@@ -165,16 +165,19 @@ class LeaseCalls(CallBuilder):
         *,
         delay_seconds: float | None = None,
         error: Failure | None = None,
+        outage: str | None = None,
     ) -> Call[ReleaseResult]:
         """Return an event to the inbox (nack), claimable again after `delay_seconds`.
 
-        The attempt counts as failed only if `error` is given.
+        The attempt counts as failed only if `error` is given. If the agent cannot handle any event,
+        pass the reason as `outage` instead (at most 500 characters). The console shows it.
 
         Raises:
             StaleClaim: The lease has ended.
 
         """
-        request = self._lease_request(event_id, claim_generation, Release(delay_seconds, error))
+        release = Release(delay_seconds, error, outage)
+        request = self._lease_request(event_id, claim_generation, release)
         recover = _recover_if_stale("released", ReleaseResult(status="pending"))
         return Call(request, build_parser(ReleaseResult), recover)
 
@@ -277,6 +280,8 @@ def _encode_action(generation: int, action: Ack | Release | Reject | Renew) -> d
             fields = build_body(result=to_json_value(action.result, "result"))
         case Release():
             fields = build_body(delay_seconds=action.delay_seconds)
+            if action.outage is not None:
+                fields["outage"] = {"reason": action.outage}
             if error := action.error:
                 outcome = str(error.outcome)
                 fields["error"] = {"code": error.code, "message": error.message, "outcome": outcome}

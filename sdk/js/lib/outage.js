@@ -1,0 +1,161 @@
+/**
+ * Waiting out an outage of a service that the handler needs (a circuit breaker). Times are in seconds.
+ *
+ * After a handler reports an outage, the worker runs one event at a time: the probe. The worker cannot tell a real
+ * outage from an event that always reports one, so each probe tries a different event. To reach it, the worker also
+ * claims the events that it has tried, and releases them at once. A long delay on the server would be simpler, but the
+ * events would still wait after the outage has ended.
+ *
+ * An event that reports an outage again after a probe has succeeded is postponed alone.
+ */
+import { formatNow } from "./downtime.js";
+import { Ack, MAX_OUTAGE_SECONDS, Outage, Release } from "./settle.js";
+
+/** The delay for tried events if `max_in_flight` keeps a claim from reaching past them. */
+export const SET_ASIDE_SECONDS = 2;
+const FIRST_WAIT_SECONDS = 5;
+const MAX_DOUBLED_SECONDS = 300;
+const MAX_PROBE_CLAIM = 100;
+const MAX_REMEMBERED = 1000;
+
+const double = (seconds, times) => Math.max(seconds, Math.min(seconds * 2 ** times, MAX_DOUBLED_SECONDS));
+
+/** Decides when a worker may claim during an outage, and which event it tries. */
+export class OutageWait {
+  isActive = false;
+  /** Whether events were set aside, so that an empty claim may not mean an empty inbox. */
+  hasSetAside = false;
+  #log;
+  #clock;
+  #reason = "";
+  #since = 0;
+  #probe = null;
+  #probeAt = 0;
+  /** Each new wait and each recovery is a step. The result of a handler from an earlier step is out of date. */
+  #step = 0;
+  #recoveredStep = 0;
+  /** The event IDs of this pass through the inbox. */
+  #tried = new Set();
+  #setAside = new Set();
+  /** Maps an event ID to its first report of an outage: {step, reason, postponements}. */
+  #reports = new Map();
+
+  constructor(log, clock) {
+    this.#log = log;
+    this.#clock = clock;
+  }
+
+  /** How many events a claim needs to include one that has not been tried. */
+  get claimLimit() {
+    return Math.min(this.#tried.size + 1, MAX_PROBE_CLAIM);
+  }
+
+  /** Return the earliest time for the next claim. `asking` has the deliveries that wait for another agent. */
+  dueAt(asking) {
+    if (!this.isActive) return -Infinity;
+    if (this.#probe === null) return this.#probeAt;
+    return this.#probeAt + (asking.has(this.#probe) ? FIRST_WAIT_SECONDS : MAX_OUTAGE_SECONDS);
+  }
+
+  /** Return the delivery to try, or null if all must be released for SET_ASIDE_SECONDS. */
+  chooseProbe(deliveries, claim) {
+    const untried = deliveries.find(({ event }) => !this.#tried.has(event.event_id));
+    if (!untried) {
+      const ids = deliveries.map(({ event }) => event.event_id);
+      const mayHaveMore = claim.claimable || claim.results?.length; // With outcomes, `claimable` is a lower bound.
+      if (mayHaveMore && this.#tried.size < MAX_PROBE_CLAIM && !ids.some((id) => this.#setAside.has(id))) {
+        for (const id of ids) this.#setAside.add(id);
+        this.hasSetAside = true;
+        return null;
+      }
+      this.#tried.clear();
+    }
+    this.#setAside.clear();
+    this.#probe = untried ?? deliveries[0];
+    this.#probeAt = this.#clock.now();
+    return this.#probe;
+  }
+
+  /** Return the value to pass on with the handler's result, or null if the handler must not start. */
+  startHandler(delivery) {
+    return this.isActive && delivery !== this.#probe ? null : { step: this.#step, at: this.#clock.now() };
+  }
+
+  /** Record that a handler reported an outage, and return the delay for its event, or null. */
+  recordOutage(delivery, start, reason, seconds) {
+    const [id, now] = [delivery.event.event_id, this.#clock.now()];
+    if (delivery === this.#probe) this.#probe = null;
+    if (!this.#reports.has(id)) this.#reports.set(id, { step: this.#step, reason, postponements: 0 });
+    if (this.#reports.get(id).step < this.#recoveredStep) return this.#postpone(id, seconds, now - start.at);
+    if (this.#reports.size > MAX_REMEMBERED) this.#reports.delete(this.#reports.keys().next().value);
+    if (start.step === this.#step) this.#wait(reason, seconds);
+    else if (seconds && this.#probe === null) this.#probeAt = Math.max(this.#probeAt, now + seconds);
+    this.#markTried(id);
+    return null;
+  }
+
+  /** Record any other end of a delivery. Only an ack for real work ends the wait. */
+  recordResult(delivery, start, settlement) {
+    this.#reports.delete(delivery.event.event_id);
+    if (!this.isActive) return;
+    if (settlement instanceof Ack && !delivery.skipped && start.step === this.#step) {
+      this.#recover();
+    } else if (delivery === this.#probe) {
+      this.#probe = null;
+      if (settlement instanceof Release) this.#markTried(delivery.event.event_id);
+      // The outage may be the cause of a failure, so attempts are used slowly.
+      if (settlement?.error) this.#probeAt = this.#clock.now() + FIRST_WAIT_SECONDS;
+    }
+  }
+
+  /** Throw Outage if the next probe comes more than `seconds` after the outage began. */
+  throwIfLongerThan(seconds) {
+    const now = this.#clock.now();
+    if (this.isActive && this.#probeAt > Math.max(now, this.#since + seconds)) {
+      throw new Outage(this.#reason, this.#probeAt - now);
+    }
+  }
+
+  /** Throw Outage if an event was postponed and has not finished since. */
+  throwIfPostponed() {
+    for (const { reason, postponements } of this.#reports.values()) if (postponements) throw new Outage(reason);
+  }
+
+  #wait(reason, seconds) {
+    seconds ??= double(FIRST_WAIT_SECONDS, this.#step - this.#recoveredStep);
+    if (!this.isActive) {
+      this.isActive = true;
+      this.#since = this.#clock.now();
+      const plan = `Events wait, and one is tried in ${Math.round(seconds)} s.`;
+      this.#log.warn(`An outage began at ${formatNow()}. ${plan} Cause: ${reason}`);
+    }
+    this.#step += 1;
+    this.#reason = reason;
+    this.#probe = null;
+    this.#probeAt = this.#clock.now() + seconds;
+  }
+
+  #recover() {
+    this.#step += 1;
+    this.#recoveredStep = this.#step;
+    this.isActive = false;
+    this.#probe = null;
+    this.#tried.clear();
+    this.#log.warn(`The outage ended at ${formatNow()}, after ${Math.round(this.#clock.now() - this.#since)} s.`);
+  }
+
+  #postpone(id, seconds, handlerSeconds) {
+    const report = this.#reports.get(id);
+    const { reason, postponements: count } = report;
+    report.postponements += 1;
+    if (!count) this.#log.warn(`Postponing an event that still reports an outage event_id=${id} reason=${reason}`);
+    // Without the second term, a few events that fail slowly could keep every handler busy.
+    const delay = Math.max(double(seconds ?? FIRST_WAIT_SECONDS, count), count * handlerSeconds);
+    return Math.min(delay, MAX_OUTAGE_SECONDS);
+  }
+
+  #markTried(id) {
+    if (this.#tried.size >= MAX_REMEMBERED) this.#tried.clear();
+    if (this.isActive) this.#tried.add(id);
+  }
+}
