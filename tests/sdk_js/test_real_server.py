@@ -60,7 +60,7 @@ def test_node_tests_pass_against_a_real_server(
         "project": PROJECT,
         **{
             name: credentials(server.agent(*ACTIONS))
-            for name in ("plain", "backlog", "poisoned", "lastChance", "released")
+            for name in ("plain", "backlog", "poisoned", "lastChance", "released", "outage")
         },
         **{
             name: credentials(server.named_agent(name, capabilities=["sum"]))

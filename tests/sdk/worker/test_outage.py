@@ -5,17 +5,18 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from pathlib import Path
-from threading import Barrier
+from threading import Barrier, Event
 from typing import Any
 
 import anyio
 import pytest
 from click.testing import CliRunner
 
-from restante_agent import Agent, AsyncAgent, Client, Delivery, Outage, Publication
+from restante_agent import Agent, AsyncAgent, Claim, Client, Delivery, Outage, Publication
 from restante_agent.cli.main import main
 from restante_agent.handler_context import current_handler
 from restante_agent.worker import outage
+from restante_agent.worker.loop import Fetcher
 from testkit.waiting import wait_until
 from tests.sdk.real_server import PROJECT, Account, Server
 
@@ -119,6 +120,34 @@ def test_running_handler_finishes_but_does_not_end_the_wait(
     with pytest.raises(Outage):
         Agent(client, handle, state_dir=tmp_path, concurrency=2).run(until_empty=True)
     assert read_states(client) == [("pending", 0), ("completed", 1), ("pending", 0)]
+
+
+def test_claim_in_flight_starts_no_handler(
+    client: Client,
+    tmp_path: Path,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    (first,) = publish(client, 1)
+    fetch, has_second = Fetcher.fetch, Event()
+
+    async def fetch_slowly(fetcher: Fetcher, limit: int, prefetch: int) -> Claim | None:
+        claim = await fetch(fetcher, limit, prefetch)
+        if claim and any(event.event_id != first for event in claim.events):
+            has_second.set()
+            wait_until(lambda: "outage began" in caplog.text, "the outage")
+        return claim
+
+    def handle(delivery: Delivery) -> None:
+        if delivery.event.event_id == first:
+            publish(client, 1)
+            assert has_second.wait(60)
+            raise Outage("down", seconds=600)
+
+    monkeypatch.setattr(Fetcher, "fetch", fetch_slowly)
+    with pytest.raises(Outage):
+        Agent(client, handle, state_dir=tmp_path, concurrency=2).run(until_empty=True)
+    assert read_states(client) == [("pending", 0)] * 2
 
 
 @pytest.mark.parametrize("max_in_flight", [1, 100])

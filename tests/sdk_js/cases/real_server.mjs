@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { Agent, Client, getDeliveryReport, MemoryView, NotFound, StaleClaim, Turn } from "restante-agent";
+import { Agent, Client, getDeliveryReport, MemoryView, NotFound, Outage, StaleClaim, Turn } from "restante-agent";
 
 import { importLib, recordingLog, withoutEd25519 } from "./support.mjs";
 
@@ -264,4 +264,17 @@ test("a schedule is created and deleted once although responses are lost", async
   assert.deepEqual(await client.deleteSchedule(schedule_id), { schedule_id, deleted: true });
   await assert.rejects(client.deleteSchedule(schedule_id), NotFound);
   assert.deepEqual([...lost], ["POST", "GET", "PATCH", "DELETE"]);
+});
+
+test("twenty events survive an outage without using an attempt", async () => {
+  const client = createClient(ACCOUNTS.outage, { state: "memory" });
+  const publication = { recipients: [client.agentId], project, payload: { type: "n" }, max_attempts: 1 };
+  await client.publish(Array(20).fill(publication));
+  const attempts = [];
+  const handler = ({ event }) => {
+    if (attempts.push(event.attempts) <= 2) throw new Outage("down", 1);
+  };
+  const summary = await new Agent(client, handler, { log: recordingLog() }).run({ untilEmpty: true });
+  assert.deepEqual([summary.acked, summary.released, attempts], [20, 2, Array(22).fill(1)]);
+  await client.close();
 });
