@@ -266,7 +266,7 @@ export class Client {
   /** Return the agents that this client may publish to, from all pages of the directory. */
   agents(query?: { project?: string; capability?: string }): Promise<wire.DirectoryEntry[]>;
   /**
-   * Send a question to an agent, by name or ID, and return its result, or null if it returned none. Connection errors are retried
+   * Send a question to an agent, by name or ID, and return its result, or null if it returned none. Downtime is retried
    * until the timeout. The type defaults to `payload.type`, or else "request". While a handler waits here, its agent
    * renews the lease and starts other events.
    * @throws {AskTimedOut} If no result arrives in time.
@@ -356,7 +356,7 @@ export function pages(
     position?: Position | null;
     /** Called to save the position after a page, once the caller requests the next page. */
     savePosition?(position: Position): void | Promise<void>;
-    /** Keep waiting for new events and retry server downtime. With false, stop at the end of the inbox. Default: true. */
+    /** Keep waiting for new events, even in downtime. With false, stop at the end of the inbox. Default: true. */
     follow?: boolean;
     /** Called after a 410, before reading continues from the position that the server gives. */
     recovery?(gone: import("./errors.js").CursorGone, state: wire.State | null): void | Promise<void>;

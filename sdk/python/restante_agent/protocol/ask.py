@@ -66,7 +66,7 @@ def ask(
     >>> client.ask("reviewer", {"diff": diff}, timeout=60)
     >>> client.ask(capability="review", payload={"diff": diff})
 
-    Connection errors are retried until the timeout. While a handler waits here, its worker renews the lease
+    Downtime is retried until the timeout. While a handler waits here, its worker renews the lease
     and starts other events.
 
     Args:
