@@ -139,7 +139,7 @@ def test_checkpointer_skips_finished_nodes_on_retry(checkout: Checkout) -> None:
 def run_unattended(checkout: Checkout, page: str, variables: Mapping[str, str]) -> None:
     """Register the MCP server, start the listener, ask a hostile question and expect the reply."""
     home = checkout.folder / "home"
-    (home / ".codex").mkdir(parents=True)
+    (home / ".codex").mkdir(parents=True, exist_ok=True)
     offline = launch.Session(home, "", {}).environment(**variables)
     (connect,) = read_section(page, "Connect")
     (listen,) = read_section(page, "Start a new process for each event")
@@ -161,19 +161,25 @@ def test_unattended_claude_code_answers_without_tools(checkout: Checkout) -> Non
 
 
 def test_unattended_codex_answers_without_shell_or_inbox_tools(checkout: Checkout) -> None:
-    program = had(launch.install_codex)
-    wrapper = checkout.folder / "wrapper" / "codex"
-    wrapper.parent.mkdir()
+    path = f"{had(launch.install_codex).parent}:{os.environ['PATH']}"
+    config = checkout.folder / "home/.codex/config.toml"
+    config.parent.mkdir(parents=True)
     with scripted_model(call_tools()) as model:
-        # The documented command ignores config.toml, so the model is set on the command line.
-        settings = launch.CODEX_CONFIG.format(url=model.url).splitlines()
-        command = shlex.join([str(program), *(f"--config={line}" for line in settings)])
-        wrapper.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
-        wrapper.chmod(0o755)
-        path = f"{wrapper.parent}:{os.environ['PATH']}"
+        config.write_text(launch.CODEX_CONFIG.format(url=model.url))
         run_unattended(checkout, "connect-codex.md", {"PATH": path})
     (request,) = model.requests
     assert f"{QUESTION} /ship" in json.dumps(request)
     assert launch.PRIVATE_MARKER not in json.dumps(model.requests)
     tools = {tool.get("name", tool["type"]) for tool in request["tools"]}
     assert not tools & {"mcp__restante", "exec_command", "shell", "shell_command", "view_image"}
+
+
+def test_harness_guide_answers_a_question(checkout: Checkout) -> None:
+    path = f"{had(launch.install_claude_code).parent}:{os.environ['PATH']}"
+    listen, ask = read_section("run-a-coding-agent-for-each-event.md", "Start a listener")
+    with scripted_model(call_tools()) as model:
+        variables = {**launch.claude_code_variables(model.url), "PATH": path}
+        offline = launch.Session(checkout.folder, "", {}).environment(**variables)
+        steps = [in_background(listen), ask, Block("", "text", '"Done."')]
+        follow(replace(checkout, environment={**checkout.environment, **offline}), steps)
+    assert QUESTION in json.dumps(model.requests)

@@ -284,7 +284,7 @@ def test_second_signal_stops_the_command_and_releases_the_event(cli: Cli, tmp_pa
     assert (row.status, row.event["attempts"], row.last_error) == ("pending", 0, None)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="Only Linux ends the orphaned command.")
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows does not end the orphaned command.")
 def test_next_listener_takes_over_after_sigkill(cli: Cli, tmp_path: Path) -> None:
     inbox = cli.server.inbox
     event_id = inbox.publish()

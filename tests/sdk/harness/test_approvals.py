@@ -131,7 +131,9 @@ def test_other_events_run_during_a_wait_and_stopping_cancels_the_question(
     assert station.client.receipt(event_id).status == "pending"
 
 
-@pytest.mark.parametrize("is_answered_meanwhile", [False, True])
+@pytest.mark.parametrize(
+    "is_answered_meanwhile", [pytest.param(False, marks=pytest.mark.acceptance), True]
+)
 def test_retry_with_the_same_call_takes_over_the_question(
     station: Workstation, questions: Questions, *, is_answered_meanwhile: bool
 ) -> None:
@@ -147,7 +149,9 @@ def test_retry_with_the_same_call_takes_over_the_question(
     assert (questions.read_calls(), questions.list_ids()) == (["one"], {question.event_id})
 
 
-@pytest.mark.parametrize("is_answered_meanwhile", [False, True])
+@pytest.mark.parametrize(
+    "is_answered_meanwhile", [pytest.param(False, marks=pytest.mark.acceptance), True]
+)
 def test_retry_with_another_call_replaces_the_question(
     station: Workstation, questions: Questions, *, is_answered_meanwhile: bool
 ) -> None:
@@ -161,6 +165,7 @@ def test_retry_with_another_call_replaces_the_question(
     assert questions.read_calls() == []
 
 
+@pytest.mark.acceptance
 def test_retry_without_a_call_cancels_the_question(
     station: Workstation, questions: Questions
 ) -> None:
@@ -182,7 +187,9 @@ def test_unusable_inbox_is_an_error_before_any_claim(
     event_id = station.publish()
     assert "cannot publish to such an inbox" in read_error("--approvals=missing")
     assert "not a question inbox" in read_error(f"--approvals={station.agent.client_id}")
-    assert station.client.event(event_id).raw["claim_generation"] == 0
+    assert [(e.event_id, e.claim_generation) for e in station.client.claim().events] == [
+        (event_id, 1)
+    ]
     station.agent = real_server.named_agent("cannot-ask", "read", "claim")
     assert "--approvals needs the publish scope" in read_error()
 

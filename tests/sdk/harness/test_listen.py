@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 from threading import Event
 
 import pytest
@@ -16,6 +17,10 @@ from tests.support.scripted_model import TOO_LONG
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240, func_only=True)]
 both_harnesses = pytest.mark.parametrize("harness", ["claude", "codex"])
+MACOS = {
+    "SIMULATED_SYSTEM": "macos",
+    "PYTHONPATH": str(Path(__file__).parents[2] / "portability/simulation"),
+}
 
 
 def plant_permissive_settings(station: Workstation) -> None:
@@ -86,7 +91,7 @@ def test_claude_code_tools_can_only_read_the_folder(station: Workstation) -> Non
 def test_codex_cannot_write_or_leave_the_folder_even_when_resumed(station: Workstation) -> None:
     plant_permissive_settings(station)
     commands = ("cat readme.txt ../state/key; env", "touch new")
-    calls = [("exec_command", {"cmd": command, "login": False}) for command in commands]
+    calls = [("exec_command", {"cmd": command}) for command in commands]
     station.listen("codex", "--folder=work", "--tools=shell")
     for turn in (1, 2):
         station.call_tools(*calls * turn)
@@ -136,10 +141,12 @@ def test_deleted_corrupt_or_overfull_conversation_starts_again(
     assert "FOURTH" in station.latest_request
 
 
-@both_harnesses
-def test_harness_ends_with_a_killed_listener(station: Workstation, harness: str) -> None:
+@pytest.mark.parametrize(("harness", "system"), [("claude", {}), ("codex", {}), ("codex", MACOS)])
+def test_harness_ends_with_a_killed_listener(
+    station: Workstation, harness: str, system: dict[str, str]
+) -> None:
     block_model(station)
-    listener, event_id = station.listen(harness), station.publish()
+    listener, event_id = station.listen(harness, **system), station.publish()
     wait_until(lambda: station.model.requests, "the request")
 
     def is_saved() -> bool:

@@ -78,16 +78,19 @@ def stop_process_group(process: subprocess.Popen[bytes], *, force: bool) -> None
 
 @contextmanager
 def prevent_orphans() -> Iterator[Callable[[], None] | None]:
-    """Yield a `preexec_fn` for a command that leads a new process group, or None except on Linux.
+    """Yield a `preexec_fn` for a command that leads a new process group, or None on Windows.
 
     An orphan would keep working while its event is delivered again.
 
-    If this process dies inside the block, the kernel sends SIGTERM to the whole group. It does so
+    If this process dies inside the block, Linux sends SIGTERM to the whole group. It does so
     because closing one end of a pipe signals the owner of the other end (see O_ASYNC in fcntl(2)).
     Either end may close first, so the group owns both. PR_SET_PDEATHSIG reaches only one process.
     """
-    if not hasattr(fcntl, "F_SETSIG"):
+    if fcntl is None:
         yield None
+        return
+    if not hasattr(fcntl, "F_SETSIG"):
+        yield from _watch_from_shell()
         return
     ends = os.pipe()
 
@@ -104,3 +107,22 @@ def prevent_orphans() -> Iterator[Callable[[], None] | None]:
             fcntl.fcntl(end, fcntl.F_SETFL, 0)
         for end in ends:
             os.close(end)
+
+
+def _watch_from_shell() -> Iterator[Callable[[], None]]:
+    """Prevent orphans on macOS, with a shell that signals the group when its input ends."""
+    script = 'read group && { read _; kill -s TERM -- "-$group"; }'
+    reader, writer = os.pipe()
+
+    def name_group() -> None:
+        os.write(writer, b"%d\n" % os.getpid())
+
+    try:
+        with start_command([*SHELL, script], stdin=reader, **NEW_PROCESS_GROUP) as shell:
+            try:
+                yield name_group
+            finally:
+                shell.kill()
+    finally:
+        os.close(reader)
+        os.close(writer)

@@ -116,6 +116,7 @@ class Codex(Harness):
             "approval_policy": "never",
             "default_permissions": "restante",
             "permissions.restante.filesystem": dict.fromkeys(readable, "read"),
+            "allow_login_shell": False,
             "shell_environment_policy.inherit": "core",  # This leaves out the provider's key.
         }
 

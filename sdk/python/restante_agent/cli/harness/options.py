@@ -109,7 +109,7 @@ class HarnessOptions:
             raise click.UsageError(
                 "--approvals needs --harness claude, because `codex exec` cannot ask for permission."
             )
-        if self.approvals is not None and not (self.tools or self.harness_arg):
+        if self.approvals is not None and not self.tools:
             raise click.UsageError("--approvals needs tools to approve, as in --tools Read,Edit.")
         if self.approval_timeout and self.approvals is None:
             raise click.UsageError("--approval-timeout needs --approvals.")
