@@ -119,7 +119,7 @@ class Model:
         reply = self.reply(request, outputs)
         if isinstance(reply, ProviderError):
             return reply
-        text = {"type": "output_text", "text": reply, "annotations": []}
+        text: Json = {"type": "output_text", "text": reply, "annotations": []}
         item: Json = {"type": "message", "role": "assistant", "content": [text]}
         if isinstance(reply, tuple):
             item = {

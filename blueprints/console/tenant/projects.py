@@ -126,7 +126,7 @@ class ProjectForm(EditForm):
         if isinstance(error, RecipientRefused):
             return FormError(errors={"unread_escalate_to": UNKNOWN_AGENT})
         described = super().describe_error(error)
-        if problem := described.errors.get("backoff"):
+        if problem := (described.errors or {}).get("backoff"):
             return FormError(errors={"backoff": f"A delay {problem}"})
         return described
 
