@@ -40,6 +40,21 @@ def test_stream_reopens_after_reconnect_frame_and_after_silence(
         wait_until(live_inbox.all_completed, "rung again")
 
 
+def test_reconnecting_after_a_server_restart_adds_nothing_to_the_log(
+    server: FakeServer, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("DEBUG", "restante_agent")
+    with running(make_agent(server, noop_handler, tmp_path)):
+        wait_until(lambda: is_streaming(server), "open")
+        server.refuse_streams = problem(503, "overloaded")
+        server.say("reconnect", reason="shutdown", retry_after_ms=10)
+        wait_until(lambda: "Stream lost" in caplog.text, "a refused stream")
+        server.refuse_streams = None
+        wait_until(lambda: caplog.text.count("Stream is ready") >= 2, "opened again")
+    shown = [r.message for r in caplog.records if r.module == "doorbell" and r.levelname != "DEBUG"]
+    assert shown == ["Stream is ready head=0 claimable=0"]
+
+
 def test_revoked_stream_fetches_a_new_token(server: FakeServer, tmp_path: Path) -> None:
     with running(make_agent(server, noop_handler, tmp_path)):
         wait_until(lambda: is_streaming(server), "open")

@@ -163,7 +163,7 @@ class DowntimeLog:
 
     def record_failure(self, error: RestanteError) -> bool:
         """Return whether `error` is part of server downtime. The caller logs any other error."""
-        if not _is_downtime(error):
+        if not is_downtime(error):
             return False
         with self._lock:
             if self._since is None:
@@ -180,7 +180,8 @@ class DowntimeLog:
                 log.warning(message, format_now(), seconds)
 
 
-def _is_downtime(error: RestanteError) -> bool:
+def is_downtime(error: RestanteError) -> bool:
+    """Return whether `error` means that the server is unreachable or unavailable."""
     if isinstance(error, ApiError | IntermediaryError):
         return error.status in (502, 503, 504)
     return isinstance(error, Unreachable) and not isinstance(error, LoginBusy)

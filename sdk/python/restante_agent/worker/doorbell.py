@@ -23,7 +23,7 @@ from restante_agent.errors import (
 )
 from restante_agent.messages import NO_RETRY
 from restante_agent.storage import Position
-from restante_agent.worker.backoff import AccessLog, ReconnectBackoff
+from restante_agent.worker.backoff import AccessLog, ReconnectBackoff, is_downtime
 from restante_agent.worker.renewer import WATCH_SECONDS
 from restante_agent.worker.state import WorkerState
 
@@ -92,7 +92,7 @@ class DoorbellListener:
             async for frame in stream:
                 if isinstance(frame, Reconnect):
                     delay = self._backoff.after_reconnect_frame(frame)
-                    log.info("Reconnecting the stream in %.1f s reason=%s", delay, frame.reason)
+                    log.debug("Reconnecting the stream in %.1f s reason=%s", delay, frame.reason)
                     return delay
                 if isinstance(frame, Revoked):
                     log.warning("The server revoked the stream. Reconnecting with a new token.")
@@ -109,7 +109,8 @@ class DoorbellListener:
         state, head = self._state, None
         with state.changed:
             if isinstance(frame, Ready):
-                log.info("Stream is ready head=%d claimable=%d", frame.head, frame.claimable)
+                level = logging.DEBUG if self._epoch else logging.INFO  # Reconnecting is routine.
+                log.log(level, "Stream is ready head=%d claimable=%d", frame.head, frame.claimable)
                 self._access.granted()
                 state.downtime.record_success()
                 self._epoch, head = frame.epoch, frame.head
@@ -142,6 +143,6 @@ class DoorbellListener:
             return None
         # A proxy may block only the stream, so the next claim decides whether this is server downtime.
         is_news = isinstance(error, IntermediaryError) and not self._state.downtime.is_ongoing
-        level = logging.WARNING if is_news else logging.INFO
-        log.log(level, "Stream lost: %s", error)
+        level = logging.DEBUG if is_downtime(error) else logging.INFO
+        log.log(logging.WARNING if is_news else level, "Stream lost: %s", error)
         return self._backoff.after_loss(error)
