@@ -63,6 +63,25 @@ def test_broken_filter_neither_handles_nor_skips_an_event(cli: Cli) -> None:
     assert (busy.status, busy.last_error) == ("pending", None)
 
 
+def test_filter_reports_an_outage_with_exit_code_69(cli: Cli) -> None:
+    row = cli.server.inbox.rows[cli.server.inbox.publish(max_attempts=1)]
+    process = cli.run(*LISTEN, "--give-up", "0", "--only-if", "echo GitHub is down >&2; exit 69")
+    assert "Cause: GitHub is down" in process.stderr
+    assert (process.returncode, row.status, row.last_error) == (69, "pending", None)
+
+
+@pytest.mark.acceptance
+def test_skipped_event_does_not_end_an_outage(cli: Cli, tmp_path: Path) -> None:
+    inbox, command = cli.server.inbox, 'test "$RESTANTE_EVENT_TYPE" = wanted'
+    inbox.publish(type="wanted")
+    unwanted = inbox.rows[inbox.publish(type="unwanted")]
+    listener = cli.start("listen", "--exec", "exit 69;", "--only-if", command, log=tmp_path / "log")
+    wait_until(lambda: unwanted.status == "completed", "the skip", timeout_seconds=60)
+    listener.stop()
+    assert "An outage began" in listener.tail()
+    assert "The outage ended" not in listener.tail()
+
+
 def test_filter_that_times_out_fails_the_attempt(cli: Cli) -> None:
     row = cli.server.inbox.rows[cli.server.inbox.publish(max_attempts=1)]
     cli.json(*LISTEN, "--timeout", "0.1", "--only-if", "sleep 600")
