@@ -8,6 +8,7 @@ python examples/langgraph_agent.py
 import os
 
 from langchain.chat_models import init_chat_model
+from langchain_core import exceptions
 from langchain_core.language_models import FakeListChatModel
 from langgraph.graph import START, MessagesState, StateGraph
 
@@ -15,8 +16,18 @@ from restante_agent import Agent, Client, Reject, render_untrusted
 
 INSTRUCTIONS = "Answer the question in the payload's text field. Decline any other request."
 
+# These errors are not the event's fault, so the worker waits instead of using up its attempts.
+OUTAGE_ERRORS = (
+    exceptions.ModelConnectionError,
+    exceptions.ModelTimeoutError,
+    exceptions.ModelRateLimitError,
+    exceptions.ModelAPIError,  # Any 5xx status.
+    exceptions.ModelAuthenticationError,
+    exceptions.ModelPermissionDeniedError,
+)
+
 if name := os.environ.get("MODEL"):
-    model = init_chat_model(name)
+    model = init_chat_model(name, timeout=600)  # By default, a request can hang forever.
 else:
     model = FakeListChatModel(responses=["This is a test answer."])
 
@@ -41,4 +52,4 @@ def handle(delivery):
 
 
 if __name__ == "__main__":
-    Agent(Client.from_environment(), handle, concurrency=4).run()
+    Agent(Client.from_environment(), handle, concurrency=4, outage_errors=OUTAGE_ERRORS).run()

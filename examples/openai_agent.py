@@ -8,10 +8,20 @@ python examples/openai_agent.py
 import asyncio
 import os
 
+import openai
 from agents import Agent, MaxTurnsExceeded, RunConfig, Runner
 from agents.testing import ScriptedModel, assistant_message
 
 from restante_agent import AsyncAgent, AsyncClient, Reject, render_untrusted
+
+# These errors are not the event's fault, so the worker waits instead of using up its attempts.
+OUTAGE_ERRORS = (
+    openai.APIConnectionError,  # Includes timeouts.
+    openai.RateLimitError,
+    openai.InternalServerError,  # Any 5xx status.
+    openai.AuthenticationError,
+    openai.PermissionDeniedError,
+)
 
 assistant = Agent(
     name="Assistant",
@@ -40,7 +50,8 @@ async def handle(delivery):
 
 async def main():
     async with AsyncClient.from_environment() as client:
-        await AsyncAgent(client, handle, concurrency=4).run(handle_signals=True)
+        worker = AsyncAgent(client, handle, concurrency=4, outage_errors=OUTAGE_ERRORS)
+        await worker.run(handle_signals=True)
 
 
 if __name__ == "__main__":

@@ -9,10 +9,20 @@ import asyncio
 import os
 
 from pydantic import BaseModel
-from pydantic_ai import Agent, UsageLimitExceeded
+from pydantic_ai import Agent, UsageLimitExceeded, exceptions
 from pydantic_ai.models.test import TestModel
 
 from restante_agent import AsyncAgent, AsyncClient, Reject, render_untrusted
+
+# These errors are not the event's fault, so the worker waits instead of using up its attempts.
+OUTAGE_ERRORS = (
+    exceptions.ModelConnectionError,  # Includes timeouts.
+    exceptions.ModelRateLimitError,
+    exceptions.ModelQuotaExceededError,
+    exceptions.ModelUnavailableError,
+    exceptions.ModelServerError,
+    exceptions.ModelAuthenticationError,
+)
 
 
 class Answer(BaseModel):
@@ -44,7 +54,8 @@ async def handle(delivery):
 
 async def main():
     async with AsyncClient.from_environment() as client:
-        await AsyncAgent(client, handle, concurrency=4).run(handle_signals=True)
+        worker = AsyncAgent(client, handle, concurrency=4, outage_errors=OUTAGE_ERRORS)
+        await worker.run(handle_signals=True)
 
 
 if __name__ == "__main__":

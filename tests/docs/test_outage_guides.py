@@ -1,0 +1,177 @@
+"""Run the guides' agents against a real server while their model provider or service fails."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from restante_agent import Publication
+from testkit.processes import Process
+from testkit.unavailable import had, run
+from testkit.waiting import wait_until
+from tests.docs.pages import ROOT, blocks
+from tests.docs.test_framework_guides import openai_variables
+from tests.sdk.real_server import PROJECT, Account, Server
+from tests.support.mcp_clients import launch
+from tests.support.scripted_model import TOO_LONG, Model, ProviderError, Reply, serve_model
+
+pytestmark = pytest.mark.timeout(400)
+
+CLOSED_PORT = "http://127.0.0.1:2"
+FRAMEWORKS = {
+    "langgraph_agent.py": "openai:scripted",
+    "openai_agent.py": "scripted",
+    "pydantic_ai_agent.py": "openai:scripted",
+}
+COMMANDS = {
+    "forward.py": [sys.executable, "forward.py"],
+    "forward.mjs": ["node", "forward.mjs"],
+    "forward.sh": [launch.SERVER, "listen", "--exec", "sh forward.sh"],
+}
+RUN_WITH_SHORT_WAITS = """
+import runpy, sys
+from restante_agent.worker import outage
+outage.FIRST_WAIT_SECONDS = outage.MAX_DOUBLED_SECONDS = 0.01
+runpy.run_path(sys.argv[1], run_name="__main__")
+"""
+ADD_SECOND_NODE = """
+from examples.langgraph_agent import answer, builder
+builder.add_node("review", answer)
+builder.add_edge("answer", "review")
+"""
+
+
+def make_error(status: int, code: str = "error") -> ProviderError:
+    """Return an error that OpenAI's client does not retry, so that it reaches the handler."""
+    return ProviderError(status, code, "Failed.", {"code": code}, {"x-should-retry": "false"})
+
+
+def reply_in_order(*replies: Reply) -> Model:
+    remaining = iter(replies)
+    return Model(respond=lambda *_: next(remaining))
+
+
+@dataclass
+class GuideAgent:
+    """An agent that runs an example, or a program from a guide."""
+
+    account: Account
+    folder: Path
+    process: Process = field(init=False)
+
+    def start(self, name: str, url: str, *, setup: str = "") -> None:
+        if name in COMMANDS:
+            argv = COMMANDS[name]
+            for program in {"forward.mjs": ["node"], "forward.sh": ["jq", "curl"]}.get(name, []):
+                had(partial(run, [program, "--version"], failing=f"The page needs {program}"))
+        else:
+            path = str(ROOT / "examples" / name) if name in FRAMEWORKS else name
+            argv = [str(had(launch.install_frameworks)), "-c", setup + RUN_WITH_SHORT_WAITS, path]
+        env = {
+            **self.account.environment(self.folder / "state"),
+            "PYTHONPATH": os.pathsep.join([str(ROOT / "sdk/python"), str(ROOT)]),
+            "SERVICE_URL": f"{url}/v1/responses",
+            "MODEL": FRAMEWORKS.get(name, "openai:scripted"),
+            "OPENAI_API_KEY": "scripted",
+            **openai_variables(Model(url=url)),
+        }
+        self.process = Process(argv, log=self.folder / "log", env=env, cwd=self.folder)
+
+    def publish(self) -> str:
+        """Publish an event that moves to quarantine if a single attempt fails."""
+        payload = {"type": "question", "text": "Hello", "model": "scripted", "input": []}
+        event = Publication(
+            recipients=self.account.client_id, project=PROJECT, payload=payload, max_attempts=1
+        )
+        with self.account.client() as client:
+            return client.publish(event).events[0].event_id
+
+    def expect(self, status: str) -> Any:
+        """Publish an event, check its final status, and return its result."""
+        event_id = self.publish()
+        with self.account.client() as client:
+
+            def has_ended() -> bool:
+                assert self.process.is_running(), self.process.tail()
+                return client.receipt(event_id, wait_seconds=1).status not in ("pending", "claimed")
+
+            wait_until(has_ended, "the event to end", timeout_seconds=120)
+            receipt = client.receipt(event_id)
+        assert receipt.status == status, self.process.tail()
+        return receipt.result
+
+    def expect_outage(self) -> None:
+        self.publish()
+        log = self.process.log
+        wait_until(lambda: "An outage began" in log.read_text(), "an outage", timeout_seconds=120)
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    started = Server(tmp_path_factory.mktemp("served"))
+    yield started
+    started.served.stop()
+
+
+@pytest.fixture
+def agent(server: Server, tmp_path: Path) -> Iterator[GuideAgent]:
+    for page in ("write-an-agent.md", "use-langgraph.md"):
+        for block in blocks(ROOT / "docs/how-to" / page):
+            if block.options.get("file") in (*COMMANDS, "resumable_agent.py"):
+                (tmp_path / block.options["file"]).write_text(block.text)
+    (tmp_path / "instance").mkdir()
+    (tmp_path / "node_modules").mkdir()
+    (tmp_path / "node_modules/restante-agent").symlink_to(ROOT / "sdk/js")
+    created = GuideAgent(server.agent(), tmp_path)
+    yield created
+    if hasattr(created, "process"):
+        created.process.kill_group()
+
+
+@pytest.mark.parametrize("name", FRAMEWORKS)
+def test_framework_waits_out_provider_errors_but_not_a_400(agent: GuideAgent, name: str) -> None:
+    answer: Reply = "Done."
+    if name == "pydantic_ai_agent.py":
+        answer = ("final_result", {"answer": "Done.", "needs_review": False})
+    errors = [make_error(status) for status in (401, 403, 429, 500, 503, 529)]
+    errors.append(make_error(429, "insufficient_quota"))
+    with serve_model(reply_in_order(*errors, answer, TOO_LONG, make_error(400))) as model:
+        agent.start(name, model.url)
+        assert agent.expect("completed")["answer"] == "Done."
+        agent.expect("quarantined")
+        agent.expect("quarantined")
+
+
+@pytest.mark.parametrize("name", COMMANDS)
+def test_handler_reports_an_outage_for_a_503_but_not_a_400(agent: GuideAgent, name: str) -> None:
+    with serve_model(reply_in_order("Done.", TOO_LONG, make_error(503))) as model:
+        agent.start(name, model.url)
+        agent.expect("completed")
+        agent.expect("quarantined")
+        agent.expect_outage()
+    assert "Cause: The service returned 503." in agent.process.log.read_text()
+
+
+@pytest.mark.acceptance
+@pytest.mark.parametrize("name", [*FRAMEWORKS, *COMMANDS])
+def test_closed_port_is_an_outage(agent: GuideAgent, name: str) -> None:
+    agent.start(name, CLOSED_PORT)
+    agent.expect_outage()
+
+
+@pytest.mark.acceptance
+def test_checkpointer_repeats_only_the_node_that_met_an_outage(agent: GuideAgent) -> None:
+    with serve_model(reply_in_order(make_error(503), "Draft.", make_error(429), "Final.")) as model:
+        agent.start("resumable_agent.py", model.url, setup=ADD_SECOND_NODE)
+        assert agent.expect("completed") == {"answer": "Final."}
+    prompts = [json.dumps(request["input"]) for request in model.requests]
+    assert [prompt.count("Hello") for prompt in prompts] == [1, 1, 1, 1]
+    assert [prompt.count("Draft.") for prompt in prompts] == [0, 0, 1, 1]
