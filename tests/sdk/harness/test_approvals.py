@@ -7,11 +7,15 @@ import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock, patch
 from uuid import uuid4
 
 import pytest
 
 from restante_agent.api_types.inbox import EventDetail
+from restante_agent.cli.harness.approvals import ApprovalInbox, EventApprovals
+from restante_agent.cli.harness.base import PermissionRequest
+from restante_agent.cli.harness.store import RecordStore
 from testkit.processes import Process, is_running
 from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.sdk.cli.test_login import Operator
@@ -174,6 +178,26 @@ def test_retry_without_a_call_cancels_the_question(
     questions.listen()
     station.wait(event_id)
     assert questions.get_status(question) == "cancelled"
+
+
+def test_two_runs_that_wait_for_one_question_allow_one_call(
+    station: Workstation, questions: Questions
+) -> None:
+    station.publish()
+    (event,) = station.client.claim().events
+    inbox = ApprovalInbox(station.client, questions.name, PATIENCE_SECONDS)
+    harness, allow, deny = Mock(store=RecordStore(station.home / "store")), Mock(), Mock()
+    request = PermissionRequest(*append("one"), allow, deny)
+
+    def accept_and_retry() -> bool:
+        if not questions.seen:
+            questions.answer(questions.wait_for_next(), "accept")
+            EventApprovals(inbox, harness, event).decide(request, lambda: False)
+        return False
+
+    with patch("restante_agent.cli.harness.approvals.get_handler_context"):
+        EventApprovals(inbox, harness, event).decide(request, accept_and_retry)
+    assert (allow.call_count, deny.call_count) == (1, 1)
 
 
 def test_unusable_inbox_is_an_error_before_any_claim(

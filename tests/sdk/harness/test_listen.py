@@ -75,7 +75,7 @@ def test_claude_code_tools_can_only_read_the_folder(station: Workstation) -> Non
     plant_permissive_settings(station)
     (station.folder / "link").symlink_to(station.home / "state/key")
     names = ("readme.txt", "../state/key", "link", ".env")
-    commands = ("touch new", "cat ../state/key", "env", "echo $PRIVATE")
+    commands = ("touch new", "cat ../state/key", "env", "echo $PRIVATE", "cat l*", "grep -R P .")
     station.call_tools(
         *(("Read", {"file_path": str(station.folder / name)}) for name in names),
         *(("Bash", {"command": command}) for command in commands),
@@ -86,6 +86,23 @@ def test_claude_code_tools_can_only_read_the_folder(station: Workstation) -> Non
     assert "PUBLIC" in outputs[0]
     assert PRIVATE_MARKER not in str(outputs)
     assert not (station.folder / "new").exists()
+
+
+@pytest.mark.acceptance
+def test_local_options_can_allow_a_command_but_load_no_instructions(station: Workstation) -> None:
+    station.write("other/CLAUDE.md", PRIVATE_MARKER)
+    station.call_tools(("Bash", {"command": "touch new"}), ("Bash", {"command": "mkdir denied"}))
+    station.listen(
+        "claude",
+        "--folder=work",
+        "--tools=Bash",
+        "--harness-arg=--allowedTools=Bash(touch new)",
+        "--harness-arg=--add-dir=../other",
+        CLAUDE_CODE_ADDITIONAL_DIRECTORIES_CLAUDE_MD="1",
+    )
+    station.ask()
+    assert [path.name for path in station.folder.iterdir()] == ["new"]
+    assert PRIVATE_MARKER not in station.latest_request
 
 
 def test_codex_cannot_write_or_leave_the_folder_even_when_resumed(station: Workstation) -> None:
@@ -165,8 +182,12 @@ def test_harness_ends_with_a_killed_listener(
 
 
 @both_harnesses
-def test_timeout_ends_a_hung_harness(station: Workstation, harness: str) -> None:
+def test_silent_provider_is_an_outage(station: Workstation, harness: str) -> None:
     block_model(station)
     listener = station.listen(harness, "--timeout=0.5")
-    assert (station.ask().last_error or {})["code"] == "timeout"
-    assert not list_descendants(listener)
+    event_id = station.publish(max_attempts=1)
+    wait_until(lambda: "The provider sent nothing" in listener.tail(), "the outage")
+    wait_until(lambda: not list_descendants(listener), "the harness to end")
+    receipt = station.client.receipt(event_id)
+    assert receipt.status != "quarantined"
+    assert receipt.last_error is None

@@ -56,6 +56,22 @@ def test_mistake_is_reported_without_a_server(
     assert message in " ".join(result.output.split())
 
 
+@pytest.mark.parametrize("variable", ["HOME", "CLAUDE_CONFIG_DIR", "CODEX_HOME"])
+def test_folder_with_a_harness_login_is_rejected(tmp_path: Path, variable: str) -> None:
+    (folder := tmp_path / "work").mkdir()
+    env = dict.fromkeys(("CLAUDE_CONFIG_DIR", "CODEX_HOME", "PATH"), "") | {
+        variable: str(folder),
+        "RESTANTE_STATE_DIR": str(tmp_path / "state"),
+        "RESTANTE_URL": "http://127.0.0.1:9",
+        "RESTANTE_CLIENT_ID": f"agt_{'0' * 32}",
+        "RESTANTE_CLIENT_SECRET": "secret",
+    }
+    argv = ["listen", "--harness=claude", "--prompt=x", f"--folder={folder}"]
+    with patch("logging.basicConfig"):
+        result = CliRunner().invoke(main, argv, env=env)
+    assert "could read your credentials" in " ".join(result.output.split())
+
+
 def test_store_is_private_and_prunes_old_records(tmp_path: Path) -> None:
     store = RecordStore(tmp_path / "store")
     old, new = store.put("old", {"id": 1}), store.put("../new", {"id": 2})

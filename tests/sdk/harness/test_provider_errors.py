@@ -11,16 +11,18 @@ from unittest.mock import patch
 import pytest
 
 from restante_agent import Ack, AttemptFailed, Delivery, Outage
+from restante_agent.cli.harness.base import Run
 from restante_agent.cli.harness.claude import ClaudeCode
 from restante_agent.cli.harness.codex import Codex
 from restante_agent.cli.harness.handler import MAX_COPIES, HarnessHandler
 from restante_agent.cli.harness.store import RecordStore
 from testkit.waiting import wait_until
-from tests.sdk.harness.workstation import PROMPT, Workstation
+from tests.sdk.harness.workstation import PROMPT, PROVIDER_KEY, Workstation
 from tests.support.scripted_model import (
     LOGIN_ENDED,
     TOO_LONG,
     UNAVAILABLE,
+    Json,
     ProviderError,
     Reply,
     usage_limit,
@@ -96,6 +98,36 @@ def test_local_problems_are_outages(station: Workstation, handle: Handle) -> Non
     assert "FIRST" in station.latest_request
 
 
+@pytest.mark.acceptance
+def test_account_errors_with_status_400_are_outages(handle: Handle) -> None:
+    for text in (
+        "Your credit balance is too low",
+        "Budget has been exceeded",
+        "Invalid model name",
+    ):
+        with pytest.raises(Outage):
+            handle(ProviderError(400, "invalid_request_error", text))
+
+
+@pytest.mark.acceptance
+def test_broken_responses_are_outages(station: Workstation, handle: Handle) -> None:
+    handle("Done.", "FIRST")
+    stream = station.model.anthropic_events({"messages": [], "model": "scripted"})
+    assert isinstance(stream, list)
+    error: Json = {"type": "error", "error": {"type": "server_error", "message": "Failed."}}
+    for body in (
+        {"page": "Wi-Fi"},
+        stream[:0],
+        stream[:3],
+        [*stream[:3], error],
+        [*stream[:4], error],
+    ):
+        with patch.object(station.model, "answer", return_value=body), pytest.raises(Outage):
+            handle("Done.")
+    handle("Done.")
+    assert "FIRST" in station.latest_request
+
+
 def test_rejected_content_fails_the_event(handle: Handle) -> None:
     quoting = ProviderError(400, "invalid_request_error", "Invalid text: usage limit, status 503")
     for error in (TOO_LONG, quoting, ProviderError(413, "request_too_large", "Too large")):
@@ -103,6 +135,23 @@ def test_rejected_content_fails_the_event(handle: Handle) -> None:
             handle(error)
     with pytest.raises(AttemptFailed, match=r"too long|maximum length"):
         handle(TOO_LONG, "@" * 200_000)
+
+
+@pytest.mark.acceptance
+def test_sender_does_not_see_the_providers_error(station: Workstation, handle: Handle) -> None:
+    with pytest.raises(AttemptFailed, match="listener's log") as caught:
+        handle(ProviderError(400, "invalid_request_error", f"{PROVIDER_KEY} {station.home}"))
+    assert PROVIDER_KEY not in caught.value.message
+    assert str(station.home) not in caught.value.message
+
+
+def test_timeout_of_a_working_model_fails_the_event(handle: Handle) -> None:
+    with (
+        patch.object(Run, "note_output", autospec=True, side_effect=Run.note_output) as output,
+        patch("restante_agent.cli.harness.handler.time", monotonic=lambda: 999 * output.call_count),
+        pytest.raises(AttemptFailed, match="timed out"),
+    ):
+        handle("Still working.")
 
 
 def test_model_text_is_never_an_outage(handle: Handle) -> None:

@@ -105,7 +105,7 @@ class EventApprovals:
                 wait([answer], CHECK_SECONDS)
         if not is_abandoned():
             log.info("The question has ended decision=%s %s", answer.result()["decision"], ids)
-            self._apply(answer.result(), request)
+            self._apply(question_id, answer.result(), request)
 
     def cancel_question(self) -> None:
         """Cancel the event's question if it is still open."""
@@ -162,8 +162,13 @@ class EventApprovals:
             return
         answer.set_result(result)
 
-    def _apply(self, answer: Record, request: PermissionRequest) -> None:
-        self._store.delete(self._key)  # This comes first, so that no crash lets it count twice.
+    def _apply(self, question_id: str, answer: Record, request: PermissionRequest) -> None:
+        # Deleting comes first, so that no crash lets an answer count twice. A run that has lost its
+        # lease without noticing can wait for the same question as its retry.
+        is_current = self._store.get(self._key).get("question_id") == question_id
+        if not (is_current and self._store.delete(self._key)):
+            request.deny("Another run of this event has taken over this call.")
+            return
         match answer:
             case {"decision": "accept"}:
                 request.allow(request.input)

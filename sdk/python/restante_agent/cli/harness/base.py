@@ -18,6 +18,11 @@ from restante_agent.errors import ConfigurationError
 VERSION_TIMEOUT_SECONDS = 60.0
 EVENT_STATUSES = (400, 413, 422)
 """The HTTP statuses with which a provider rejects the content of a request."""
+ACCOUNT_ERRORS = (
+    "You have reached your specified|This organization has been disabled|Your credit balance"
+    "|Budget has been exceeded|Invalid model name"
+)
+"""How messages begin that have status 400, but would be the same for any event."""
 
 
 @dataclass(slots=True)
@@ -68,6 +73,7 @@ class Harness(ABC):
 
     program: ClassVar[str]
     title: ClassVar[str]
+    home_variable: ClassVar[str]
     min_version: ClassVar[tuple[int, ...]]
     """The oldest tested version. An older one may silently ignore a restriction."""
 
@@ -77,6 +83,11 @@ class Harness(ABC):
     environ: Mapping[str, str]
     store: RecordStore
     can_ask: bool
+
+    @classmethod
+    def find_home(cls, environ: Mapping[str, str]) -> Path:
+        """Return the folder with the user's settings, login and transcripts."""
+        return Path(environ.get(cls.home_variable) or Path.home() / f".{cls.program}")
 
     def check(self) -> None:
         """Raise ConfigurationError if the harness is missing, too old or has invalid settings."""

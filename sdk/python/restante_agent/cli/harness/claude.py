@@ -6,9 +6,9 @@ import json
 import logging
 import re
 from collections.abc import Mapping
-from pathlib import Path
 
 from restante_agent.cli.harness.base import (
+    ACCOUNT_ERRORS,
     EVENT_STATUSES,
     Harness,
     PermissionRequest,
@@ -25,6 +25,7 @@ _FLAGS = (
     "--verbose",
     "--input-format=stream-json",
     "--output-format=stream-json",
+    "--include-partial-messages",  # Tells a slow model from a silent provider.
     "--restricted",  # Ignores the settings files, and confines file tools to the folder.
     "--safe-mode",  # Ignores CLAUDE.md, skills and plugins.
     "--strict-mcp-config",
@@ -50,10 +51,10 @@ _PROVIDER_SETTINGS = (
     "effortLevel",
     "cleanupPeriodDays",  # The default could delete transcripts that the user wants to keep.
 )
+_COMMAND_TOOLS = ("Bash", "Monitor", "PowerShell")
 _EVENT_ERRORS = ("invalid_request", "max_output_tokens", "unknown")
 _ACCOUNT_ERROR = re.compile(
-    r"API Error: 400 (You have reached your specified|This organization has been disabled)"
-    r"|Your ANTHROPIC_API_KEY belongs to a disabled"
+    rf"API Error: 400 ({ACCOUNT_ERRORS})|Your ANTHROPIC_API_KEY belongs to a disabled"
 )
 
 
@@ -62,10 +63,11 @@ class ClaudeCode(Harness):
 
     program = "claude"
     title = "Claude Code"
+    home_variable = "CLAUDE_CONFIG_DIR"
     min_version = (2, 1, 358)
 
     def read_user_settings(self) -> Record:
-        home = Path(self.environ.get("CLAUDE_CONFIG_DIR") or Path.home() / ".claude")
+        home = self.find_home(self.environ)
         settings = read_settings_file(path := home / "settings.json", json.loads)
         for name in ("env", "permissions"):
             if not isinstance(settings.setdefault(name, {}), dict):
@@ -77,7 +79,10 @@ class ClaudeCode(Harness):
     ) -> HarnessProcess:
         user = self.read_user_settings()
         settings = {name: user[name] for name in _PROVIDER_SETTINGS if name in user}
-        settings["permissions"] = {"deny": user["permissions"].get("deny", [])}
+        settings["permissions"] = {
+            "deny": user["permissions"].get("deny", []),
+            "ask": self._build_ask_rules(),
+        }
         argv = [
             self.find_program(),
             *_FLAGS,
@@ -101,6 +106,15 @@ class ClaudeCode(Harness):
         process.write_line(json.dumps({"type": "user", **turn}))
         return process
 
+    def _build_ask_rules(self) -> list[str]:
+        """Require permission even for read-only commands, since `grep -R` can leave the folder.
+
+        An ask rule overrides allow rules, so a tool that the user's --allowedTools names gets none.
+        """
+        options = " ".join(["", *self.arguments]).split(" --")
+        allowed = " ".join(o for o in options if o.startswith(("allowedTools", "allowed-tools")))
+        return [tool for tool in _COMMAND_TOOLS if tool not in allowed]
+
     def read(self, record: Record, run: Run, process: HarnessProcess) -> PermissionRequest | None:
         match record:
             case {"type": "system", "subtype": "init", "session_id": str(session_id)}:
@@ -115,7 +129,7 @@ class ClaudeCode(Harness):
                 run.resets_at = resets_at
             case {"type": "assistant", "error": str(kind)}:
                 run.note_error(kind, is_outage=kind not in _EVENT_ERRORS)
-            case {"type": "assistant"}:
+            case {"type": "assistant"} | {"event": {"type": "content_block_delta"}}:
                 run.note_output()
             case {"type": "result"}:
                 _read_result(record, run)
@@ -130,9 +144,12 @@ def _read_result(record: Record, run: Run) -> None:
     if not record.get("is_error") and record.get("subtype") == "success":
         run.answer = text
         return
+    status = record.get("api_error_status")
     is_outage = (
         run.is_outage
-        or record.get("api_error_status") not in (None, *EVENT_STATUSES)
+        or status not in (None, *EVENT_STATUSES)
+        # The response was cut off or malformed, as from a Wi-Fi login page.
+        or (run.error == "unknown" and status is None and text.startswith("API Error"))
         or (run.error is not None and _ACCOUNT_ERROR.match(text) is not None)
     )
     errors = " ".join(map(str, record.get("errors") or [record.get("subtype")]))

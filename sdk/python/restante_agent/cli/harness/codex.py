@@ -10,7 +10,7 @@ from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 
-from restante_agent.cli.harness.base import Harness, Run, read_settings_file
+from restante_agent.cli.harness.base import ACCOUNT_ERRORS, Harness, Run, read_settings_file
 from restante_agent.cli.harness.process import HarnessProcess, Record
 from restante_agent.errors import ConfigurationError
 
@@ -58,6 +58,7 @@ _EVENT_ERROR = re.compile(
     r"|context window|incomplete response|invalid prompt|flagged",
     re.IGNORECASE | re.DOTALL,
 )
+_ACCOUNT_ERROR = re.compile(rf'"message": ?"({ACCOUNT_ERRORS})')
 _OUTAGE = re.compile(
     r"usage limit|rate limit|quota|credits|spend cap|upgrade to|high demand|at capacity|overloaded"
     r"|status:? \d{3}|connection|stream disconnected|error sending request|server response|timed out"
@@ -72,6 +73,7 @@ class Codex(Harness):
 
     program = "codex"
     title = "Codex"
+    home_variable = "CODEX_HOME"
     min_version = (0, 177, 3)
 
     def check(self) -> None:
@@ -154,8 +156,7 @@ def find_provider_variables(environ: Mapping[str, str]) -> set[str]:
 
 
 def _read_config(environ: Mapping[str, str]) -> Record:
-    home = Path(environ.get("CODEX_HOME") or Path.home() / ".codex")
-    return read_settings_file(home / "config.toml", tomllib.loads)
+    return read_settings_file(Codex.find_home(environ) / "config.toml", tomllib.loads)
 
 
 def _select_provider(user: Record) -> tuple[Record, dict[str, str]]:
@@ -192,7 +193,8 @@ def _to_toml(value: object) -> str:
 
 
 def _note_error(run: Run, text: str) -> None:
-    run.note_error(text, is_outage=not _EVENT_ERROR.search(text) and bool(_OUTAGE.search(text)))
+    is_failing = _OUTAGE.search(text) and not _EVENT_ERROR.search(text)
+    run.note_error(text, is_outage=bool(is_failing or _ACCOUNT_ERROR.search(text)))
     run.resets_at = parse_reset_time(text, datetime.now().astimezone())
 
 

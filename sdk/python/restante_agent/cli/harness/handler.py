@@ -24,6 +24,7 @@ EXIT_SECONDS = 10.0
 MAX_COPIES = 3
 """How often an outage may add the same event to a conversation. Later tries only refer to it."""
 TRY_AGAIN = "Try again to handle the latest event above."
+_TOO_LONG = re.compile(r"too (long|large)|maximum length|context window")
 _CONVERSATION_ID = re.compile(r"\w[\w-]{0,99}")
 
 
@@ -58,7 +59,12 @@ class HarnessHandler:
         message = f"{self.harness.title}: {run.error}"
         if run.is_outage or run.conversation_id is None:  # The event cannot prevent a start.
             raise Outage(message, run.resets_at and run.resets_at - time.time())
-        raise AttemptFailed("harness_error", message)
+        # The sender reads an attempt's error, and this text can contain keys and local paths.
+        log.warning("The harness failed event_id=%s error=%r", delivery.event.event_id, message)
+        reason = "It is too long." if _TOO_LONG.search(message) else "See the listener's log."
+        raise AttemptFailed(
+            "harness_error", f"{self.harness.title} could not handle the event. {reason}"
+        )
 
     def _converse(self, delivery: Delivery, approvals: EventApprovals | None) -> Run:
         """Continue the event's conversation, or start a new one if that is impossible."""
@@ -71,7 +77,7 @@ class HarnessHandler:
             copies = saved.get("copies", 0) if saved.get("event_id") == event.event_id else 0
             text = message if copies < MAX_COPIES else TRY_AGAIN
             run = self._run(delivery, approvals, text, earlier_id)
-            if run.is_outage and run.has_ended:
+            if run.is_outage and run.conversation_id:
                 store.put(key, {"id": earlier_id, "event_id": event.event_id, "copies": copies + 1})
             if run.answer is not None or run.has_output or run.is_outage:
                 return run
@@ -116,6 +122,9 @@ class HarnessHandler:
         if run.answer is not None:
             return run
         delivery.raise_if_stopped()
+        if not is_in_time and not run.is_outage and not run.has_output:
+            silence = f"The provider sent nothing within --timeout ({self.timeout_seconds:g} s)."
+            run.note_error(silence, is_outage=True)
         if not is_in_time and not run.is_outage:
             message = f"{self.harness.title} timed out after {self.timeout_seconds:g} s."
             raise AttemptFailed("timeout", message, outcome=FailureOutcome.UNKNOWN)

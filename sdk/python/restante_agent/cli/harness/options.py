@@ -126,7 +126,8 @@ class HarnessOptions:
         base_url = client.session.base_url
         state = state_directory(base_url, client.agent_id, connection.state_dir).resolve()
         env_files = get_env_files(click.get_current_context())
-        self._check_folder(state, connection.secret_file, *env_files)
+        homes = [harness.find_home(environ) for harness in _HARNESSES.values()]
+        self._check_folder(state, connection.secret_file, *env_files, *homes)
         with check_state_directory(state):
             make_private_directory(state)
             make_private_directory(state / "workspace")
@@ -161,6 +162,6 @@ class HarnessOptions:
         for path in secrets:
             if self.folder and path and path.resolve().is_relative_to(self.folder):
                 raise ConfigurationError(
-                    f"--folder {self.folder} contains {path}, so a sender could read the agent's"
+                    f"--folder {self.folder} contains {path}, so a sender could read your"
                     " credentials. Choose a folder that contains only the work."
                 )

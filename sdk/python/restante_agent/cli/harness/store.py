@@ -38,11 +38,13 @@ class RecordStore:
             file.write(json.dumps(record).encode())
         return Path(file.name).replace(self._get_path(key))
 
-    def delete(self, key: object) -> None:
-        """Delete a record durably."""
+    def delete(self, key: object) -> bool:
+        """Delete a record durably. Of several callers, only one gets True."""
         with suppress(FileNotFoundError):
             self._get_path(key).unlink()
             sync_directory(self._directory)
+            return True
+        return False
 
     def prune(self) -> None:
         """Delete the records that were last written more than `KEEP_SECONDS` ago."""
