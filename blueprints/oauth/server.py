@@ -14,6 +14,7 @@ from authlib.integrations.flask_oauth2 import AuthorizationServer
 from authlib.oauth2 import OAuth2Error
 from authlib.oauth2.rfc6749 import (
     InvalidClientError,
+    InvalidGrantError,
     InvalidScopeError,
     OAuth2Request,
     UnsupportedGrantTypeError,
@@ -27,6 +28,7 @@ from restante.audit.entries import Action
 from restante.auth import denials
 from restante.auth.audiences import Audience, InvalidTarget, parse_resource
 from restante.auth.oauth.login_clients import find_login_client
+from restante.auth.oauth.refresh_tokens import AgentDisabled
 from restante.errors import RateLimited, TenantSuspended
 from restante.permissions.token_scopes import InvalidScope
 from restante.session import Session
@@ -161,6 +163,11 @@ def handle_oauth_request(work: Callable[[], Response], *required: str) -> Respon
         g.session = session
         try:
             return work()
+        except AgentDisabled:
+            text = "The agent is disabled. This login works again when a tenant admin enables it."
+            response = _handle_oauth_error(InvalidGrantError(text))
+            response.headers["Retry-After"] = "60"  # Tells the SDK to keep the login.
+            return response
         except InvalidScope as error:
             return _handle_oauth_error(InvalidScopeError(error.detail))
         except InvalidTarget as error:

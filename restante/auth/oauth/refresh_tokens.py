@@ -71,6 +71,10 @@ class LoginGrant:
     audience: Audience
 
 
+class AgentDisabled(Exception):
+    """A refresh token is valid, and will work again when its agent is enabled."""
+
+
 class RefreshTokens:
     """Derives each refresh token from its parent, so that only hashes need to be stored."""
 
@@ -161,6 +165,7 @@ def rotate_refresh_token(
     tokens are audited as `token.refuse`.
 
     Raises:
+        AgentDisabled: The agent is disabled. The token stays unused.
         InvalidScope: The request exceeds the approved scopes, or names only scopes that are no
             longer granted. The token stays unused.
         InvalidTarget: The login was approved for another audience. The token stays unused.
@@ -215,6 +220,8 @@ def rotate_refresh_token(
         record_token_denial(
             session, target, f"the refresh token is invalid ({reason})", audit=audit
         )
+        if family.status == "disabled":
+            raise AgentDisabled
         return None
     if token.used_at is None:
         child = _replace_token(session, token, presented, tokens, family=family, now=now)

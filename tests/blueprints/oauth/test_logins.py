@@ -11,7 +11,7 @@ from restante.accounts.enrollment import AuthenticatedClient
 from restante.auth.authenticator import reauthorize_streams
 from restante.auth.oauth.device_approval import deny, find_device_request
 from restante.auth.oauth.device_flow import ANY_AGENT, DevicePollError, start_device_login
-from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME, LoginGrant
+from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME, AgentDisabled, LoginGrant
 from restante.errors import RateLimited
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.token_scopes import InvalidScope
@@ -169,7 +169,8 @@ def test_refresh_fails_for_a_disabled_agent_or_expired_family(login: Login) -> N
     assert first not in str(kept)
     disabled = principal.update().where(principal.c.principal_id == login.bob.id)
     login.run(lambda s: s.execute(disabled.values(status="disabled")))
-    assert login.refresh(first) is None
+    with pytest.raises(AgentDisabled):
+        login.refresh(first)
     login.run(lambda s: s.execute(disabled.values(status="active")))
     token = login.child(first)
     for _ in range(4):

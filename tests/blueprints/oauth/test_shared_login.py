@@ -15,6 +15,7 @@ import pytest
 from sqlalchemy import func, select
 from werkzeug.serving import make_server
 
+from restante.storage.tables.accounts import principal
 from restante.storage.tables.auth import refresh_token
 from restante_agent.auth.store import SavedLogin, StoredTokens
 from testkit.processes import die_with_parent
@@ -167,6 +168,15 @@ def test_login_survives_a_crash_before_store_only_within_the_grace(
     assert [response.partition(":")[0] for response in shared.ask(*both)] == answers
     shared.pass_time(600)
     assert [response.partition(":")[0] for response in shared.ask(*both)] == answers
+
+
+def test_login_works_again_after_the_agent_is_enabled(shared: SharedLogin) -> None:
+    process = shared.start("fresh")
+    shared.login.run(lambda s: s.execute(principal.update().values(status="disabled")))
+    assert shared.ask(process)[0].startswith("OAuthError: The agent is disabled.")
+    shared.login.run(lambda s: s.execute(principal.update().values(status="active")))
+    shared.pass_time(600)
+    assert shared.ask(process) == ["200"]
 
 
 def test_running_process_picks_up_a_new_login(shared: SharedLogin) -> None:

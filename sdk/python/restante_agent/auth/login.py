@@ -368,7 +368,8 @@ def _try_refresh(
     if isinstance(reply, Response) and reply.is_json_success:
         return parse_token(reply)
     error = _get_error(reply)
-    if isinstance(error, OAuthError) and error.error == "invalid_grant":
+    is_temporary = isinstance(reply, Response) and "retry-after" in reply.headers
+    if isinstance(error, OAuthError) and error.error == "invalid_grant" and not is_temporary:
         current = store.read()
         if current is not None and current.refresh_token != stored.refresh_token:
             return None
