@@ -61,6 +61,12 @@ class ClaimRequest(SettleRequest):
         "if the agent has `max_claims_per_hour`, or if one of the first `limit` events is being "
         "retried or is on its last attempt.",
     )
+    probe: bool = Field(
+        default=False,
+        description="Of the next 100 claimable events, return those first that were never claimed, "
+        "and then those that were claimed longest ago. Use it with a `limit` of 1 during an outage, "
+        "to try a different event each time.",
+    )
     lease_seconds: fields.LeaseSeconds | None = Field(
         default=None,
         description="The length of the lease, in seconds. The default is 60, unless the server "
@@ -216,6 +222,7 @@ def claim_events(call: ApiRequest, body: ClaimRequest) -> ApiResponse[ClaimRespo
         projects=resolve_projects(call.principal, ScopeAction.CLAIM, body.projects),
         limit=body.limit,
         prefetch=min(body.prefetch, _MAX_EVENTS - body.limit),
+        probe=body.probe,
         lease_seconds=body.lease_seconds or app_state().settings.lease_seconds,
         consumer=body.consumer,
         claim_id=body.claim_id,

@@ -473,8 +473,9 @@ def create_inbox_tables() -> None:
         "restante_inbox_outage",
         sa.Column("recipient_id", ID, primary_key=True),
         sa.Column("tenant_id", ID, nullable=False),
-        sa.Column("started_at", INSTANT, nullable=False),
+        sa.Column("started_at", INSTANT, nullable=True),
         sa.Column("reported_at", INSTANT, nullable=False),
+        sa.Column("stuck_event_id", ID, nullable=True),
         sa.Column("reason", sa.String(500), nullable=True),
         sa.Index(None, "tenant_id", "started_at"),
     )

@@ -1,28 +1,35 @@
 """Record that an agent is waiting out an outage, for the console. It does not affect delivery.
 
-A release with `outage` starts or continues one. An ack, a failed attempt or a rejection ends it,
-because the agent has then handled an event. The reason is stored once for the inbox and not with
-its events, so that nothing about an event can show it to the sender.
+A release with `outage` starts or continues one. As in the workers, only an ack for real work ends it.
+An event that keeps reporting an outage while others succeed is recorded as stuck instead.
+
+The reason is stored once for the inbox and not with its events, so that nothing about an event can
+show it to the sender.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from functools import partial
 
-from sqlalchemy import case, delete, insert, select, update
+from sqlalchemy import delete, insert, select, update
 
+from restante.inbox.timeline import TimelineKind
 from restante.inbox.transitions import Change
 from restante.lifecycle import Trigger
 from restante.session import Session
 from restante.storage.tables.inbox import inbox, inbox_outage
+from restante.storage.tables.quarantine import event_history
 from restante.storage.transaction import before_commit_last, retry_on_duplicate
 
 MAX_REPORT_GAP = timedelta(minutes=90)
 """An outage is over after this long without a report. A worker tries an event at least hourly."""
+LONG_OUTAGE = timedelta(minutes=15)
+"""An outage needs attention after this long."""
 
-_ENDS_OUTAGE = (Trigger.ACK, Trigger.FAIL, Trigger.REJECT)
+_SKIPPED_RESULT = re.compile(rb'\{\s*"skipped"\s*:\s*true\s*\}')
 
 
 def track_outages(
@@ -36,28 +43,55 @@ def track_outages(
         now: The database's time.
         may_exist: False if none of these inboxes has an outage. An ack then costs no statement.
     """
-    reasons = {c.row.recipient_id: c.outage for c in changes if c.outage}
-    if may_exist or reasons:
-        ended = {c.row.recipient_id for c in changes if c.trigger in _ENDS_OUTAGE}
-        before_commit_last(session, partial(_write, ended, reasons, now))
+    reports = {c.row.recipient_id: c for c in changes if c.outage}
+    if may_exist or reports:
+        ended = {c.row.recipient_id for c in changes if _is_success(c)}
+        before_commit_last(session, partial(_write, ended, reports, now))
 
 
-def _write(ended: set[bytes], reasons: dict[bytes, str], now: datetime, session: Session) -> None:
-    for recipient_id in sorted({*ended, *reasons}):
+def _is_success(change: Change) -> bool:
+    return change.trigger is Trigger.ACK and not _SKIPPED_RESULT.fullmatch(change.result or b"")
+
+
+def _write(
+    ended: set[bytes], reports: dict[bytes, Change], now: datetime, session: Session
+) -> None:
+    for recipient_id in sorted({*ended, *reports}):
         if recipient_id in ended:
-            session.execute(delete(inbox_outage).filter_by(recipient_id=recipient_id))
-        if recipient_id in reasons:
-            _save_report(session, recipient_id, reasons[recipient_id], now)
+            _end_outage(session, recipient_id, now)
+        if recipient_id in reports:
+            _save_report(session, reports[recipient_id], now)
 
 
-def _save_report(session: Session, recipient_id: bytes, reason: str, now: datetime) -> None:
+def _end_outage(session: Session, recipient_id: bytes, now: datetime) -> None:
+    """Delete the inbox's row, unless it is still needed to name a stuck event."""
     outage = inbox_outage.c
-    started_at = case((outage.reported_at > now - MAX_REPORT_GAP, outage.started_at), else_=now)
-    # MySQL assigns from left to right, so `reported_at` must come after its use.
-    values = {"started_at": started_at, "reported_at": now, "reason": reason}
-    statement = update(inbox_outage).filter_by(recipient_id=recipient_id)
-    if not session.execute(statement.ordered_values(*values.items())).rowcount:
+    is_own = outage.recipient_id == recipient_id
+    is_obsolete = outage.stuck_event_id.is_(None) | (outage.reported_at <= now - MAX_REPORT_GAP)
+    if not session.execute(delete(inbox_outage).where(is_own, is_obsolete)).rowcount:
+        session.execute(update(inbox_outage).where(is_own).values(started_at=None))
+
+
+def _save_report(session: Session, report: Change, now: datetime) -> None:
+    recipient_id, event_id = report.row.recipient_id, report.row.event_id
+    is_own = inbox_outage.c.recipient_id == recipient_id
+    saved = session.execute(select(inbox_outage).where(is_own).with_for_update()).first()
+    values: dict[str, object] = {"reported_at": now, "reason": report.outage}
+    if saved and saved.started_at:
+        values["started_at"] = saved.started_at if now - saved.reported_at < MAX_REPORT_GAP else now
+    elif _has_reported_by(session, event_id, now - LONG_OUTAGE):
+        values["stuck_event_id"] = event_id
+    else:
+        values["started_at"] = now
+    if saved:
+        session.execute(update(inbox_outage).where(is_own).values(values))
+    else:
         tenant_id = session.scalar(select(inbox.c.tenant_id).filter_by(recipient_id=recipient_id))
-        values |= {"recipient_id": recipient_id, "tenant_id": tenant_id, "started_at": now}
+        values |= {"recipient_id": recipient_id, "tenant_id": tenant_id}
         with retry_on_duplicate():
             session.execute(insert(inbox_outage).values(values))
+
+
+def _has_reported_by(session: Session, event_id: bytes, time: datetime) -> bool:
+    times = select(event_history.c.at).filter_by(event_id=event_id, kind=TimelineKind.OUTAGE)
+    return any(at <= time for at in session.scalars(times).all())

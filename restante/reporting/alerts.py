@@ -24,7 +24,7 @@ from restante.accounts.projects import load_projects
 from restante.context import context
 from restante.inbox.indexes import select_events
 from restante.inbox.leasing.claim_order import select_claimable
-from restante.inbox.outages import MAX_REPORT_GAP
+from restante.inbox.outages import LONG_OUTAGE, MAX_REPORT_GAP
 from restante.inbox.publishing.capacity import select_inbox_limit
 from restante.lifecycle import ClaimEnd, Status
 from restante.permissions.principal import PrincipalKind
@@ -42,6 +42,7 @@ from restante.reporting.stats.depths import Depth
 from restante.reporting.stats.inbox_history import load_fresh_depths
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
 from restante.reporting.stats.tenant_history import load_fresh_total
+from restante.reporting.stuck_events import StuckEvent, list_stuck_events
 from restante.schedules.manage import Schedule, list_self_paused
 from restante.session import Session
 from restante.storage.clock import database_now
@@ -203,8 +204,6 @@ OFFLINE_WAIT = timedelta(hours=1)
 """Being offline is normal. An offline agent needs attention once an event has waited this long."""
 EXPIRY_WARNING = timedelta(hours=1)
 """An offline agent also needs attention if one of its events expires within this time."""
-LONG_OUTAGE = timedelta(minutes=15)
-"""An outage needs attention once it has lasted this long."""
 MAX_INBOXES = 20
 MAX_CAUSES = 2
 MINOR_CAUSE_SHARE = 0.1
@@ -231,6 +230,7 @@ class Alerts:
         disabled: Those with pending events whose agent is disabled.
         nearly_full: The nearly full inboxes of the whole tenant.
         outages: The inboxes of the whole tenant with a long outage, longest first.
+        stuck_events: The events that keep reporting an outage while others succeed.
         ending_logins: The logins that end within 7 days.
         stalled: Expired leases in `inboxes` that were not claimed again.
         unread: The latest escalations to operators whose event is still pending.
@@ -255,6 +255,7 @@ class Alerts:
     disabled: Sequence[inbox_reports.InboxOverview]
     nearly_full: Sequence[NearlyFullInbox]
     outages: Sequence[inbox_reports.InboxOverview]
+    stuck_events: Sequence[StuckEvent]
     ending_logins: Sequence[EndingLogin]
     stalled: Sequence[StalledEvents]
     unread: Sequence[Escalation]
@@ -339,6 +340,7 @@ def load_alerts(
         first_expiry_at=min(filter(None, expiries.values()), default=None),
         nearly_full=list_nearly_full_inboxes(session, administrator),
         outages=_list_long_outages(session, administrator.tenant_id, now),
+        stuck_events=list_stuck_events(session, administrator.tenant_id, now, limit=MAX_INBOXES),
         ending_logins=list_ending_logins(session, administrator, limit=MAX_INBOXES),
         stalled=list_stalled_events(session, administrator, not_removed),
         paused=[item for item in active if item.agent.paused],

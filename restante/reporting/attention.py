@@ -53,6 +53,9 @@ ALERT_KINDS: Mapping[str, AlertKind] = {
     "stopped_jobs": AlertKind("Redrive stopped", lambda a: a.stopped_jobs, _identify_without_name),
     "filling": AlertKind("Inbox almost full", lambda a: a.nearly_full, _identify_agent),
     "outages": AlertKind("Waiting out a long outage", lambda a: a.outages, _identify_agent),
+    "stuck_events": AlertKind(
+        "Event keeps reporting an outage", lambda a: a.stuck_events, _identify_agent
+    ),
     "failing_webhooks": AlertKind(
         "Outbound webhook failing",
         lambda a: a.webhooks.failing,

@@ -160,7 +160,7 @@ def load_inbox_overview(
             for status, count in counts.items()
         }
     has_work = counts[Status.PENDING] or counts[Status.CLAIMED]
-    is_reported = row.reported_at is not None and now - row.reported_at < MAX_REPORT_GAP
+    is_reported = row.started_at is not None and now - row.reported_at < MAX_REPORT_GAP
     in_outage = (
         is_reported and has_work and agent.status is ClientStatus.ACTIVE and not agent.paused
     )
@@ -371,6 +371,7 @@ class InboxFilter:
                 )
                 reports_outage = exists().where(
                     inbox_outage.c.recipient_id == principal.c.principal_id,
+                    inbox_outage.c.started_at.is_not(None),
                     inbox_outage.c.reported_at > self.now - MAX_REPORT_GAP,
                 )
                 return and_(expected, unseen, not_(connected), not_(reports_outage))

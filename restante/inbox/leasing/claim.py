@@ -36,6 +36,8 @@ from restante.storage.mysql.statements import CompiledStatement, as_range
 from restante.storage.tables.inbox import event_content
 from restante.storage.transaction import retry_count, retry_on_duplicate
 
+PROBE_CANDIDATES = 100
+
 
 @dataclass(slots=True, kw_only=True)
 class ClaimOptions:
@@ -45,6 +47,7 @@ class ClaimOptions:
         projects: The requested projects, already checked against the agent's scopes.
         limit: The number of events that the worker starts at once.
         prefetch: How many more events may be added, to wait in the worker behind those.
+        probe: Take the least recently claimed of the next `PROBE_CANDIDATES` events first.
         claim_id: Makes the claim idempotent. A retry returns the events that it still holds.
         after_cursor: Only validated, together with `epoch`. Neither filters the events.
         traceparent: The trace of the claim. It is recorded in each event's timeline.
@@ -54,6 +57,7 @@ class ClaimOptions:
     projects: tuple[Project, ...]
     limit: int = 10
     prefetch: int = 0
+    probe: bool = False
     lease_seconds: int = 60
     consumer: str | None = None
     claim_id: str | None = None
@@ -262,8 +266,10 @@ def _lock_events(session: Session, inboxes: Sequence[_Inbox]) -> datetime:
     queries = []
     for inbox in active:
         wanted = sum([inbox.count_wanted(item.request) for item in inbox.admitted])
-        projects = inbox.summary.claimable_projects
-        queries.append(ClaimQuery(inbox.agent_id, projects, min(wanted, inbox.allowance)))
+        count = min(wanted, inbox.allowance)
+        if any(item.request.probe for item in inbox.admitted):
+            count = max(count, PROBE_CANDIDATES)
+        queries.append(ClaimQuery(inbox.agent_id, inbox.summary.claimable_projects, count))
     with retry_on_duplicate():  # Record the ids first, so that a concurrent repeat waits here.
         claim_ids.record_claim_ids(session, keys, inboxes[0].summary.now)
         locked = lock_next(session, queries)
@@ -280,11 +286,15 @@ def _divide_events(session: Session, inbox: _Inbox, now: datetime) -> None:
     for item in inbox.admitted:
         if inbox.allowance <= 0:
             item.result.reason = "in_flight"
-        wanted = remaining[: inbox.count_wanted(item.request)]
+        queue = remaining
+        if item.request.probe:
+            queue = sorted(remaining, key=lambda row: (bool(row.claimed_at), row.claimed_at))
+        wanted = queue[: min(inbox.count_wanted(item.request), inbox.allowance)]
         item.events = _fit_page(
             session, inbox.agent_id, trim_prefetched(wanted, item.request.limit)
         )
-        del remaining[: len(item.events)]
+        for row in item.events:
+            remaining.remove(row)
         inbox.taken += len(item.events)
     # Concurrent claims have skipped the rest, so they must be told to try again.
     for project_id in {row.project_id for row in remaining}:

@@ -162,7 +162,13 @@ _PEEK = CompiledStatement(
     ClaimCandidateRow,
 )
 _ROW = locks.narrow_row(
-    "rank", "payload_bytes", "attempts", "max_attempts", "ordering_sequence", "redriven"
+    "rank",
+    "payload_bytes",
+    "attempts",
+    "max_attempts",
+    "ordering_sequence",
+    "redriven",
+    "claimed_at",
 )
 _COLUMNS = locks.columns_of(_ROW)
 _LOCK_RANGE = CompiledStatement(

@@ -337,14 +337,17 @@ presence = Table(
     **types.TABLE_OPTIONS,
 )
 
-# The outage that an agent has reported, until it next handles an event.
+# The outage that an agent has reported, until it next completes an event.
 inbox_outage = Table(
     "restante_inbox_outage",
     types.metadata,
     Column("recipient_id", types.Id, primary_key=True),
     Column("tenant_id", types.Id, nullable=False),
-    Column("started_at", types.Instant, nullable=False),
+    # NULL if the agent is working, and the row only names a stuck event.
+    Column("started_at", types.Instant, nullable=True),
     Column("reported_at", types.Instant, nullable=False),
+    # The last event that kept reporting an outage while others succeeded. It may have ended since.
+    Column("stuck_event_id", types.Id, nullable=True),
     # The text of the last report, or NULL if it was erased.
     Column("reason", String(500), nullable=True),
     # Lists a tenant's outages, longest first.

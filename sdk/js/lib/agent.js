@@ -11,10 +11,10 @@ import { randomId } from "./encoding.js";
 import * as errors from "./errors.js";
 import { escapeControls } from "./escape.js";
 import { Delivery, LeaseRenewer } from "./leases.js";
-import { OutageWait, SET_ASIDE_SECONDS } from "./outage.js";
+import { OutageWait } from "./outage.js";
 import { platform } from "./platform.js";
 import { MAX_WAIT_SECONDS, PrefetchSize, releaseUnstarted } from "./prefetch.js";
-import { Ack, leaseOutcome, outcomeOfError, outcomeOfResult, outcomeOfStop, Release, Settler } from "./settle.js";
+import { Ack, leaseOutcome, outcomeOfError, outcomeOfResult, outcomeOfStop, Settler } from "./settle.js";
 import { fetchCurrentState, positionAfterGap } from "./sync.js";
 import { NO_RETRY, PollSchedule, uniform } from "./timing.js";
 
@@ -191,17 +191,16 @@ export class Worker {
       // An empty claim proves that the inbox is empty only if the worker held no event. Settling an event can make the
       // next event of its ordering key claimable.
       const wasIdle = this.leases.size === 0;
-      const size = this.#outage.isActive ? [this.#outage.claimLimit, 0] : [limit, this.#prefetch.next(limit)];
-      const claim = await this.fetcher.claim(...size);
+      const selection = this.#outage.isActive
+        ? { limit: 1, probe: true }
+        : { limit, prefetch: this.#prefetch.next(limit) };
+      const claim = await this.fetcher.claim(selection);
       if (claim === null) continue;
       this.#prefetch.recordClaim(claim.events);
       this.#dispatch(claim, limit);
       limit = 0;
-      if (!this.options.untilEmpty || !wasIdle || claim.events.length || claim.claimable || claim.spent) continue;
-      if (!this.#outage.hasSetAside) return this.#outage.throwIfPostponed();
-      await this.sleep(SET_ASIDE_SECONDS, () => this.#stoppedAt !== null);
-      this.#outage.hasSetAside = false;
-      this.schedule.pollNow();
+      const isEmpty = !(claim.events.length || claim.claimable || claim.spent);
+      if (this.options.untilEmpty && wasIdle && isEmpty) return this.#outage.throwIfPostponed();
     }
   }
 
@@ -219,7 +218,7 @@ export class Worker {
     while (this.#stoppedAt === null) {
       // An event whose outcome is being sent counts as a slot, so that claims cannot outrun a slow or failing settle.
       const free = this.#slots - Math.max(this.#busySlots, this.leases.size - this.settler.queued);
-      if (!this.leases.size) this.#outage.throwIfLongerThan(this.options.giveUpSeconds ?? Infinity);
+      if (!this.leases.size) this.#outage.limitWait(this.options.giveUpSeconds ?? Infinity);
       const delay = Math.max(this.schedule.dueAt(), this.#outage.dueAt(this.#asking)) - this.clock.now();
       const canClaim = free > 0 && !this.#waiting.length;
       if (canClaim && delay <= 0) {
@@ -238,7 +237,7 @@ export class Worker {
   #dispatch(claim, limit) {
     const claimed = claim.events.map((event) => new Delivery(event, this.clock));
     for (const delivery of claimed) this.leases.add(delivery, claim.sent_at, delivery.event.lease_remaining_ms / 1000);
-    const deliveries = this.#outage.isActive && claimed.length ? this.#keepProbe(claimed, claim) : claimed;
+    const deliveries = this.#outage.isActive && claimed.length ? this.#keepProbe(claimed) : claimed;
     const starting = this.#stoppedAt === null ? Math.max(limit, this.#slots - this.#busySlots) : 0;
     this.#waiting = deliveries.splice(starting);
     this.#waitingUntil = this.clock.now() + MAX_WAIT_SECONDS;
@@ -247,12 +246,11 @@ export class Worker {
   }
 
   /** Release all deliveries but the one to try during an outage. Returns an array with that one, if any. */
-  #keepProbe(deliveries, claim) {
+  #keepProbe(deliveries) {
     const isDue = this.#outage.dueAt(this.#asking) <= this.clock.now(); // The outage may have begun during the claim.
-    const probe = isDue ? this.#outage.chooseProbe(deliveries, claim) : null;
-    const others = deliveries.filter((delivery) => delivery !== probe);
-    this.#releaseUnstarted(others, isDue && !probe ? SET_ASIDE_SECONDS : 0);
-    return probe ? [probe] : [];
+    if (isDue) this.#outage.startProbe(deliveries[0]);
+    this.#releaseUnstarted(deliveries.splice(isDue ? 1 : 0));
+    return deliveries;
   }
 
   /** Handle `delivery`, and then waiting deliveries until none is left. */
@@ -305,11 +303,10 @@ export class Worker {
   }
 
   /** Return deliveries to the inbox. The summary does not count them. */
-  #releaseUnstarted(deliveries, delaySeconds = 0) {
+  #releaseUnstarted(deliveries) {
     const releases = deliveries.map((delivery) => {
       this.#logEvent(`Releasing a prefetched event event_id=${delivery.event.event_id}`);
-      const release = delaySeconds ? new Release({ delay_seconds: delaySeconds }) : releaseUnstarted(delivery.event);
-      return this.#supervise(this.#settle(delivery, release, () => this.schedule.pollNow()));
+      return this.#supervise(this.#settle(delivery, releaseUnstarted(delivery.event), () => this.schedule.pollNow()));
     });
     this.settler.flush();
     return Promise.all(releases);
@@ -538,21 +535,21 @@ class Fetcher {
    * Send the queued outcomes and claim events. Returns the response, or null after a temporary failure.
    * Throws fatal errors.
    */
-  async claim(limit, prefetch) {
+  async claim(selection) {
     this.#worker.schedule.claimStarted();
     try {
       if (!this.#hasSettledAbandoned) await this.#settleAbandoned();
       await this.#releaseLocallyExpired();
       if (this.#cursorGone !== null) await this.#recover(this.#cursorGone);
       await this.#refreshHead();
-      return await this.#sendClaim(limit, prefetch);
+      return await this.#sendClaim(selection);
     } catch (error) {
       this.#handleError(error);
       return null;
     }
   }
 
-  async #sendClaim(limit, prefetch) {
+  async #sendClaim({ limit, prefetch, probe }) {
     const worker = this.#worker;
     const { head, options } = worker;
     const allowed = this.#allowedProjects();
@@ -560,6 +557,7 @@ class Fetcher {
     const fields = {
       limit,
       prefetch,
+      probe,
       lease_seconds: options.leaseSeconds,
       consumer: worker.consumer,
       claim_id: this.#pendingClaimId,

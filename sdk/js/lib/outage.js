@@ -2,29 +2,23 @@
  * Waiting out an outage of a service that the handler needs (a circuit breaker). Times are in seconds.
  *
  * After a handler reports an outage, the worker runs one event at a time: the probe. The worker cannot tell a real
- * outage from an event that always reports one, so each probe tries a different event. To reach it, the worker also
- * claims the events that it has tried, and releases them at once. A long delay on the server would be simpler, but the
- * events would still wait after the outage has ended.
+ * outage from an event that always reports one, so it claims with `probe`, and the server returns a different event
+ * each time.
  *
  * An event that reports an outage again after a probe has succeeded is postponed alone.
  */
 import { formatNow } from "./downtime.js";
-import { Ack, MAX_OUTAGE_SECONDS, Outage, Release } from "./settle.js";
+import { Ack, MAX_OUTAGE_SECONDS, Outage } from "./settle.js";
 
-/** The delay for tried events if `max_in_flight` keeps a claim from reaching past them. */
-export const SET_ASIDE_SECONDS = 2;
 const FIRST_WAIT_SECONDS = 5;
 const MAX_DOUBLED_SECONDS = 300;
-const MAX_PROBE_CLAIM = 100;
 const MAX_REMEMBERED = 1000;
 
 const double = (seconds, times) => Math.max(seconds, Math.min(seconds * 2 ** times, MAX_DOUBLED_SECONDS));
 
-/** Decides when a worker may claim during an outage, and which event it tries. */
+/** Decides when a worker may claim during an outage. */
 export class OutageWait {
   isActive = false;
-  /** Whether events were set aside, so that an empty claim may not mean an empty inbox. */
-  hasSetAside = false;
   #log;
   #clock;
   #reason = "";
@@ -34,20 +28,14 @@ export class OutageWait {
   /** Each new wait and each recovery is a step. The result of a handler from an earlier step is out of date. */
   #step = 0;
   #recoveredStep = 0;
-  /** The event IDs of this pass through the inbox. */
-  #tried = new Set();
-  #setAside = new Set();
+  /** Whether the only report is from an event that was released before. */
+  #suspectsEvent = false;
   /** Maps an event ID to its first report of an outage: {step, reason, postponements}. */
   #reports = new Map();
 
   constructor(log, clock) {
     this.#log = log;
     this.#clock = clock;
-  }
-
-  /** How many events a claim needs to include one that has not been tried. */
-  get claimLimit() {
-    return Math.min(this.#tried.size + 1, MAX_PROBE_CLAIM);
   }
 
   /** Return the earliest time for the next claim. `asking` has the deliveries that wait for another agent. */
@@ -57,23 +45,10 @@ export class OutageWait {
     return this.#probeAt + (asking.has(this.#probe) ? FIRST_WAIT_SECONDS : MAX_OUTAGE_SECONDS);
   }
 
-  /** Return the delivery to try, or null if all must be released for SET_ASIDE_SECONDS. */
-  chooseProbe(deliveries, claim) {
-    const untried = deliveries.find(({ event }) => !this.#tried.has(event.event_id));
-    if (!untried) {
-      const ids = deliveries.map(({ event }) => event.event_id);
-      const mayHaveMore = claim.claimable || claim.results?.length; // With outcomes, `claimable` is a lower bound.
-      if (mayHaveMore && this.#tried.size < MAX_PROBE_CLAIM && !ids.some((id) => this.#setAside.has(id))) {
-        for (const id of ids) this.#setAside.add(id);
-        this.hasSetAside = true;
-        return null;
-      }
-      this.#tried.clear();
-    }
-    this.#setAside.clear();
-    this.#probe = untried ?? deliveries[0];
+  /** Record which event is being tried. */
+  startProbe(delivery) {
+    this.#probe = delivery;
     this.#probeAt = this.#clock.now();
-    return this.#probe;
   }
 
   /** Return the value to pass on with the handler's result, or null if the handler must not start. */
@@ -88,9 +63,12 @@ export class OutageWait {
     if (!this.#reports.has(id)) this.#reports.set(id, { step: this.#step, reason, postponements: 0 });
     if (this.#reports.get(id).step < this.#recoveredStep) return this.#postpone(id, seconds, now - start.at);
     if (this.#reports.size > MAX_REMEMBERED) this.#reports.delete(this.#reports.keys().next().value);
-    if (start.step === this.#step) this.#wait(reason, seconds);
-    else if (seconds && this.#probe === null) this.#probeAt = Math.max(this.#probeAt, now + seconds);
-    this.#markTried(id);
+    if (start.step === this.#step) {
+      this.#suspectsEvent = !this.isActive && delivery.event.claim_generation > delivery.event.attempts;
+      this.#wait(reason, seconds);
+    } else if (seconds && this.#probe === null) {
+      this.#probeAt = Math.max(this.#probeAt, now + seconds);
+    }
     return null;
   }
 
@@ -102,17 +80,21 @@ export class OutageWait {
       this.#recover();
     } else if (delivery === this.#probe) {
       this.#probe = null;
-      if (settlement instanceof Release) this.#markTried(delivery.event.event_id);
       // The outage may be the cause of a failure, so attempts are used slowly.
       if (settlement?.error) this.#probeAt = this.#clock.now() + FIRST_WAIT_SECONDS;
     }
   }
 
-  /** Throw Outage if the next probe comes more than `seconds` after the outage began. */
-  throwIfLongerThan(seconds) {
+  /**
+   * Throw Outage if the next probe comes more than `seconds` after the outage began. If the same event may have ended
+   * an earlier run, allow one probe at once instead. Otherwise short runs would never get past that event.
+   */
+  limitWait(seconds) {
     const now = this.#clock.now();
     if (this.isActive && this.#probeAt > Math.max(now, this.#since + seconds)) {
-      throw new Outage(this.#reason, this.#probeAt - now);
+      if (!this.#suspectsEvent) throw new Outage(this.#reason, this.#probeAt - now);
+      this.#suspectsEvent = false;
+      this.#probeAt = now;
     }
   }
 
@@ -140,7 +122,6 @@ export class OutageWait {
     this.#recoveredStep = this.#step;
     this.isActive = false;
     this.#probe = null;
-    this.#tried.clear();
     this.#log.warn(`The outage ended at ${formatNow()}, after ${Math.round(this.#clock.now() - this.#since)} s.`);
   }
 
@@ -152,10 +133,5 @@ export class OutageWait {
     // Without the second term, a few events that fail slowly could keep every handler busy.
     const delay = Math.max(double(seconds ?? FIRST_WAIT_SECONDS, count), count * handlerSeconds);
     return Math.min(delay, MAX_OUTAGE_SECONDS);
-  }
-
-  #markTried(id) {
-    if (this.#tried.size >= MAX_REMEMBERED) this.#tried.clear();
-    if (this.isActive) this.#tried.add(id);
   }
 }

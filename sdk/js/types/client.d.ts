@@ -216,7 +216,7 @@ export class Client {
    * applied first, as in settle(), and the response then has `results`. The server may add up to `prefetch` more
    * events, if they can safely wait behind the others.
    */
-  claim(options?: Omit<ReadOptions, "status"> & wire.SettleRequest & { prefetch?: number; lease_seconds?: number; consumer?: string; claim_id?: string }): Promise<wire.Claim & { results?: SettleResult[] }>;
+  claim(options?: Omit<ReadOptions, "status"> & wire.SettleRequest & { prefetch?: number; probe?: boolean; lease_seconds?: number; consumer?: string; claim_id?: string }): Promise<wire.Claim & { results?: SettleResult[] }>;
   /** Return all active leases with their events, or only those of `consumer`. Follows all pages. */
   claims(options?: { consumer?: string }): Promise<{ events: wire.ClaimedEvent[]; sent_at: number }>;
   /** Release every event that `consumer` holds. The attempts do not count. */

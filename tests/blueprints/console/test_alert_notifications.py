@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from restante.inbox.outages import LONG_OUTAGE
 from restante.member_notifications.items import list_alert_items
 from restante.permissions.roles import Role
-from restante.reporting.alerts import LONG_OUTAGE
 from tests.blueprints.console.support.browser import make_operator
 from tests.blueprints.console.support.publishing import make_schedule
 from tests.blueprints.console.test_ending_logins import add_login

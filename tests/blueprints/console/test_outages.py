@@ -108,13 +108,14 @@ def test_refused_release_records_nothing(
     ("action", "fields", "continues"),
     [
         ("ack", {}, False),
-        ("release", {"error": ERROR}, False),
-        ("reject", {"reason": "No."}, False),
+        ("ack", {"result": {"skipped": True}}, True),
+        ("release", {"error": ERROR}, True),
+        ("reject", {"reason": "No."}, True),
         ("release", {}, True),
         ("renew", {}, True),
     ],
 )
-def test_handling_any_event_ends_the_outage(
+def test_only_a_success_ends_the_outage(
     world: World, alice: Caller, action: str, fields: dict[str, Any], *, continues: bool
 ) -> None:
     first, second = alice.claim(limit=2)
@@ -142,6 +143,35 @@ def test_outage_needs_attention_from_15_minutes_until_the_reports_stop(
     report(alice)
     assert shows_outage(world, alice)
     assert list_alerts(world) == [], "This is a new outage."
+
+
+@pytest.mark.usefixtures("database")
+@pytest.mark.parametrize("ending", ["ack", "reject"])
+def test_event_that_keeps_reporting_among_successes_needs_attention(
+    world: World, alice: Caller, bob: Caller, ending: str
+) -> None:
+    (stuck,) = bob.publish(alice)
+    for expected in ([], [], ["An event of alice keeps reporting an outage"]):
+        world.pass_time(450)
+        bob.publish(alice)
+        report(alice)
+        settle(alice, alice.claim(limit=1, probe=True)[0])
+        assert list_alerts(world) == expected
+    assert visit(world, "/overview").page.all("a", href=f"/events/{stuck['event_id']}")
+    assert not shows_outage(world, alice)
+    settle(alice, alice.claim()[0], ending, **({"reason": "No."} if ending == "reject" else {}))
+    assert not [title for title in list_alerts(world) if "outage" in title]
+
+
+@pytest.mark.usefixtures("database")
+def test_probe_takes_turns_within_the_limits(world: World, alice: Caller, bob: Caller) -> None:
+    admin = world.service("acme", "admin", ALL_TENANT)
+    admin.call("PATCH", f"admin/agents/{alice.id}", json={"max_in_flight": 1})
+    first, _, other = (bob.publish(alice, ordering_key=key)[0]["event_id"] for key in "aab")
+    for expected in (first, other, first, other):
+        (claimed,) = alice.claim(limit=5, probe=True)
+        assert claimed["event_id"] == expected
+        settle(alice, claimed, "release", outage=OUTAGE)
 
 
 @pytest.mark.usefixtures("event")

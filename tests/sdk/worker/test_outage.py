@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from threading import Barrier, Event
 from typing import Any
@@ -12,7 +13,7 @@ import anyio
 import pytest
 from click.testing import CliRunner
 
-from restante_agent import Agent, AsyncAgent, Claim, Client, Delivery, Outage, Publication
+from restante_agent import Agent, AsyncAgent, Claim, Client, Delivery, Outage, Publication, clock
 from restante_agent.cli.main import main
 from restante_agent.handler_context import current_handler
 from restante_agent.worker import outage
@@ -95,7 +96,7 @@ def test_outage_releases_prefetched_events_and_ends_until_empty(
     publish(client, 12, max_attempts=5)
 
     def handle(delivery: Delivery) -> None:
-        if delivery.event.payload["n"] == 4:
+        if delivery.event.payload["n"] >= 4:
             raise Outage("usage limit", seconds=600)
 
     with pytest.raises(Outage, match="usage limit"):
@@ -131,8 +132,8 @@ def test_claim_in_flight_starts_no_handler(
     (first,) = publish(client, 1)
     fetch, has_second = Fetcher.fetch, Event()
 
-    async def fetch_slowly(fetcher: Fetcher, limit: int, prefetch: int) -> Claim | None:
-        claim = await fetch(fetcher, limit, prefetch)
+    async def fetch_slowly(fetcher: Fetcher, *sizes: int, **options: bool) -> Claim | None:
+        claim = await fetch(fetcher, *sizes, **options)
         if claim and any(event.event_id != first for event in claim.events):
             has_second.set()
             wait_until(lambda: "outage began" in caplog.text, "the outage")
@@ -165,6 +166,61 @@ def test_events_that_always_report_an_outage_do_not_block_others(
     with pytest.raises(Outage, match="always"):
         Agent(client, handle, state_dir=tmp_path).run(until_empty=True)
     assert read_states(client) == [("pending", 0)] * 3 + [("completed", 1)] * 3
+
+
+def test_each_try_uses_one_claim_of_the_hourly_limit(
+    real_server: Server, client: Client, tmp_path: Path
+) -> None:
+    real_server.administer("PATCH", f"agents/{client.agent_id}", max_claims_per_hour=10)
+    ids = publish(client, 4)
+    calls: list[str] = []
+
+    def handle(delivery: Delivery) -> None:
+        calls.append(delivery.event.event_id)
+        if len(calls) <= 6:
+            raise Outage("down")
+
+    Agent(client, handle, state_dir=tmp_path).run(until_empty=True)
+    assert read_states(client) == [("completed", 1)] * 4
+    assert calls[:7] == ids + ids[:3]
+
+
+def test_short_runs_get_past_events_that_always_report_an_outage(
+    client: Client, tmp_path: Path
+) -> None:
+    broken = publish(client, 5)[:2]
+
+    def handle(delivery: Delivery) -> None:
+        if delivery.event.event_id in broken:
+            raise Outage("always", seconds=600)
+
+    for _ in range(3):
+        with pytest.raises(Outage):
+            Agent(client, handle, state_dir=tmp_path).run(until_empty=True)
+    assert read_states(client) == [("pending", 0)] * 2 + [("completed", 1)] * 3
+
+
+def test_time_in_suspend_counts_towards_the_wait(
+    client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    publish(client, 1)
+
+    def handle(delivery: Delivery) -> None:
+        if delivery.generation == 1:
+            reported.set()
+            raise Outage("down", seconds=3600)
+
+    reported, agent = Event(), Agent(client, handle, state_dir=tmp_path)
+    with ThreadPoolExecutor() as pool:
+        run = pool.submit(agent.run, until_empty=True, give_up_seconds=None, handle_signals=False)
+        try:
+            assert reported.wait(60)
+            wait_until(lambda: read_states(client) == [("pending", 0)], "the release")
+            before = clock._drift.wall_minus_monotonic - 3600
+            monkeypatch.setattr(clock, "_drift", clock._drift._replace(wall_minus_monotonic=before))
+            assert run.result(60).acked == 1
+        finally:
+            agent.stop()
 
 
 def test_another_event_is_tried_while_the_probe_asks(client: Client, tmp_path: Path) -> None:

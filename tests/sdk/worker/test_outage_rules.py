@@ -11,7 +11,6 @@ import pytest
 from restante_agent import (
     Ack,
     AttemptFailed,
-    Claim,
     ConfigurationError,
     Delivery,
     Failure,
@@ -37,10 +36,11 @@ class ManualWait(OutageWait):
     def start(self, event_id: str) -> tuple[Delivery, HandlerStart]:
         """Start a handler as soon as the wait allows it."""
         self.now += self.seconds_left
-        delivery = Delivery(Mock(event_id=event_id, lease_remaining_ms=1000))
+        event = Mock(event_id=event_id, lease_remaining_ms=1000, claim_generation=1, attempts=1)
+        delivery = Delivery(event)
         if self.is_active:
             assert self.start_handler(delivery) is None
-            self.choose_probe([delivery], Claim(events=(), claim_id="c"))
+            self.start_probe(delivery)
         start = self.start_handler(delivery)
         assert start is not None
         return delivery, start

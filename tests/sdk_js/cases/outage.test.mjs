@@ -88,6 +88,13 @@ test("untilEmpty throws if events remain because of an outage", async () => {
   }
 });
 
+test("short runs get past events that always report an outage", async () => {
+  const fixture = createInbox(5);
+  const handler = ({ event }) => event.payload.n <= 2 && Promise.reject(new Outage("always", 600));
+  for (let run = 0; run < 3; run += 1) await assert.rejects(runUntilEmpty(fixture, handler), Outage);
+  assert.deepEqual(states(fixture), [...Array(2).fill("pending 0"), ...Array(3).fill("completed 1")]);
+});
+
 test("an invalid reason or wait is corrected", async () => {
   for (const [error, reason, wait] of [
     [new Outage(" ", 0), "No reason was given.", 5],

@@ -149,13 +149,16 @@ export class FakeInbox {
       );
       return ok({ ...response, claimable: 0, events: live, ...(!live.length && { spent: true }) });
     }
-    const claimed = this.#claimable().slice(0, body.limit + (body.prefetch ?? 0));
+    const candidates = this.#claimable();
+    if (body.probe) candidates.sort((a, b) => (a.lastClaim ?? -1) - (b.lastClaim ?? -1));
+    const claimed = candidates.slice(0, body.limit + (body.prefetch ?? 0));
     for (const row of claimed) {
       row.generation += 1;
       row.event.attempts += 1;
       Object.assign(row, {
         status: "claimed",
         consumer: body.consumer,
+        lastClaim: this.claims.size,
         deadline: this.clock.now() + body.lease_seconds,
       });
     }

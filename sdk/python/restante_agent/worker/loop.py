@@ -57,7 +57,7 @@ from restante_agent.tracing import trace_handler
 from restante_agent.worker.backoff import AccessLog, describe_cursor_gone, describe_throttle
 from restante_agent.worker.delivery import Delivery, Stopped, StopReason
 from restante_agent.worker.doorbell import DoorbellListener
-from restante_agent.worker.outage import SET_ASIDE_SECONDS, HandlerStart
+from restante_agent.worker.outage import HandlerStart
 from restante_agent.worker.prefetch import Prefetcher, make_untried_release
 from restante_agent.worker.renewer import LeaseRenewer
 from restante_agent.worker.settle import (
@@ -243,8 +243,9 @@ class Worker:
             limit = max(limit, free)  # A retry may return the events of the claim that failed.
             with state.changed:
                 prefetch, was_idle = self._prefetcher.count_extra(limit), not len(state.leases)
-                size = (outage.get_claim_limit(), 0) if outage.is_active else (limit, prefetch)
-            claim = await self._fetcher.fetch(*size)
+                probe = outage.is_active
+            fetch = self._fetcher.fetch
+            claim = await (fetch(1, probe=True) if probe else fetch(limit, prefetch))
             if claim is None:
                 continue
             with state.changed:
@@ -252,17 +253,14 @@ class Worker:
                 # After a claim with settlements, `claimable` is only a lower bound.
                 if claim.events and claim.results:
                     state.schedule.wake()
-            self._start_handlers(self._keep_probe(self._accept(claim), claim), limit)
+            self._start_handlers(self._keep_probe(self._accept(claim)), limit)
             limit = 0
             # Only a claim made while no event was held proves that the inbox is empty, because
             # settling an event can make the next event of its ordering key claimable.
             is_empty = not (claim.events or claim.claimable or claim.spent)
             if self._config.until_empty and was_idle and is_empty:
-                if not outage.has_set_aside:
-                    outage.raise_if_postponed()
-                    return
-                await state.sleep(SET_ASIDE_SECONDS, unless=lambda: state.stopping)
-                outage.has_set_aside = was_idle = False
+                outage.raise_if_postponed()
+                return
             must_confirm = self._config.until_empty and (bool(claim.events) or not was_idle)
 
     async def _wait_for_capacity(self, *, claim_when_idle: bool) -> int:
@@ -279,7 +277,7 @@ class Worker:
                     state.schedule.wake()
                 free = self._count_free_slots() - self._settler.backlog
                 if self._config.give_up_seconds is not None and not len(state.leases):
-                    state.outage.raise_if_longer_than(self._config.give_up_seconds)
+                    state.outage.limit_wait(self._config.give_up_seconds)
                 delay = max(state.schedule.due_at(), self._get_probe_time()) - now
                 if free > 0 and delay <= 0:
                     return free
@@ -292,7 +290,7 @@ class Worker:
         probe = self._state.outage.probe
         return self._state.outage.due_at(probe_is_asking=bool(probe and self._waits.get(probe)))
 
-    def _keep_probe(self, deliveries: list[Delivery], claim: Claim) -> list[Delivery]:
+    def _keep_probe(self, deliveries: list[Delivery]) -> list[Delivery]:
         """Return the events to handle. In an outage, release all but the one to try."""
         state = self._state
         with state.changed:
@@ -300,12 +298,10 @@ class Worker:
                 return deliveries
             if self._get_probe_time() > state.clock.monotonic():  # It began during the claim.
                 self._settler.release_untried(deliveries)
-            elif probe := state.outage.choose_probe(deliveries, claim):
-                self._settler.release_untried([item for item in deliveries if item is not probe])
-                return [probe]
-            else:
-                self._settler.release_untried(deliveries, SET_ASIDE_SECONDS)
-        return []
+                return []
+            state.outage.start_probe(deliveries[0])
+            self._settler.release_untried(deliveries[1:])
+        return deliveries[:1]
 
     def _count_free_slots(self) -> int:
         """Return how many handlers may start. It is negative if handlers resumed after a wait."""
@@ -520,7 +516,7 @@ class Fetcher:
         """Whether the server may have leases for this consumer that no handler is working on."""
         return self._pending_claim_id is not None or bool(self._state.presumed_lost)
 
-    async def fetch(self, limit: int, prefetch: int = 0) -> Claim | None:
+    async def fetch(self, limit: int, prefetch: int = 0, *, probe: bool = False) -> Claim | None:
         """Claim events. After a recoverable error, schedule a retry and return None."""
         with self._state.changed:
             self._state.schedule.claim_started()
@@ -532,7 +528,7 @@ class Fetcher:
             if self._cursor_error is not None:
                 await self._recover_position(self._cursor_error)
             await self._refresh_head()
-            return await self._claim(limit, prefetch)
+            return await self._claim(limit, prefetch, probe=probe)
         except CursorGone as error:
             self._on_cursor_gone(error)
         except TRANSIENT_ERRORS as error:
@@ -543,7 +539,7 @@ class Fetcher:
             self._on_access_denied(error)
         return None
 
-    async def _claim(self, limit: int, prefetch: int) -> Claim | None:
+    async def _claim(self, limit: int, prefetch: int, *, probe: bool) -> Claim | None:
         """Claim events, and settle a batch of finished events in the same request."""
         state = self._state
         self._pending_claim_id = self._pending_claim_id or generate_key()
@@ -553,6 +549,7 @@ class Fetcher:
             claim = await self._client.claim(
                 limit=limit,
                 prefetch=prefetch,
+                probe=probe,
                 lease_seconds=self._config.lease_seconds,
                 consumer=self._consumer,
                 claim_id=self._pending_claim_id,

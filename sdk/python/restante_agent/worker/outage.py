@@ -1,9 +1,8 @@
 """Waiting out an outage of a service that the handler needs (a circuit breaker).
 
 After a handler reports an outage, the worker runs one event at a time: the probe. The worker cannot
-tell a real outage from an event that always reports one, so each probe tries a different event.
-To reach it, the worker also claims the events that it has tried, and releases them at once. A long
-delay on the server would be simpler, but the events would still wait after the outage has ended.
+tell a real outage from an event that always reports one, so it claims with `probe`, and the server returns
+a different event each time.
 
 An event that reports an outage again after a probe has succeeded is postponed alone.
 
@@ -14,10 +13,10 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import NamedTuple
 
-from restante_agent.api_types.leases import Ack, Claim, Reject, Release
+from restante_agent.api_types.leases import Ack, Reject, Release
 from restante_agent.worker.backoff import format_now
 from restante_agent.worker.delivery import Delivery, Outage
 
@@ -26,9 +25,6 @@ log = logging.getLogger("restante_agent")
 FIRST_WAIT_SECONDS = 5.0
 MAX_DOUBLED_SECONDS = 300.0
 MIN_WAIT_SECONDS, MAX_WAIT_SECONDS = 1.0, 3600.0
-SET_ASIDE_SECONDS = 2.0
-"""The delay for tried events if `max_in_flight` keeps a claim from reaching past them."""
-MAX_PROBE_CLAIM = 100
 MAX_REMEMBERED = 1000
 
 
@@ -48,25 +44,22 @@ class _Report(NamedTuple):
 
 
 class OutageWait:
-    """Decides when a worker may claim during an outage, and which event it tries.
+    """Decides when a worker may claim during an outage.
 
     Attributes:
         is_active: Whether the worker is waiting out an outage.
         probe: The event that is being tried.
-        has_set_aside: Events were set aside, so an empty claim may not mean an empty inbox.
 
     """
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self.is_active = False
         self.probe: Delivery | None = None
-        self.has_set_aside = False
         self._monotonic = monotonic
         self._reason = ""
         self._since = self._probe_at = 0.0
         self._step = self._recovered_step = 0  # Each new wait and each recovery is a step.
-        self._tried: set[str] = set()  # The event IDs of this pass through the inbox.
-        self._set_aside: set[str] = set()
+        self._suspects_event = False  # The only report is from an event that was released before.
         self._reports: dict[str, _Report] = {}
 
     def due_at(self, *, probe_is_asking: bool) -> float:
@@ -77,26 +70,9 @@ class OutageWait:
             return self._probe_at
         return self._probe_at + (FIRST_WAIT_SECONDS if probe_is_asking else MAX_WAIT_SECONDS)
 
-    def get_claim_limit(self) -> int:
-        """Return how many events a claim needs to include one that has not been tried."""
-        return min(len(self._tried) + 1, MAX_PROBE_CLAIM)
-
-    def choose_probe(self, deliveries: Sequence[Delivery], claim: Claim) -> Delivery | None:
-        """Return the event to try, or None if all must be released for `SET_ASIDE_SECONDS`."""
-        probe = next((item for item in deliveries if item.event.event_id not in self._tried), None)
-        if probe is None:
-            ids = {item.event.event_id for item in deliveries}
-            # After a claim with settlements, `claimable` is only a lower bound.
-            may_have_more = claim.claimable or claim.results
-            if may_have_more and len(self._tried) < MAX_PROBE_CLAIM and not ids & self._set_aside:
-                self._set_aside |= ids
-                self.has_set_aside = True
-                return None
-            self._tried.clear()
-            probe = deliveries[0]
-        self._set_aside.clear()
-        self.probe, self._probe_at = probe, self._monotonic()
-        return probe
+    def start_probe(self, delivery: Delivery) -> None:
+        """Record which event is being tried."""
+        self.probe, self._probe_at = delivery, self._monotonic()
 
     def start_handler(self, delivery: Delivery) -> HandlerStart | None:
         """Return the value to pass on with the handler's result, or None if it must not start."""
@@ -117,10 +93,11 @@ class OutageWait:
         if len(self._reports) > MAX_REMEMBERED:
             del self._reports[next(iter(self._reports))]
         if start.step == self._step:
+            was_released = delivery.generation > delivery.event.attempts
+            self._suspects_event = was_released and not self.is_active
             self._wait(reason, seconds)
         elif seconds and self.probe is None:
             self._probe_at = max(self._probe_at, now + seconds)
-        self._mark_tried(event_id)
         return None
 
     def record_result(
@@ -135,16 +112,21 @@ class OutageWait:
             self._recover()
         elif delivery is self.probe:
             self.probe = None
-            if isinstance(ending, Release):
-                self._mark_tried(delivery.event.event_id)
-                if ending.error:  # The outage may be the cause, so attempts are used slowly.
-                    self._probe_at = self._monotonic() + FIRST_WAIT_SECONDS
+            # The outage may be the cause of a failure, so attempts are used slowly.
+            if isinstance(ending, Release) and ending.error:
+                self._probe_at = self._monotonic() + FIRST_WAIT_SECONDS
 
-    def raise_if_longer_than(self, seconds: float) -> None:
-        """Raise `Outage` if the next probe comes more than `seconds` after the outage began."""
+    def limit_wait(self, seconds: float) -> None:
+        """Raise `Outage` if the next probe comes more than `seconds` after the outage began.
+
+        If the same event may have ended an earlier run, allow one probe at once instead. Otherwise
+        short runs would never get past that event.
+        """
         now = self._monotonic()
         if self.is_active and self._probe_at > max(now, self._since + seconds):
-            raise Outage(self._reason, self._probe_at - now)
+            if not self._suspects_event:
+                raise Outage(self._reason, self._probe_at - now)
+            self._suspects_event, self._probe_at = False, now
 
     def raise_if_postponed(self) -> None:
         """Raise `Outage` if an event was postponed and has not finished since."""
@@ -165,7 +147,6 @@ class OutageWait:
     def _recover(self) -> None:
         self._step = self._recovered_step = self._step + 1
         self.is_active, self.probe = False, None
-        self._tried.clear()
         seconds = self._monotonic() - self._since
         log.warning("The outage ended at %s, after %.0f s.", format_now(), seconds)
 
@@ -179,12 +160,6 @@ class OutageWait:
         # Without the second term, a few events that fail slowly could keep every handler busy.
         delay = max(_double(seconds or FIRST_WAIT_SECONDS, count), count * handler_seconds)
         return min(delay, MAX_WAIT_SECONDS)
-
-    def _mark_tried(self, event_id: str) -> None:
-        if len(self._tried) >= MAX_REMEMBERED:
-            self._tried.clear()
-        if self.is_active:
-            self._tried.add(event_id)
 
 
 def _double(seconds: float, times: int) -> float:

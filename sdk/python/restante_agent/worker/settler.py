@@ -126,11 +126,10 @@ class Settler:
             if len(self._ready) == 1:  # `run` starts its timer.
                 state.changed.notify_all()
 
-    def release_untried(self, deliveries: Sequence[Delivery], delay_seconds: float = 0.0) -> None:
+    def release_untried(self, deliveries: Sequence[Delivery]) -> None:
         """Release events that no handler has started, at once. The caller holds `changed`."""
         for delivery in deliveries:
-            event = delivery.event
-            release = Release(delay_seconds) if delay_seconds else make_untried_release(event)
+            release = make_untried_release(delivery.event)
             self._ready.append(Finished(delivery, release, _measure(release), 0.0, alone=False))
         if deliveries:
             self.flush()

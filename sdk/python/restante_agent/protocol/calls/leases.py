@@ -58,6 +58,7 @@ class LeaseCalls(CallBuilder):
         *,
         limit: int = 10,
         prefetch: int = 0,
+        probe: bool = False,
         lease_seconds: int | None = None,
         consumer: str | None = None,
         claim_id: str | None = None,
@@ -72,6 +73,7 @@ class LeaseCalls(CallBuilder):
         Args:
             limit: The maximum number of events to start at once.
             prefetch: How many more events the server may add, if they can safely wait behind those.
+            probe: Prefer the events that were claimed least recently, as workers do in an outage.
             lease_seconds: The length of the leases (visibility timeout), from 1 to 43,200.
             consumer: The name that holds the leases, for `claims` and `release_all`.
             claim_id: An idempotency key. Pass one only to repeat a claim whose response was lost.
@@ -88,6 +90,7 @@ class LeaseCalls(CallBuilder):
         body = build_body(
             limit=limit,
             prefetch=prefetch or None,
+            probe=probe or None,
             lease_seconds=lease_seconds,
             consumer=consumer,
             claim_id=claim_id or generate_key(),

@@ -1,0 +1,51 @@
+"""Find events that keep reporting an outage. They never reach quarantine, so they need an alert."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import NamedTuple
+
+from sqlalchemy import select
+
+from restante.accounts.clients import Client, find_client
+from restante.inbox.outages import MAX_REPORT_GAP
+from restante.lifecycle import ENDED_STATES
+from restante.permissions.principal import PrincipalKind
+from restante.session import Session
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.tables.inbox import agent_inbox, inbox_outage
+
+
+class StuckEvent(NamedTuple):
+    """An event's public ID and first claim, with its agent and the agent's last reason."""
+
+    event_id: str
+    first_claimed_at: datetime
+    agent: Client
+    reason: str | None
+
+
+def list_stuck_events(
+    session: Session, tenant_id: bytes, now: datetime, *, limit: int
+) -> list[StuckEvent]:
+    """Return at most one stuck event for each of a tenant's agents."""
+    outage, event = inbox_outage.c, agent_inbox.c
+    query = (
+        select(event.event_id, event.first_claimed_at, outage.recipient_id, outage.reason)
+        .join_from(inbox_outage, agent_inbox, event.event_id == outage.stuck_event_id)
+        .where(
+            outage.tenant_id == tenant_id,
+            event.claimed_at > now - MAX_REPORT_GAP,
+            event.state.not_in([state.value for state in ENDED_STATES]),
+        )
+        .limit(limit)
+    )
+    return [
+        StuckEvent(
+            encode_id(Prefix.EVENT, event_id),
+            first_claimed_at,
+            find_client(session, tenant_id, PrincipalKind.AGENT, encode_id(Prefix.AGENT, agent_id)),
+            reason,
+        )
+        for event_id, first_claimed_at, agent_id, reason in session.execute(query).all()
+    ]
