@@ -89,7 +89,7 @@ demo: venv ## Post 726 signed GitHub webhooks for offline agents while killing p
 	@exec $(BIN)/python -m tests.acceptance.full demo $(BACKEND)
 
 .PHONY: acceptance
-acceptance: venv ## Run the full-size acceptance tests on MariaDB and MySQL, in about 35 minutes
+acceptance: venv ## Run the full-size acceptance tests on MariaDB and MySQL, in about 45 minutes
 	@for backend in mariadb mysql; do for name in crash demo webhooks; do \
 		$(BIN)/python -m tests.acceptance.full $$name $$backend || exit 1; done; done
 	@for backend in postgresql mariadb mysql; do \

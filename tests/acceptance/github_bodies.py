@@ -6,6 +6,7 @@ The package is downloaded into the test cache on demand and checked against its 
 from __future__ import annotations
 
 import base64
+import functools
 import hashlib
 import io
 import json
@@ -66,6 +67,12 @@ def bodies() -> list[Body]:
                     for example in event["examples"]
                 ]
     return found
+
+
+@functools.cache
+def find_body(name: str, action: str) -> Body:
+    """Return the first example of an event and action. Callers share it, so copy it to change it."""
+    return next(b for b in bodies() if (b.name, b.payload.get("action")) == (name, action))
 
 
 def _package() -> Path:
