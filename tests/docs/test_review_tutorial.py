@@ -106,6 +106,7 @@ def test_tutorial_reviews_a_trusted_pull_request_and_edits_after_approval(tmp_pa
 
         follow(checkout, [show, shown, push])
         wait_for_log(listener, "outcome=acked", 3)
+        follow(checkout, [show, shown])  # There are now two checkouts.
         assert FINDING in str(model.requests[-1])
         assert "if prices else None" in str(model.requests[-1])
         assert "shop/pull/1" not in str(model.requests)
