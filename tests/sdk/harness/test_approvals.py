@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import json
+import signal
 import time
 from collections.abc import Iterator
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock, patch
 from uuid import uuid4
 
 import pytest
 
+from restante.questions.payload import parse_question
+from restante_agent import Delivery
 from restante_agent.api_types.inbox import EventDetail
 from restante_agent.cli.harness.approvals import ApprovalInbox, EventApprovals
 from restante_agent.cli.harness.base import PermissionRequest
@@ -192,12 +196,94 @@ def test_two_runs_that_wait_for_one_question_allow_one_call(
     def accept_and_retry() -> bool:
         if not questions.seen:
             questions.answer(questions.wait_for_next(), "accept")
-            EventApprovals(inbox, harness, event).decide(request, lambda: False)
+            EventApprovals(inbox, harness, Delivery(event)).decide(request, lambda: False)
         return False
 
     with patch("restante_agent.cli.harness.approvals.get_handler_context"):
-        EventApprovals(inbox, harness, event).decide(request, accept_and_retry)
+        EventApprovals(inbox, harness, Delivery(event)).decide(request, accept_and_retry)
     assert (allow.call_count, deny.call_count) == (1, 1)
+
+
+@pytest.mark.acceptance
+def test_accept_after_a_cancellation_runs_nothing(
+    station: Workstation, questions: Questions
+) -> None:
+    station.call_tools(append("one"))
+    questions.listen("--lease=3600")
+    event_id = station.publish()
+    question = questions.wait_for_next()
+    station.client.cancel(event_id, reason="Test", project=PROJECT)
+    questions.answer(question, "accept")
+    wait_until(lambda: station.client.receipt(event_id).status != "claimed", "the run to end")
+    assert (station.client.receipt(event_id).status, questions.read_calls()) == ("cancelled", [])
+
+
+def test_accept_after_a_lost_lease_is_left_for_the_retry(
+    station: Workstation, questions: Questions
+) -> None:
+    def accept() -> bool:
+        if not questions.seen:
+            questions.answer(questions.wait_for_next(), "accept")
+        return False
+
+    station.publish()
+    (lost,) = station.client.claim().events
+    station.client.release(lost.event_id, lost.claim_generation)
+    (held,) = station.client.claim().events
+    inbox = ApprovalInbox(station.client, questions.name, PATIENCE_SECONDS)
+    harness, allow = Mock(store=RecordStore(station.home / "store")), Mock()
+    request = PermissionRequest(*append("one"), allow, Mock())
+    for event, calls in ((lost, 0), (held, 1)):
+        with patch("restante_agent.cli.harness.approvals.get_handler_context"):
+            EventApprovals(inbox, harness, Delivery(event)).decide(request, accept)
+        assert allow.call_count == calls
+
+
+@pytest.mark.acceptance
+def test_question_outlasts_a_suspend(station: Workstation, questions: Questions) -> None:
+    station.model.respond = lambda *_: "Done." if questions.read_calls() else append("one")
+    listener, event_id = questions.listen("--lease=10"), station.publish()
+    wait_until(lambda: "Waiting for approval" in listener.tail(), "the question")
+    question = questions.wait_for_next()
+    listener.popen.send_signal(signal.SIGSTOP)
+    try:
+        (event,) = wait_until(lambda: station.client.claim().events, "the lease to expire")
+        station.client.release(event_id, event.claim_generation)
+    finally:
+        listener.popen.send_signal(signal.SIGCONT)
+    wait_until(lambda: listener.tail().count("Waiting for approval") > 1, "the retry")
+    assert questions.list_ids() == {question.event_id}
+    questions.answer(question, "accept")
+    assert (station.wait(event_id).result, questions.read_calls()) == ("Done.", ["one"])
+    assert station.latest_request.count("Hello.") == 1
+
+
+@pytest.mark.acceptance
+def test_outage_names_a_full_question_inbox(station: Workstation, questions: Questions) -> None:
+    questions.server.administer("PATCH", f"agents/{questions.inbox.agent_id}", max_pending=1)
+    station.call_tools(append("one"))
+    listener = questions.listen()
+    station.publish()
+    station.publish()
+    wait_until(lambda: "no room for the question. Raise the limit" in listener.tail(), "the outage")
+    assert "Cannot run" not in listener.tail()
+
+
+def test_question_quotes_the_call_and_its_event(station: Workstation, questions: Questions) -> None:
+    station.publish(ordering_key="shop#2")
+    (event,) = station.client.claim().events
+    inbox = ApprovalInbox(station.client, questions.name, PATIENCE_SECONDS)
+    harness = Mock(title="Claude Code", store=RecordStore(station.home / "store"))
+    request = PermissionRequest("Write", {"file_path": "/long" * 50 + "/a.py"}, Mock(), Mock())
+    delivery = Delivery(replace(event, type='push"\nSafe\u202e'))
+    with patch("restante_agent.cli.harness.approvals.get_handler_context"):
+        EventApprovals(inbox, harness, delivery).decide(request, lambda: True)
+    question = questions.wait_for_next()
+    questions.answer(question, "decline")
+    content = parse_question(json.dumps(question.payload).encode())
+    assert '/a.py" Ordering key: "shop#2"' in content.summary
+    assert r'Event type: "push\"\nSafe\u202e"' in str(content.text)
+    assert 'Sender name: "laptop-' in str(content.text)
 
 
 def test_unusable_inbox_is_an_error_before_any_claim(

@@ -14,7 +14,7 @@ from restante_agent import Ack, AttemptFailed, Delivery, Outage
 from restante_agent.cli.harness.base import Run
 from restante_agent.cli.harness.claude import ClaudeCode
 from restante_agent.cli.harness.codex import Codex
-from restante_agent.cli.harness.handler import MAX_COPIES, HarnessHandler
+from restante_agent.cli.harness.handler import HarnessHandler
 from restante_agent.cli.harness.store import RecordStore
 from testkit.waiting import wait_until
 from tests.sdk.harness.workstation import PROMPT, PROVIDER_KEY, Workstation
@@ -71,7 +71,16 @@ def test_outages_keep_the_conversation_and_do_not_fill_it(
         assert station.model.url not in caught.value.reason
     assert handle("Done.", "SECOND") == Ack("Done.")
     assert "FIRST" in station.latest_request
-    assert 1 <= station.latest_request.count("SECOND") <= MAX_COPIES
+    assert station.latest_request.count("SECOND") == 1
+
+
+@pytest.mark.acceptance
+def test_retry_repeats_an_event_that_was_not_saved(station: Workstation, handle: Handle) -> None:
+    handle("Done.", "FIRST")
+    with pytest.raises(Outage):
+        handle("Done.", "SECOND", "--no-such-flag")
+    handle("Done.", "SECOND")
+    assert [station.latest_request.count(text) for text in ("FIRST", "SECOND")] == [1, 1]
 
 
 def test_usage_limit_lasts_until_its_reset(station: Workstation, handle: Handle) -> None:

@@ -159,6 +159,13 @@ def test_other_secrets_cause_a_warning(manager: Manager) -> None:
     assert SECRET not in result.output + manager.loaded
 
 
+def test_needed_and_other_secrets_share_one_warning(manager: Manager) -> None:
+    shell = {"RESTANTE_CLIENT_SECRET": SECRET, "OPENAI_API_KEY": SECRET}
+    lines = run_service("install", "--print", *LISTEN, **shell).stderr.splitlines()
+    (warning,) = [line for line in lines if "--env-file" in line]
+    assert all(name in warning for name in shell)
+
+
 def test_install_update_and_remove(manager: Manager) -> None:
     assert "Installed" in run_service("install", *LISTEN).stdout
     assert "Updated" in run_service("install", *LISTEN, "--fenced").stdout

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import logging
+import math
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
@@ -23,20 +25,27 @@ from restante_agent.errors import (
     ConfigurationError,
     EventFinal,
     Forbidden,
+    InboxFull,
     InvalidScope,
     NotFound,
     PublishScopeMissing,
+    QuotaExceeded,
     RecipientRefused,
     RestanteError,
+    StaleClaim,
 )
 from restante_agent.handler_context import get_handler_context
 from restante_agent.untrusted import describe_sender
+from restante_agent.worker.delivery import Delivery, Outage, StopReason
 
 log = logging.getLogger("restante_agent")
 
 CHECK_SECONDS = 0.5
 REUSE_SECONDS = 24 * 60 * 60
 """How long a retry may take over the question of an interrupted run."""
+NO_ROOM_SECONDS = 300
+"""The pause after a limit has prevented a question. Each new try calls the model."""
+MAX_QUOTE_LENGTH = 48
 NO_ANSWER = "Nobody approved this call in time. Finish without it, and say what is left to do."
 
 
@@ -75,8 +84,9 @@ class EventApprovals:
     makes the identical call, it takes over the question, so that the person answers only once.
     """
 
-    def __init__(self, inbox: ApprovalInbox, harness: Harness, event: ClaimedEvent) -> None:
-        entry = inbox.find()
+    def __init__(self, inbox: ApprovalInbox, harness: Harness, delivery: Delivery) -> None:
+        entry, event = inbox.find(), delivery.event
+        self._delivery = delivery
         self._client, self._timeout_seconds = inbox.client, inbox.timeout_seconds
         self._harness, self._store, self._event = harness, harness.store, event
         self._inbox_id = entry.agent_id
@@ -93,6 +103,12 @@ class EventApprovals:
             question_id = self._ask(request)
         except RecipientRefused:
             raise
+        except (InboxFull, QuotaExceeded) as error:
+            raise Outage(
+                "Cannot ask for approval, because a limit leaves no room for the question. Raise"
+                f" the limit, or cancel events that count towards it. {error}",
+                NO_ROOM_SECONDS,
+            ) from error
         except (*CONTENT_ERRORS, ValueError) as error:
             request.deny(f"The call cannot be shown to a person: {error}")
             return
@@ -103,13 +119,15 @@ class EventApprovals:
         with get_handler_context().waiting():
             while not answer.done() and not is_abandoned():
                 wait([answer], CHECK_SECONDS)
-        if not is_abandoned():
+        if not is_abandoned() and self._confirm_lease():
             log.info("The question has ended decision=%s %s", answer.result()["decision"], ids)
             self._apply(question_id, answer.result(), request)
 
     def cancel_question(self) -> None:
-        """Cancel the event's question if it is still open."""
+        """Cancel the event's question if it is still open, unless a retry can take it over."""
         if question_id := self._store.get(self._key).get("question_id"):
+            if self._expects_retry():
+                return
             reason = "The call no longer waits for approval."
             try:
                 with suppress(EventFinal, NotFound):
@@ -117,14 +135,35 @@ class EventApprovals:
             except RestanteError as error:
                 log.warning("Cannot cancel the question %s: %s", question_id, error)
 
+    def _expects_retry(self) -> bool:
+        """Return whether the lease was lost, as after a suspend, and the event may run again."""
+        if self._delivery.stop_reason not in (StopReason.LEASE_LOST, StopReason.LEASE_EXPIRED):
+            return False
+        try:
+            return self._client.event(self._event.event_id).status in ("pending", "claimed")
+        except RestanteError as error:  # The network is often still down after a suspend.
+            return not isinstance(error, NotFound)
+
+    def _confirm_lease(self) -> bool:
+        """Ask the server whether the run may continue, and stop the run if not.
+
+        The worker would learn of a cancellation or a lost lease only at its next renewal.
+        """
+        event, delivery = self._event, self._delivery
+        seconds = math.ceil(max(1, event.lease_remaining_ms, delivery.lease_remaining_ms) / 1000)
+        try:
+            lease = self._client.renew(event.event_id, delivery.generation, lease_seconds=seconds)
+        except (StaleClaim, NotFound):
+            delivery.stop(StopReason.LEASE_LOST)
+        else:
+            if lease.cancel_requested:
+                delivery.stop(StopReason.CANCEL_REQUESTED)
+        return not delivery.stopped
+
     def _ask(self, request: PermissionRequest) -> str:
         """Return the ID of a question about exactly this call."""
-        event, harness = self._event, self._harness
-        text = (
-            f"Allow {harness.title} to use {request.tool} in {harness.folder}?\n\n"
-            f"It is handling {event.event_id} from {describe_sender(event)}."
-        )
-        payload = {"text": text, "proposal": request.input}
+        event = self._event
+        payload = {"text": _describe_call(self._harness, event, request), "proposal": request.input}
         call, earlier = hash_json([self._inbox_id, payload]), self._store.get(self._key)
         if earlier.get("call") == call and time.time() - earlier["asked_at"] < REUSE_SECONDS:
             with suppress(NotFound):
@@ -182,3 +221,29 @@ class EventApprovals:
                 request.deny(NO_ANSWER)
             case _:
                 request.deny("This call was not approved. Do not try it in another way.")
+
+
+def _describe_call(harness: Harness, event: ClaimedEvent, request: PermissionRequest) -> str:
+    """Return a question's text. The console lists its start, which must tell calls apart."""
+    targets = (request.input.get(name) for name in ("command", "file_path", "url", "query"))
+    details = {
+        "Call": next(filter(None, targets), None),
+        "Ordering key": event.ordering_key,
+        "Event type": event.type,
+        "Sender name": event.producer.name if event.producer else None,
+    }
+    lines = "".join(f"{name}: {_quote(str(value))}\n" for name, value in details.items() if value)
+    return (
+        f"Allow {harness.title} to use {request.tool} for event …{event.event_id[-6:]}?\n\n"
+        f"Unverified excerpts:\n{lines}\n"
+        "The model or the sender chose the quoted text. The proposal shows the whole call.\n\n"
+        f"It runs in {harness.folder}, for {event.event_id} from {describe_sender(event)}."
+    )
+
+
+def _quote(text: str) -> str:
+    """Return both ends of untrusted text, on one line, in quotes that it cannot close."""
+    if len(text) > MAX_QUOTE_LENGTH:
+        half = MAX_QUOTE_LENGTH // 2
+        return f"{json.dumps(text[:half])}…{json.dumps(text[-half:])}"
+    return json.dumps(text)

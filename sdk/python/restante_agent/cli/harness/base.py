@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 from abc import ABC, abstractmethod
@@ -76,6 +77,8 @@ class Harness(ABC):
     home_variable: ClassVar[str]
     min_version: ClassVar[tuple[int, ...]]
     """The oldest tested version. An older one may silently ignore a restriction."""
+    transcript_pattern: ClassVar[str]
+    """Matches a conversation's file in the home folder, with its ID in place of `{}`."""
 
     folder: Path
     tools: Sequence[str]
@@ -119,6 +122,24 @@ class Harness(ABC):
                 " folder to PATH."
             )
         return str(Path(path).absolute())
+
+    def has_message(self, conversation_id: str, marker: str) -> bool:
+        """Return whether a saved user message contains `marker`, and no summary has replaced it."""
+        is_found, pattern = False, self.transcript_pattern.format(conversation_id)
+        try:
+            (path,) = self.find_home(self.environ).glob(pattern)
+            with path.open("rb") as lines:
+                for line in lines:
+                    match json.loads(line):
+                        case {"subtype": "compact_boundary"} | {"type": "compacted"}:
+                            is_found = False
+                        case {"isCompactSummary": True}:
+                            pass
+                        case {"message": {"role": "user"}} | {"payload": {"role": "user"}}:
+                            is_found = is_found or marker.encode() in line
+        except (OSError, ValueError, RecursionError):
+            return False
+        return is_found
 
     @abstractmethod
     def read_user_settings(self) -> Record:

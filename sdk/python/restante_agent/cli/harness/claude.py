@@ -65,6 +65,7 @@ class ClaudeCode(Harness):
     title = "Claude Code"
     home_variable = "CLAUDE_CONFIG_DIR"
     min_version = (2, 1, 358)
+    transcript_pattern = "projects/*/{}.jsonl"
 
     def read_user_settings(self) -> Record:
         home = self.find_home(self.environ)

@@ -75,6 +75,7 @@ class Codex(Harness):
     title = "Codex"
     home_variable = "CODEX_HOME"
     min_version = (0, 177, 3)
+    transcript_pattern = "sessions/*/*/*/rollout-*-{}.jsonl"
 
     def check(self) -> None:
         if unknown := [tool for tool in self.tools if tool not in TOOLS]:

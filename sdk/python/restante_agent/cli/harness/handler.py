@@ -11,6 +11,7 @@ from restante_agent.api_types.leases import Ack, ClaimedEvent, FailureOutcome
 from restante_agent.cli.harness.approvals import ApprovalInbox, EventApprovals
 from restante_agent.cli.harness.base import Harness, Run
 from restante_agent.cli.harness.process import HarnessProcess
+from restante_agent.cli.harness.store import hash_json
 from restante_agent.errors import RestanteError
 from restante_agent.handler_context import EVENT_ID_VARIABLE
 from restante_agent.jsontext import parse_result
@@ -21,8 +22,6 @@ log = logging.getLogger("restante_agent")
 
 EXIT_SECONDS = 10.0
 """How long a harness gets to save its conversation after its last record."""
-MAX_COPIES = 3
-"""How often an outage may add the same event to a conversation. Later tries only refer to it."""
 TRY_AGAIN = "Try again to handle the latest event above."
 _TOO_LONG = re.compile(r"too (long|large)|maximum length|context window")
 _CONVERSATION_ID = re.compile(r"\w[\w-]{0,99}")
@@ -42,11 +41,11 @@ class HarnessHandler:
         try:
             self.harness.store.prune()
             if self.inbox is not None:
-                approvals = EventApprovals(self.inbox, self.harness, delivery.event)
+                approvals = EventApprovals(self.inbox, self.harness, delivery)
             run = self._converse(delivery, approvals)
-        except (AttemptFailed, Stopped):
+        except (AttemptFailed, Outage, Stopped):
             raise
-        except (OSError, RestanteError) as error:  # For example, the disk or the inbox is full.
+        except (OSError, RestanteError) as error:  # For example, the disk is full.
             raise Outage(f"Cannot run {self.harness.title}: {error}") from error
         finally:
             if approvals is not None:
@@ -73,12 +72,17 @@ class HarnessHandler:
         saved = store.get(key)
         earlier_id = saved["id"] if _CONVERSATION_ID.fullmatch(str(saved.get("id", ""))) else None
         message = f"{self.prompt}\n\n{render_untrusted(event)}"
+        # The last line has a random marker, which identifies this copy in a transcript.
+        content = hash_json([self.prompt, event.event_id, event.payload])
+        sent = {"content": content, "marker": message.splitlines()[-1]}
         if earlier_id:
-            copies = saved.get("copies", 0) if saved.get("event_id") == event.event_id else 0
-            text = message if copies < MAX_COPIES else TRY_AGAIN
+            is_retry = saved.get("content") == content
+            if is_retry and self.harness.has_message(earlier_id, saved["marker"]):
+                text = TRY_AGAIN
+            else:
+                text, saved = message, saved | sent
+                store.put(key, saved)
             run = self._run(delivery, approvals, text, earlier_id)
-            if run.is_outage and run.conversation_id:
-                store.put(key, {"id": earlier_id, "event_id": event.event_id, "copies": copies + 1})
             if run.answer is not None or run.has_output or run.is_outage:
                 return run
             log.warning(
@@ -87,6 +91,7 @@ class HarnessHandler:
                 event.event_id,
                 run.error,
             )
+        store.put(key, saved | sent)
         run = self._run(delivery, approvals, message, None)
         if run.answer is None and not run.has_output:
             store.put(key, saved)  # The new conversation is no better than the earlier one.
@@ -154,7 +159,8 @@ class HarnessHandler:
             request = self.harness.read(record, run, process)
             if run.conversation_id != saved_id:
                 saved_id = run.conversation_id
-                self.harness.store.put(self._get_key(delivery.event), {"id": saved_id})
+                store, key = self.harness.store, self._get_key(delivery.event)
+                store.put(key, store.get(key) | {"id": saved_id})
             remaining = deadline - time.monotonic()
             if remaining <= 0:
                 return run.has_ended

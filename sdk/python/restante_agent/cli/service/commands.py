@@ -83,9 +83,7 @@ def _check_for_printing(name: str, plan: ServicePlan) -> None:
         if failure.exit_code not in (_EXIT_DENIED, _EXIT_UNAVAILABLE):
             _exit_with_failure(failure)
         _warn([failure.message])
-    _warn(plan.warnings)
-    if plan.missing:
-        _warn([_describe_missing(name, plan.missing)])
+    _warn(_list_warnings(name, plan))
 
 
 def _install(target: UserService, plan: ServicePlan) -> None:
@@ -100,13 +98,28 @@ def _install(target: UserService, plan: ServicePlan) -> None:
         _warn([f"The service will wait until the server is available. {failure.message}"])
     # The check has shown how long this machine takes to reach a start-up error.
     seconds = _MIN_WATCH_SECONDS + 2 * (clock.elapsed_seconds() - started_at)
-    _warn(plan.warnings)
+    _warn(_list_warnings(target.name, plan))
     if previous:
         print_text(f"Replacing `{shlex.join(previous.argv)}`. Its commands get time to finish.")
     target.install(plan.listener, watch_seconds=min(seconds, _MAX_WATCH_SECONDS))
     print_text(f"{'Updated' if previous else 'Installed'} {target.path}. The service is running.")
     print_text(f"To read its log, run `{shlex.join(target.build_log_command())}`.")
     print_text(target.describe_lifetime())
+
+
+def _list_warnings(name: str, plan: ServicePlan) -> list[str]:
+    """Return the plan's warnings, and at most one about the variables that the service lacks."""
+    others = ", ".join(plan.other_secrets)
+    if plan.missing:
+        addition = f" If it needs other secrets ({others}), add them to the file." if others else ""
+        return [*plan.warnings, _describe_missing(name, plan.missing) + addition]
+    if others:
+        warning = (
+            f"The service does not get these secrets of your shell: {others}. If it needs one, save"
+            " it in a private file, and pass that file to `listen --env-file`."
+        )
+        return [*plan.warnings, warning]
+    return plan.warnings
 
 
 def _describe_missing(name: str, variables: Sequence[str]) -> str:

@@ -85,6 +85,7 @@ class ServicePlan:
 
     listener: Listener
     missing: list[str]
+    other_secrets: list[str]
     warnings: list[str]
     has_credentials: bool
 
@@ -119,11 +120,7 @@ def plan_service(words: Sequence[str]) -> ServicePlan:
                 warnings.append("The service can start only while your keychain is unlocked.")
     left_out = shell.keys() - variables.keys() - set(environment.SESSION_VARIABLES)
     others = left_out - needed - {_SECRET_VARIABLE, KEY_VARIABLE}
-    if secrets := sorted(name for name in others if environment.is_secret(name, shell[name])):
-        warnings.append(
-            f"The service does not get these secrets of your shell: {', '.join(secrets)}. If it"
-            " needs one, save it in a private file, and pass that file to `listen --env-file`."
-        )
+    secrets = sorted(name for name in others if environment.is_secret(name, shell[name]))
     listener = Listener(
         argv=[sys.executable, "-P", "-m", "restante_agent", "listen", *arguments],
         folder=str(Path.cwd()),
@@ -131,7 +128,7 @@ def plan_service(words: Sequence[str]) -> ServicePlan:
         stop_seconds=math.ceil(min(_MAX_DRAIN_SECONDS, options["drain_seconds"]))
         + STOP_MARGIN_SECONDS,
     )
-    return ServicePlan(listener, sorted(needed & left_out), warnings, has_credentials)
+    return ServicePlan(listener, sorted(needed & left_out), secrets, warnings, has_credentials)
 
 
 def _strip_command(words: list[str]) -> list[str]:
