@@ -26,6 +26,7 @@ class Phone:
     def approve_login(self, login: Process) -> None:
         """Approve a running `restante-agent login`, and wait for it to succeed."""
         url = wait_until(lambda: re.search(r"(\S+user_code=\S+)\n", login.tail()), "the URL")
+        assert url is not None
         self.page.goto(url[1])
         self.submit("Continue")
         self.page.get_by_label("The device shows exactly this code").check()

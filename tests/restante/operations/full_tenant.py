@@ -48,6 +48,7 @@ _VARIANTS: dict[str, list[dict[str, Any]]] = {
     ],
     "device_authorization": [{"status": "approved"}],
     "room": [{"skips": None}],
+    "member_channel": [{"format": "ntfy", "history": b"{}"}],
     "memory_entry": [{"deleted_at": None}, {"value": None}],
     "operator": [{"role": "tenant_admin", "status": "active"}],
     "operator_session": [{"method": "link"}],

@@ -130,9 +130,7 @@ async def send_action(client: AsyncApi, delivery: Delivery, action: Action) -> A
 
 def log_quarantine(event: Event) -> None:
     """Warn that a settlement moved `event` to quarantine."""
-    message = (
-        "Quarantined event_id=%s attempts=%d. It runs again only if it is redriven."
-    )
+    message = "Quarantined event_id=%s attempts=%d. It runs again only if it is redriven."
     log.warning(message, event.event_id, event.attempts)
 
 
