@@ -222,7 +222,10 @@ class FakeInbox:
             live = {e["event_id"]: e for e in self._live(body.get("consumer"))}
             events = [live[i] for i, g in self.claims[claim_id] if i in live]
             return 200, {}, {**answer, "events": events, **({} if events else {"spent": True})}
-        taken = self._claimable()[: body["limit"] + body.get("prefetch", 0)]
+        candidates = self._claimable()
+        if body.get("probe"):  # The least recently claimed event had the earliest lease.
+            candidates.sort(key=lambda row: row.deadline)
+        taken = candidates[: body["limit"] + body.get("prefetch", 0)]
         for row in taken:
             row.generation += 1
             row.event["attempts"] += 1
