@@ -22,7 +22,11 @@ log = logging.getLogger("restante_agent")
 
 EXIT_SECONDS = 10.0
 """How long a harness gets to save its conversation after its last record."""
-TRY_AGAIN = "Try again to handle the latest event above."
+TRY_AGAIN = (
+    "Try again to handle the latest event above."
+    " An aborted permission request was not declined, so repeat its call exactly."
+)
+"""When the listener is killed, Claude Code tells the model that its open request was aborted."""
 _TOO_LONG = re.compile(r"too (long|large)|maximum length|context window")
 _CONVERSATION_ID = re.compile(r"\w[\w-]{0,99}")
 
