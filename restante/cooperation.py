@@ -8,22 +8,29 @@ Other code may run at a checkpoint, just as it may during a database query.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from time import perf_counter
 from typing import TypeVar
 
 T = TypeVar("T")
 
+HANDLER_INTERVAL_SECONDS = 0.00025
+"""The least time between two calls of the handler, which costs more than most loop iterations."""
+
 _handler: Callable[[], None] | None = None
+_next_call = 0.0
 
 
 def set_checkpoint_handler(handler: Callable[[], None] | None) -> None:
-    """Set the function that decides, at each checkpoint in this process, whether to give way."""
-    global _handler  # noqa: PLW0603 - There is one event loop per process.
-    _handler = handler
+    """Set the function that decides, at the checkpoints of this process, whether to give way."""
+    global _handler, _next_call
+    _handler, _next_call = handler, 0.0
 
 
 def checkpoint() -> None:
     """Let other requests run, if the caller has used the processor for too long."""
-    if _handler is not None:
+    global _next_call  # noqa: PLW0603 - There is one event loop per process.
+    if _handler is not None and (now := perf_counter()) >= _next_call:
+        _next_call = now + HANDLER_INTERVAL_SECONDS
         _handler()
 
 
@@ -31,5 +38,4 @@ def cooperative(items: Iterable[T]) -> Iterator[T]:
     """Yield the items, with a checkpoint after each."""
     for item in items:
         yield item
-        if _handler is not None:
-            _handler()
+        checkpoint()

@@ -58,7 +58,10 @@ def measure(request: Request, engine: Engine) -> Work:
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_work_of_every_route_is_bounded(world: World) -> None:
+def test_work_of_every_route_is_bounded(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    # With a clock that always returns zero and no interval, every checkpoint is a pause.
+    monkeypatch.setattr("restante.cooperation.perf_counter", float)
+    monkeypatch.setattr("restante.cooperation.HANDLER_INTERVAL_SECONDS", 0.0)
     over_budget = []
     for name, request in AwkwardTenant(world, list(SHAPES.values())).iter_requests():
         work = measure(request, world.state.database.engine)
