@@ -8,7 +8,8 @@ import { Release } from "./settle.js";
 export const MAX_WAIT_SECONDS = 0.1;
 /** The handler time that one claim covers. It is half of the longest wait, so that normal jitter causes no releases. */
 const TARGET_SECONDS = MAX_WAIT_SECONDS / 2;
-const MAX_EVENTS = 100;
+/** Four workers with full claims fit into the default `max_in_flight` of an agent. */
+const MAX_EVENTS = 250;
 const FAST_HANDLER_SECONDS = 0.01;
 /** Roughly how many recent events the average handler time covers. */
 const AVERAGE_EVENTS = 16;

@@ -131,7 +131,7 @@ export interface AgentOptions {
    */
   maxWaiting?: number;
   /**
-   * Whether to claim up to 100 events ahead while the handler is fast. An event that has not started after 0.1 seconds
+   * Whether to claim up to 250 events ahead while the handler is fast. An event that has not started after 0.1 seconds
    * is released. With false, the agent claims only as many events as it can start. Default: true.
    */
   prefetch?: boolean;

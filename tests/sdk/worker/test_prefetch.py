@@ -63,7 +63,7 @@ def publish(inbox: FakeInbox, count: int) -> list[str]:
 @pytest.mark.parametrize(
     ("seconds", "free", "expected"),
     [
-        (0.0, 1, [1, 2, 4, 8, 16, 32, 64, 100, 100]),
+        (0.0, 1, [1, 2, 4, 8, 16, 32, 64, 128, 250, 250]),
         (0.01, 1, [1, 2, 4, 7, 7]),
         (0.01, 3, [3, 6, 12, 22, 22]),
         (0.05, 1, [1, 1, 1]),

@@ -31,13 +31,13 @@ const released = ({ inbox }) => settlements(inbox, "release").map(numberOf);
 const requestFor = ({ inbox }, operation, n) =>
   inbox.requests.find(({ body }) => body?.[operation]?.some((item) => numberOf(item) === n));
 
-test("the limit doubles up to 100, and acks travel with the claims", async () => {
-  const fixture = createBacklog(327);
+test("the limit doubles up to 250, and acks travel with the claims", async () => {
+  const fixture = createBacklog(755);
   const seen = [];
   const { summary } = await runUntilEmpty(fixture, ({ event }) => void seen.push(event.payload.n));
-  assert.deepEqual(limits(fixture).slice(0, 9), [1, 2, 4, 8, 16, 32, 64, 100, 100]);
+  assert.deepEqual(limits(fixture).slice(0, 10), [1, 2, 4, 8, 16, 32, 64, 128, 250, 250]);
   assert.ok(seen.every((n, index) => n === index + 1));
-  assert.deepEqual([summary.claimed, summary.acked], [327, 327]);
+  assert.deepEqual([summary.claimed, summary.acked], [755, 755]);
   assert.equal(fixture.inbox.count("/ack") + fixture.inbox.count("/settle"), 0);
 });
 
@@ -68,10 +68,10 @@ test("prefetching runs no more handlers at once than concurrency allows", async 
 });
 
 test("fast handlers in several slots share full claims", async () => {
-  const fixture = createBacklog(600);
+  const fixture = createBacklog(1500);
   await runUntilEmpty(fixture, () => fixture.clock.sleep(0.0001), { concurrency: 10 });
-  const afterWarmUp = limits(fixture).slice(limits(fixture).indexOf(100));
-  assert.deepEqual(afterWarmUp.slice(0, 4), [100, 100, 100, 100]);
+  const afterWarmUp = limits(fixture).slice(limits(fixture).indexOf(250));
+  assert.deepEqual(afterWarmUp.slice(0, 4), [250, 250, 250, 250]);
   assert.ok(fixture.inbox.count("/claim") < 16, `${limits(fixture)}`);
 });
 

@@ -162,7 +162,7 @@ class Agent(_BaseAgent):
         recovery: Called as ``recovery(error, state)`` after `CursorGone`, before work continues.
             `state` is None if the agent cannot fetch it.
         stream: Listen to the doorbell stream. If false, the agent only polls.
-        prefetch: While the handler is fast, claim up to 100 events at once. An event that has not
+        prefetch: While the handler is fast, claim up to 250 events at once. An event that has not
             started after 0.1 seconds is released. If false, claim only for free handlers.
         send_traces: Send the stack trace of a failed attempt. The console shows it, and the
             event's sender never gets it.

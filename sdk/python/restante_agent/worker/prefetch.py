@@ -13,7 +13,8 @@ from collections import deque
 from restante_agent.api_types.leases import ClaimedEvent, Release
 from restante_agent.worker.delivery import Delivery
 
-MAX_PREFETCH = 100
+MAX_PREFETCH = 250
+"""Four workers with full claims fit into the default `max_in_flight` of an agent."""
 HOLD_SECONDS = 0.1
 """How long a claimed event may wait for a handler before it is released."""
 FILL_FRACTION = 0.75
