@@ -1,0 +1,57 @@
+"""Existing migrations never change, because a database that has applied one does not run it again."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import sys
+from typing import Any
+
+from sqlalchemy import Engine, event
+
+from restante.storage.engine import make_engine
+from restante_server.app_root import MIGRATIONS
+from restante_server.migrate import upgrade
+from tests.architecture.sources import imports, tree
+
+# Add a line for each new migration. Change a line only if an upgrade of SQLAlchemy or Alembic
+# spells the same schema differently. MariaDB shares the checksum of MySQL.
+CHECKSUMS = {
+    "0001": {"sqlite": "735fb6a7234afe55", "mysql": "9efe27f831d1d6bd"},
+}
+FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
+WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)
+
+
+def apply_and_hash(engine: Engine, revision: str) -> str:
+    """Apply one migration, and return a checksum of the writing statements that it ran."""
+    statements = []
+
+    def record(_connection: Any, _cursor: Any, statement: str, *_rest: Any) -> None:
+        if WRITE.match(statement) and "restante_alembic_" not in statement:
+            lines = re.sub('["`]', "", statement).splitlines()  # Reserved words vary by server.
+            # The order of a table's indexes and constraints can differ between runs.
+            statements.append(sorted(line.strip(" \t,") for line in lines))
+
+    event.listen(engine, "after_cursor_execute", record)
+    upgrade(engine, MIGRATIONS, revision)
+    event.remove(engine, "after_cursor_execute", record)
+    return hashlib.sha256(repr(sorted(statements)).encode()).hexdigest()[:16]
+
+
+def test_migrations_run_the_recorded_sql(empty_database_url: str, backend: str) -> None:
+    """This also detects indirect changes, such as a new naming convention for indexes."""
+    dialect = "sqlite" if backend == "sqlite" else "mysql"
+    engine = make_engine(empty_database_url)
+    actual = {file.name[:4]: apply_and_hash(engine, file.name[:4]) for file in FILES}
+    engine.dispose()
+    assert actual == {revision: known[dialect] for revision, known in CHECKSUMS.items()}, (
+        f"The {dialect} checksums are {actual}. Add a new migration to CHECKSUMS. "
+        "If an existing migration has changed, undo the change and make it in a new migration."
+    )
+
+
+def test_migrations_import_no_product_code() -> None:
+    for file in FILES:
+        packages = {module.partition(".")[0] for module, _ in imports(tree(file))}
+        assert packages - sys.stdlib_module_names <= {"alembic", "sqlalchemy"}, file.name
