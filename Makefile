@@ -57,7 +57,7 @@ lint: venv ## Run ruff, djlint, the spell check, mypy, deptry and import-linter
 
 .PHONY: format
 format: venv ## Format the code and templates, and apply safe lint fixes
-	$(BIN)/ruff check --fix .
+	$(BIN)/ruff check --fix-only .
 	$(BIN)/ruff format .
 	$(BIN)/djlint templates --reformat --quiet --warn
 
@@ -83,6 +83,15 @@ size: venv-runtime ## Count the lines of code, imports and docstrings in each se
 .PHONY: lock
 lock: ## Regenerate the two lock files
 	sh scripts/lock.sh
+
+.PHONY: dist
+dist: venv-runtime ## Build the wheels, source archives and npm package in dist/; needs git and npm (options: TAG=v1.2.3 REPOSITORY_URL=...)
+	@$(BIN)/python scripts/build_dist.py --tag "$$TAG" --repository-url "$$REPOSITORY_URL"
+
+.PHONY: dist-test
+dist-test: venv ## Check the packages in dist/, and run each one in a clean environment (options: PYTHON=python3.15)
+	@exec $(BIN)/python -m pytest --full --artifacts=dist --backends sqlite -n0 tests/packaging/test_artifacts.py \
+		tests/packaging/test_wheels.py::test_wheels_work_with_the_newest_allowed_dependencies $(PYTEST_ARGS)
 
 .PHONY: demo
 demo: venv ## Post 726 signed GitHub webhooks for offline agents while killing processes (options: BACKEND=mariadb/mysql/sqlite)

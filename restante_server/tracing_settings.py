@@ -17,7 +17,7 @@ from restante_server import tracing
 
 MISSING_EXPORTER = (
     "OTEL_EXPORTER_OTLP_ENDPOINT is set, but the OpenTelemetry exporter is not installed. "
-    "Run `pip install '.[server,otel]'` in your clone, or unset the variable."
+    "Run `pip install 'restante[server,otel]'` in this environment, or unset the variable."
 )
 _EXPORTER = "OTEL_EXPORTER_OTLP_"
 

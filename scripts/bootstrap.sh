@@ -5,7 +5,7 @@ set -eu
 
 here=$(dirname "$0")
 
-for candidate in ${PYTHON:-python3 python3.13 python3.12 python3.11 python3.14 python}; do
+for candidate in ${PYTHON:-python3 python3.13 python3.12 python3.11 python3.14 python3.15 python}; do
     if "$candidate" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then
         exec "$candidate" "$here/bootstrap.py" "$@"
     fi

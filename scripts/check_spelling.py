@@ -31,6 +31,7 @@ CHECKED_FILES = (
     "examples/**/*.md",
     "restante/**/*.py",
     "restante_server/**/*.py",
+    "restante_server/README.md",
     "sdk/*/README.md",
     "sdk/js/*.js",
     "sdk/js/lib/**/*.js",

@@ -87,6 +87,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         action="store_true",
         help="include the tests marked `acceptance`, and give the browser tests the full data set",
     )
+    parser.addoption(
+        "--artifacts",
+        type=Path,
+        help="test the packages in this folder instead of building them",
+    )
 
 
 def wanted_application_kinds(config: pytest.Config) -> list[str]:

@@ -27,7 +27,7 @@ def main() -> None:
     if missing := [name for name in _SERVER_PACKAGES if find_spec(name) is None]:
         sys.exit(
             f"The restante command needs the server extra ({missing[0]} is missing). "
-            'Run pip install ".[server]" in the Restante checkout.'
+            'Run pip install "restante[server]" in this environment.'
         )
     # This would belong to another application. `serve` and `maintain` choose their own folder.
     os.environ.pop("PROMETHEUS_MULTIPROC_DIR", None)

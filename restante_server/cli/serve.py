@@ -183,8 +183,8 @@ def serve(host: str, port: int | None, *, workers: int | None, demo: bool) -> No
                 text = format_demo_banner(demo_tenant, settings.public_url, program, link=link)
                 if not program.exists():
                     text += (
-                        "\n\nrestante-agent is not installed yet. "
-                        "Run `pip install ./sdk/python` in the Restante checkout first."
+                        "\n\nrestante-agent is not installed yet. Run `pip install ./sdk/python` "
+                        "in a clone, or `pip install restante-agent` for a published release."
                     )
         elif demo:
             log.warning(

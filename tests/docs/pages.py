@@ -27,6 +27,7 @@ PAGES = sorted(
         *ROOT.glob("*.md"),
         *ROOT.glob("docs/**/*.md"),
         *ROOT.glob("examples/**/README.md"),
+        ROOT / "restante_server/README.md",
         *ROOT.glob("sdk/*/README.md"),
         *ROOT.glob("bench/*.md"),
     ]

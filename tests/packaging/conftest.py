@@ -9,12 +9,14 @@ from pathlib import Path
 import pytest
 
 from tests.architecture.sources import ROOT
-from tests.packaging.environments import build, create_environment, pip_command
+from tests.packaging.environments import build, create_environment, find_distributions, pip_command
 
 
 @pytest.fixture(scope="session")
-def wheels(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
+def wheels(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) -> list[str]:
     """Return the paths of the server's wheel and the Python SDK's wheel, in this order."""
+    if folder := pytestconfig.getoption("--artifacts"):
+        return find_distributions(folder.resolve(), ".whl")
     return [
         str(build(project, "wheel", tmp_path_factory.mktemp("dist")))
         for project in (ROOT, ROOT / "sdk" / "python")

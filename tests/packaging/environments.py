@@ -1,13 +1,19 @@
-"""Build distributions and install them into new virtual environments."""
+"""Build distributions, install them into new virtual environments and run their commands."""
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 import venv
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 from testkit import unavailable
+from testkit.ports import free_port
+from testkit.processes import Process
+from testkit.waiting import wait_until
 
 
 def build(project: Path, target: str, folder: Path) -> Path:
@@ -16,6 +22,13 @@ def build(project: Path, target: str, folder: Path) -> Path:
     subprocess.run(command, cwd=project, check=True, capture_output=True, timeout=120)
     (built,) = folder.iterdir()
     return built
+
+
+def find_distributions(folder: Path, suffix: str) -> list[str]:
+    """Return the server's file and the Python SDK's file with this suffix, in this order."""
+    found = sorted(map(str, folder.glob(f"*{suffix}")))
+    assert len(found) == 2, f"Expected two {suffix} files in {folder}. Run `make dist` first."
+    return found
 
 
 def create_environment(folder: Path) -> Path:
@@ -44,3 +57,47 @@ def install_from_index(requirements: list[str], folder: Path) -> Path:
         result = subprocess.run(command, capture_output=True, text=True, check=False)
         assert result.returncode == 0, result.stdout + result.stderr
     return python.parent
+
+
+def environment(folder: Path, cwd: Path, extra: Mapping[str, str] | None) -> dict[str, str]:
+    return {
+        "PATH": f"{folder}:{os.environ['PATH']}",
+        "HOME": str(cwd),
+        "RESTANTE_INSTANCE": str(cwd / "instance"),
+        **(extra or {}),
+    }
+
+
+@contextmanager
+def serving(
+    folder: Path, cwd: Path, extra: Mapping[str, str] | None = None, options: Sequence[str] = ()
+) -> Iterator[str]:
+    """Run the installed `restante serve` in `cwd`, and yield its URL once it responds."""
+    port = free_port()
+    argv = [str(folder / "restante"), "serve", "--port", str(port), *options]
+    server = Process(argv, log=cwd / "serve.log", env=environment(folder, cwd, extra), cwd=cwd)
+    try:
+        wait_until(
+            lambda: "Restante is running at" in server.tail(60) or not server.is_running(),
+            "the server has started or exited",
+            timeout_seconds=100,
+        )
+        assert server.is_running(), server.tail()
+        yield f"http://127.0.0.1:{port}"
+    finally:
+        server.kill_group()
+
+
+def run(folder: Path, *words: str, cwd: Path, extra: Mapping[str, str] | None = None) -> str:
+    env = environment(folder, cwd, extra)
+    done = subprocess.run(
+        [str(folder / words[0]), *words[1:]],
+        cwd=cwd,
+        env=env,
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=120,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout

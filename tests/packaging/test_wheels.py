@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 import time
 import tomllib
 import zipfile
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -17,6 +14,7 @@ from typing import Any
 import httpx2
 import pytest
 from authlib.oauth2.rfc8628 import DEVICE_CODE_GRANT_TYPE
+from build_dist import read_version
 from joserfc import jwt
 from joserfc.jwk import ECKey
 
@@ -35,12 +33,10 @@ from restante.auth.oauth.device_approval import approve
 from restante.permissions.roles import Role
 from restante_server.config import Settings
 from testkit import unavailable
-from testkit.ports import free_port
-from testkit.processes import Process
 from testkit.waiting import wait_until
 from tests.architecture.sources import ROOT
 from tests.blueprints.oauth.login_helpers import make_approver
-from tests.packaging.environments import build, install_from_index
+from tests.packaging.environments import build, install_from_index, run, serving
 from tests.support.databases import TestDatabase
 
 SEMANTIC = re.compile(r"(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\d*)(-[0-9A-Za-z.-]+)?")
@@ -74,52 +70,8 @@ with Session(create_engine(url)) as session:
 """
 
 
-def environment(folder: Path, cwd: Path, extra: Mapping[str, str] | None) -> dict[str, str]:
-    return {
-        "PATH": f"{folder}:{os.environ['PATH']}",
-        "HOME": str(cwd),
-        "RESTANTE_INSTANCE": str(cwd / "instance"),
-        **(extra or {}),
-    }
-
-
-@contextmanager
-def serving(
-    folder: Path, cwd: Path, extra: Mapping[str, str] | None = None, options: Sequence[str] = ()
-) -> Iterator[str]:
-    """Run the installed `restante serve` in `cwd`, and yield its URL once it responds."""
-    port = free_port()
-    argv = [str(folder / "restante"), "serve", "--port", str(port), *options]
-    server = Process(argv, log=cwd / "serve.log", env=environment(folder, cwd, extra), cwd=cwd)
-    try:
-        wait_until(
-            lambda: "Restante is running at" in server.tail(60) or not server.is_running(),
-            "the server has started or exited",
-            timeout_seconds=100,
-        )
-        assert server.is_running(), server.tail()
-        yield f"http://127.0.0.1:{port}"
-    finally:
-        server.kill_group()
-
-
-def run(folder: Path, *words: str, cwd: Path, extra: Mapping[str, str] | None = None) -> str:
-    env = environment(folder, cwd, extra)
-    done = subprocess.run(
-        [str(folder / words[0]), *words[1:]],
-        cwd=cwd,
-        env=env,
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=120,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
-
-
 def test_all_versions_agree_and_are_semantic() -> None:
-    declared = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+    declared = read_version(ROOT)
     assert declared == restante.__version__ == restante_agent.__version__
     assert SEMANTIC.fullmatch(declared)
 
@@ -178,7 +130,7 @@ def test_command_without_the_server_extra_says_how_to_install_it(library: Path) 
     result = subprocess.run([library / "restante"], capture_output=True, text=True, check=False)
     (line,) = result.stderr.splitlines()
     assert result.returncode == 1
-    assert 'pip install ".[server]"' in line
+    assert 'pip install "restante[server]"' in line
 
 
 @pytest.mark.timeout(600)

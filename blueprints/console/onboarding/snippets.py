@@ -53,15 +53,15 @@ class Guide:
 _INSTALL_PYTHON = Step(
     "Install the Python SDK and its command",
     "python3 -m venv .venv-agent\n. .venv-agent/bin/activate\npip install ./sdk/python",
-    "The package is not on PyPI yet, so run this in a clone of the Restante repository. It needs "
-    "Python 3.11 or newer.",
+    "Run this in a clone of the Restante repository. For a published release, replace ./sdk/python "
+    "with restante-agent. It needs Python 3.11 or newer.",
     kind="install",
 )
 _INSTALL_JAVASCRIPT = Step(
     "Install the JavaScript SDK",
     "npm install ./sdk/js",
-    "The package is not on npm yet. Replace ./sdk/js with the path to that folder in a clone of "
-    "the Restante repository. It needs Node.js 18 or newer.",
+    "Replace ./sdk/js with the path to that folder in a clone of the Restante repository, or with "
+    "restante-agent for a published release. It needs Node.js 18 or newer.",
     kind="install",
 )
 _PYTHON_AGENT = """\

@@ -114,7 +114,7 @@ def test_reports_collector_without_exporter(monkeypatch: pytest.MonkeyPatch) -> 
     assert levels_and_subjects(check_host(settings(), {}, files=-1)) == []
     (finding,) = check_host(settings(), COLLECTOR, files=-1)
     assert finding.subject == "tracing"
-    assert ".[server,otel]" in finding.message
+    assert "restante[server,otel]" in finding.message
 
 
 def test_unsafe_run_folder_is_fatal(

@@ -67,7 +67,7 @@ def test_missing_library_names_the_extra(module: str) -> None:
 
     assert result.returncode == 2
     (line,) = result.stderr.splitlines()
-    assert "pip install './sdk/python[outbox]'" in line
+    assert "pip install 'restante-agent[outbox]'" in line
 
 
 def test_failed_and_replay(sqlite_outbox: Outbox, make_relay: RelayFactory) -> None:

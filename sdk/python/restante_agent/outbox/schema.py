@@ -22,7 +22,7 @@ POISON = "restante_outbox_poison"
 IS_UNRESOLVED = "replayed_at IS NULL AND dismissed_at IS NULL"
 """The condition for poison rows that still need an operator."""
 MAX_KEY_LENGTH = 128
-INSTALL_HINT = "Run `pip install './sdk/python[outbox]'` in a clone of Restante."
+INSTALL_HINT = "Run `pip install 'restante-agent[outbox]'` in this environment."
 URL_FORMAT = (
     "Use postgresql://user:password@host/name, mysql://user:password@host/name or "
     "sqlite:///path, and percent-encode special characters in the password."

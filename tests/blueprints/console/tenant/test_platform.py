@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from restante import __version__
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import Browser, actions, make_operator, signed_in
@@ -19,7 +20,7 @@ def test_status_page_shows_version_database_and_maintenance(world: World, alice:
     browser = platform(world)
     browser.get("/platform")
     text = browser.page.text
-    assert "Restante 0.1.0" in text
+    assert f"Restante {__version__}" in text
     assert world.state.settings.public_url in text
     assert "SQLite" in text or "MySQL" in text or "MariaDB" in text
     assert text.count("Up to date") == 5
