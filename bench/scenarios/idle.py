@@ -1,4 +1,4 @@
-"""Measure the database work of an idle server as its history of finished events grows."""
+"""Measure the cost of an idle server as its history of finished events grows, and with one stream."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from bench.harness.clients import Agent, HTTPClient, generate_payloads
 from bench.harness.scenario import Context, Outcome, Result, Target
 from bench.harness.seed import without_fsync
 from bench.harness.servers import RestanteServer
+from bench.harness.sse import StreamGroup
 from bench.harness.system import cpu_seconds
 from restante.storage.tables.accounts import project
 from testkit.large_inbox import Amounts, fill
@@ -19,7 +20,10 @@ from testkit.waiting import wait_until
 SIZES, SHORT_SIZES = "1000,100000,10000000", "1000,100000"
 MAX_GROWTH = {"statements": 1.2, "rows_read": 1.2, "database_cpu_ms": 1.5}
 """The limits for the largest history relative to the smallest. They only allow for noise."""
-SETTLE_SECONDS = 5.0
+MAX_STATEMENTS = 10
+"""Per second, without streams."""
+SETTLE_SECONDS = 15.0
+"""The jobs react to the last change within one sampling interval."""
 FLUSH_TIMEOUT_SECONDS = 600.0
 
 
@@ -38,10 +42,13 @@ def run(context: Context) -> Outcome:
                 start = time.monotonic()
                 _add_finished_events(server, app, agent, size - seeded)
                 seeded, seed_seconds = size, time.monotonic() - start
-                cost = _measure_database_work(server, context.size(60, short=30))
+                cost = _measure_cost(server, app, context.size(60, short=30))
                 costs[str(size)] = cost | {"seed_seconds": seed_seconds}
+            (listener,) = app.create_agents(1)  # The first agent's token may have expired.
+            with closing(StreamGroup(app.port, [listener], 1)):
+                one_stream = _measure_cost(server, app, context.size(60, short=10))
         server.execute("DROP DATABASE bench_idle")
-        return {"per_second": costs}
+        return {"per_second": costs, "one_stream": one_stream}
 
     return context.run_on_each_server(measure, check)
 
@@ -49,6 +56,10 @@ def run(context: Context) -> Outcome:
 def check(result: Result) -> Iterator[Target]:
     costs = result["per_second"]
     fewest, most = min(costs, key=int), max(costs, key=int)
+    statements = max(cost["statements"] for cost in costs.values())
+    yield Target(f"{result['kind']}: idle statements per second", statements, MAX_STATEMENTS)
+    if fewest == most:
+        return
     for key, bound in MAX_GROWTH.items():
         name = f"{result['kind']}: idle {key}, {int(most):,} vs {int(fewest):,} events"
         small, large = costs[fewest][key], costs[most][key]
@@ -89,14 +100,15 @@ def _flush_pages(server: Server) -> None:
         server.execute(change.format(original, low_mark))
 
 
-def _measure_database_work(server: Server, seconds: float) -> dict[str, float]:
-    """Return the statements, rows read and milliseconds of database CPU time per second."""
+def _measure_cost(server: Server, app: RestanteServer, seconds: float) -> dict[str, float]:
+    """Return the statements, rows read and milliseconds of CPU time per second."""
 
     def read_totals() -> dict[str, float]:
         return {
             "statements": _read_status(server, "Questions"),
             "rows_read": _read_status(server, "Handler_read%"),
             "database_cpu_ms": 1000 * cpu_seconds(server.pid),
+            "server_cpu_ms": 1000 * cpu_seconds(app.served.process.pid),
         }
 
     time.sleep(SETTLE_SECONDS)

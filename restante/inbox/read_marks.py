@@ -102,6 +102,10 @@ class ReadBuffer:
                     pending = self._pending.setdefault(recipient_id, {})
                     pending[series] = _merge(pending.get(series, mark), mark)
 
+    def has_pending(self) -> bool:
+        """Return whether a mark waits to be written."""
+        return bool(self._pending)
+
     def due(self, *, throttled: bool = True) -> Marks:
         """Return the marks of up to `FLUSH_INBOXES` inboxes. They stay buffered until `confirm`."""
         since = self._clock() - FLUSH_INTERVAL_SECONDS

@@ -14,7 +14,7 @@ from typing import Any
 
 from sqlalchemy import bindparam, select
 
-from restante.notifications.notify import Notification, notify
+from restante.notifications.notify import Notification, notify, notify_maintenance
 from restante.notifications.streams import Stream, SubscriberT
 from restante.session import Session
 from restante.storage.clock import database_now
@@ -61,6 +61,10 @@ class ChangedTopics:
         with self._lock:
             self._changes.update((tenant_id, topic) for topic in topics)
 
+    def has_pending(self) -> bool:
+        """Return whether a change waits to be announced."""
+        return bool(self._changes)
+
     def take(self) -> set[tuple[bytes, Topic]]:
         """Remove and return all recorded (tenant id, topic) pairs."""
         with self._lock:
@@ -78,6 +82,7 @@ def notify_consoles(session: Session, changes: Collection[tuple[bytes, Topic]]) 
     to_send = sorted((tenant_id, topic) for tenant_id, topic in changes if tenant_id in watched)
     for tenant_id, topic in to_send:
         notify(session, tenant_id, topic.id)
+    notify_maintenance(session)
     return len(to_send)
 
 

@@ -40,6 +40,10 @@ class PresenceBuffer:
         with self._lock:
             self._seen[recipient_id] = None
 
+    def has_pending(self) -> bool:
+        """Return whether an agent waits to be written."""
+        return bool(self._seen)
+
     def take(self) -> list[bytes]:
         """Remove and return up to `MAX_ROWS` agents that are due to be written."""
         now = self._clock()

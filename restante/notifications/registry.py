@@ -15,7 +15,7 @@ from sqlalchemy import bindparam, delete, func, insert, select, update
 
 from restante.notifications.streams import MAX_STREAMS_PER_AGENT
 from restante.session import Session
-from restante.storage.clock import database_now
+from restante.storage.clock import clock_offset, database_now, utc_now_plus
 from restante.storage.tables.notifications import node, open_stream
 
 NODE_TIMEOUT = timedelta(seconds=30)
@@ -81,19 +81,18 @@ def replace_streams(
     write_changes(session, node_id, streams, ())
 
 
-def record_heartbeat(session: Session, node_id: bytes) -> int | None:
+def record_heartbeat(session: Session, node_id: bytes, *, count: bool = True) -> int | None:
     """Record that a node is alive, and return how many streams it has registered.
 
-    Returns None if the node is new or had been removed.
+    Returns None if the node is new or had been removed, and otherwise 0 if `count` is false.
     """
-    now = database_now(session)
+    now = utc_now_plus(clock_offset(session) // timedelta(microseconds=1))
     changed = session.execute(update(node).where(node.c.node_id == node_id).values(seen_at=now))
     if not changed.rowcount:
         session.execute(insert(node).values(node_id=node_id, seen_at=now))
         return None
-    return session.execute(
-        select(func.count()).select_from(open_stream).where(open_stream.c.node_id == node_id)
-    ).scalar_one()
+    query = select(func.count()).select_from(open_stream).where(open_stream.c.node_id == node_id)
+    return session.execute(query).scalar_one() if count else 0
 
 
 def list_stream_ids(session: Session, node_id: bytes) -> set[bytes]:

@@ -57,6 +57,8 @@ class Tailer:
         self._clock = clock
         self._gaps: dict[int, float] = {}
         self._last_id: int | None = None
+        self.is_stale = False
+        """Set this to make the next read skip to the end of the table."""
         self.skipped = False
         """Whether the position was reset, so that earlier notifications may have been missed."""
 
@@ -69,7 +71,11 @@ class Tailer:
         # On an idle server, this is the only statement. It costs a third less than a range query.
         highest = _MAX_ID.rows(session, {})[0][0] or 0
         if self._last_id is None or highest < self._last_id:
-            self._skip_to(session, highest)
+            self._gaps.clear()
+            self._skip_to(session, highest, after=0)
+        elif self.is_stale and highest > self._last_id:
+            self._skip_to(session, highest, after=self._last_id)
+        self.is_stale = False
         self._expire_gaps()
         if highest == self._last_id and not self._gaps:
             return []
@@ -97,15 +103,14 @@ class Tailer:
             del self._gaps[next(iter(self._gaps))]
         return [row.notification for row in rows]
 
-    def _skip_to(self, session: Session, last: int) -> None:
+    def _skip_to(self, session: Session, last: int, after: int) -> None:
         """Move to an id. Missing ids just before it become gaps, because they may still commit."""
+        after = max(after, last - MAX_GAPS)
         recent = session.execute(
-            select(notification.c.notification_id).where(
-                notification.c.notification_id > last - MAX_GAPS
-            )
+            select(notification.c.notification_id).where(notification.c.notification_id > after)
         )
         self._last_id, self.skipped = last, True
-        self._gaps = self._find_gaps(last - MAX_GAPS, last, set(recent.scalars()))
+        self._gaps |= self._find_gaps(after, last, set(recent.scalars()))
 
     def _find_gaps(self, after: int, before: int, present: set[int]) -> dict[int, float]:
         now = self._clock()

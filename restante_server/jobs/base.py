@@ -25,6 +25,8 @@ log = logging.getLogger("restante.workers")
 
 MAX_BACKOFF_SECONDS = 5.0
 """The maximum backoff after a failure. It is short so that notifications resume soon after an outage."""
+IDLE_SECONDS = 300.0
+"""The usual `Job.idle_seconds`."""
 TRANSIENT_ERRORS = (RestanteError, SQLAlchemyError, OSError)
 """Errors caused by an unavailable or busy database. Any other error is a bug."""
 
@@ -47,11 +49,14 @@ class Job:
             pass, up to five seconds.
         run: Takes the job and does one pass. See `run_once`.
         on_stop: Takes the job and cleans up after the loop has ended.
-        due_columns: Indexed timestamp columns, if the job has work only when a time in one of them
-            has passed. `DueWorkPoller` then polls for it.
+        idle_seconds: The longer interval that applies unless `wake` is called or `has_work` is true.
+        has_work: Returns whether a pass is needed. It is polled, so it must only read memory.
+        due_columns: Indexed timestamp columns. `DueWorkPoller` wakes the job when a time in one of
+            them has passed.
         pace: Adjusts the pause after a pass.
         cursors: The ids after which the next pass continues, by a key that `run` chooses.
         failures: The number of consecutive failed passes.
+        has_changed_data: Set by a pass to make `DueWorkPoller` wake the other maintenance jobs.
     """
 
     database: Database
@@ -59,14 +64,17 @@ class Job:
     pause_seconds: float
     run: Callable[[Job], JobResult] | None = None
     on_stop: Callable[[Job], None] | None = None
+    idle_seconds: float = 0.0
+    has_work: Callable[[], object] = lambda: False
     due_columns: Sequence[Column[Any]] = ()
     pace: Pace | None = None
 
     def __post_init__(self) -> None:
         self.cursors: dict[bytes, bytes] = {}
         self.failures = 0
+        self.has_changed_data = False
         self._stopping = threading.Event()
-        self._woken: threading.Event | None = None
+        self._woken = threading.Event()
         self._thread: threading.Thread | None = None
 
     @property
@@ -101,14 +109,9 @@ class Job:
         self._stopping.set()
         self.wake()
 
-    def run_only_when_woken(self) -> None:
-        """Make the loop wait for `wake` after each pause. Call this before `start`."""
-        self._woken = threading.Event()
-
     def wake(self) -> None:
-        """Allow one more pass of a job that runs only when woken."""
-        if self._woken is not None:
-            self._woken.set()
+        """Request another pass as soon as the usual pause is over. A pass may call this itself."""
+        self._woken.set()
 
     def stop(self, *, timeout_seconds: float = 5.0) -> None:
         """Stop the loop, wait for it to end, and call `finish`."""
@@ -120,8 +123,9 @@ class Job:
     def _loop(self) -> None:
         # A random first pause spreads out copies that start at the same time.
         pause = random.uniform(0, min(self.pause_seconds, 1.0))  # noqa: S311 - jitter
-        while self._wait_for_next_pass(pause):
-            started_at = time.monotonic()
+        is_done = False
+        while self._wait_for_next_pass(pause, may_idle=is_done):
+            started_at, is_done = time.monotonic(), False
             try:
                 result = self.run_once()
             except DatabaseRewound:  # It has been logged once.
@@ -135,14 +139,16 @@ class Job:
                 log_failure(message, "service_failed", error, name_=self.name, times=self.failures)
                 continue
             self.failures = 0
-            elapsed = time.monotonic() - started_at
-            pause = 0.0 if result.get("more") else self.next_pause(elapsed)
+            is_done = not result.get("more")
+            pause = self.next_pause(time.monotonic() - started_at) if is_done else 0.0
 
-    def _wait_for_next_pass(self, pause_seconds: float) -> bool:
+    def _wait_for_next_pass(self, pause_seconds: float, *, may_idle: bool) -> bool:
         """Wait until the next pass is due. Return False if the job must stop instead."""
-        if not self._stopping.wait(pause_seconds) and pause_seconds and self._woken is not None:
-            self._woken.wait()
-            self._woken.clear()
+        if self._stopping.wait(pause_seconds):
+            return False
+        if may_idle and self.idle_seconds > pause_seconds and not self.has_work():
+            self._woken.wait(self.idle_seconds - pause_seconds)
+        self._woken.clear()
         return not self.is_stopping
 
     def next_pause(self, took_seconds: float) -> float:
@@ -150,6 +156,14 @@ class Job:
         pause = max(self.pause_seconds - took_seconds, self.pause_seconds / 5)
         pause *= random.uniform(0.8, 1.2)  # noqa: S311 - jitter
         return pause if self.pace is None else self.pace(took_seconds, pause)
+
+
+def wake_jobs_with_work(jobs: Sequence[Job]) -> JobResult:
+    """Wake the jobs whose `has_work` is true. One timer for all of them costs less than one each."""
+    woken = [job for job in jobs if job.has_work()]
+    for job in woken:
+        job.wake()
+    return {"woken": len(woken)}
 
 
 def pace_by_duration(factor: float, max_seconds: float = math.inf) -> Pace:

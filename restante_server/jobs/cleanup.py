@@ -95,7 +95,7 @@ _DUE = DueQuery(
 def delete_expired_rows(job: Job, notifications: NotificationPruner) -> JobResult:
     """Delete one bounded batch from each table."""
     retention = timedelta(seconds=job.database.context.limits.retention_seconds)
-    ages = job.database.run(_DUE.run)
+    ages = job.database.run(_DUE.run).ages
     deleted: dict[str, int] = {}
     for column, kept in (*EXPIRY_COLUMNS, *((c, retention) for c in EVENT_RETENTION_COLUMNS)):
         name = column.table.name.removeprefix(TABLE_PREFIX)
@@ -116,6 +116,7 @@ def delete_expired_rows(job: Job, notifications: NotificationPruner) -> JobResul
     deleted["notification"] = job.database.run(notifications.run)
     deleted["self_test"] = job.database.run(prune_self_tests)
     deleted["node"] = job.database.run(prune_nodes)
+    job.has_changed_data |= deleted["kept_payload"] > 0
     deleted["more"] = int(
         max(deleted.values()) >= BATCH_SIZE
         or assignments >= PRUNE_BATCH_SIZE

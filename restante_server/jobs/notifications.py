@@ -1,8 +1,7 @@
 """Poll the notification table for notifications from other hosts and from library publishers.
 
-One process per host polls every 25 ms and forwards what it finds to the others. Only a process with
-subscribers takes this role, so a host without any does not pay for it. All other processes poll
-once a second, which repairs lost datagrams.
+One process per host polls every 25 ms and forwards what it finds to the others. Those poll once a
+second, which repairs lost datagrams. A process without subscribers does not poll.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from restante.notifications.notify import Notification
 from restante.notifications.tailer import MAX_ROWS, Tailer
 from restante.session import Session
 from restante.storage.transaction import Database
-from restante_server.jobs.base import Job, JobResult
+from restante_server.jobs.base import IDLE_SECONDS, Job, JobResult
 from restante_server.run_dir import HostLock
 
 FAST_POLL_SECONDS = 0.025
@@ -28,7 +27,7 @@ It holds no row locks, and under READ COMMITTED it holds no snapshot between sta
 """
 SLOW_POLL_SECONDS = 1.0
 LINGER_SECONDS = 30.0
-"""How long fast polling outlasts the last subscriber, to bridge the time between two long polls."""
+"""How long polling outlasts the last subscriber, to bridge the time between two long polls."""
 
 
 @dataclass(frozen=True)
@@ -56,7 +55,9 @@ class NotificationPollJob(Job):
         clock: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
-        super().__init__(database, "tailing", 0.25)
+        super().__init__(database, "tailing", 0.25, idle_seconds=IDLE_SECONDS)
+        self.has_work = lambda: not hub.is_empty or clock() < self._poll_until
+        hub.on_subscribe = self.wake
         self._hub = hub
         self._deduplicator = deduplicator
         self._host = host
@@ -64,15 +65,18 @@ class NotificationPollJob(Job):
         self._sleep = sleep
         self._tailer = Tailer()
         self._is_fast = False
-        self._fast_until = self._slow_poll_at = float("-inf")
+        self._poll_until = self._slow_poll_at = float("-inf")
 
     def run_once(self) -> JobResult:
+        now = self._clock()
+        if self.is_looping and now >= self._poll_until:
+            # Skip the rows that nobody waited for. New subscribers then check their inboxes.
+            self._tailer.is_stale, self._slow_poll_at = True, now
+        if not self._hub.is_empty:
+            self._poll_until = now + LINGER_SECONDS
         if self._host is None:
             return self.database.run(self._poll_once)
-        now = self._clock()
-        if not self._hub.is_empty:
-            self._fast_until = now + LINGER_SECONDS
-        if now < self._fast_until and self._host.lock.try_acquire():
+        if now < self._poll_until and self._host.lock.try_acquire():
             try:
                 return self.database.run(self._poll_fast)
             except Exception:

@@ -7,8 +7,10 @@ Any number of copies can run. One web process per host runs them for as long as 
 
 To add a job, write a function that takes a `Job` and returns counts. List it in
 `make_maintenance_jobs` to run it once per host, or in `make_process_jobs` to run it in every web
-process. A pass does a bounded amount of work, and returns `"more": 1` to run again without a pause. A
-job with `due_columns` runs only when a time in one of them has passed, so it costs nothing while idle.
+process. A pass does a bounded amount of work, and returns `"more": 1` to run again without a pause.
+
+Give the job `idle_seconds`, so that it runs less often while nothing happens. In a web process,
+`has_work` then wakes it. For maintenance jobs, see `DueWorkPoller`.
 """
 
 from __future__ import annotations
@@ -35,6 +37,7 @@ from restante.storage.engine import make_engine
 from restante.storage.mysql.rewind import RewindDetector, SharedMark
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.coordination import assignment
+from restante.storage.tables.inbox import kept_payload
 from restante.storage.tables.quarantine import triage_job
 from restante.storage.tables.schedules import schedule
 from restante.storage.transaction import Database
@@ -43,7 +46,14 @@ from restante_server.config import Settings
 from restante_server.engine_context import build_engine_context
 from restante_server.extensions import AppState, make_egress, make_member_notifier
 from restante_server.jobs import passes, stats, streams
-from restante_server.jobs.base import Job, JobGroup, JobResult, log
+from restante_server.jobs.base import (
+    IDLE_SECONDS,
+    Job,
+    JobGroup,
+    JobResult,
+    log,
+    wake_jobs_with_work,
+)
 from restante_server.jobs.cleanup import delete_expired_rows
 from restante_server.jobs.clock import ClockChecker
 from restante_server.jobs.due_work import DueWorkPoller
@@ -68,22 +78,26 @@ def make_maintenance_jobs(
     database: Database, relay: Relay | None = None, notifier: MemberNotifier | None = None
 ) -> list[Job]:
     """Create the maintenance jobs. Those that send requests need `relay` or `notifier`."""
-    job, indexer = partial(Job, database), SearchIndexer()
+    job, indexer, clock = partial(Job, database), SearchIndexer(), ClockChecker()
+    idle_seconds = min(IDLE_SECONDS, database.context.limits.retention_seconds / 10)
+    on_change = partial(Job, database, idle_seconds=idle_seconds)
+    sampled = partial(Job, database, idle_seconds=stats.SAMPLER_IDLE_SECONDS)
+    prune = partial(delete_expired_rows, notifications=NotificationPruner())
     measure_usage = partial(stats.measure_usage, meter=UsageMeter(database))
     jobs = [
-        job("clock", 10.0, ClockChecker().run),
+        on_change("clock", 10.0, clock.run, has_work=clock.has_work),
         job("timers", 1.0, passes.run_inbox_timers, due_columns=TIMER_COLUMNS),
-        job("retention", 5.0, apply_retention),
-        job("pruner", 10.0, partial(delete_expired_rows, notifications=NotificationPruner())),
-        job("sampler", SLOT_SECONDS / 3, stats.write_sample, pace=stats.SAMPLER_PACE),
-        job("quota_usage", MEASURE_SECONDS, measure_usage, pace=stats.USAGE_PACE),
+        on_change("retention", 5.0, apply_retention),
+        on_change("pruner", 10.0, prune, due_columns=[kept_payload.c.expires_at]),
+        sampled("sampler", SLOT_SECONDS / 3, stats.write_sample, pace=stats.SAMPLER_PACE),
+        on_change("quota_usage", MEASURE_SECONDS, measure_usage, pace=stats.USAGE_PACE),
         job("key_rotation", 60.0, passes.rotate_server_keys),
         job("triage", 0.5, passes.advance_triage_job, due_columns=[triage_job.c.due_at]),
         job("assignments", 1.0, passes.reroute_assignments, due_columns=[assignment.c.due_at]),
         job("schedules", 0.5, publish_due_occurrences, due_columns=[schedule.c.due_at]),
         job("throttles", 1.0, passes.end_throttles, due_columns=[principal.c.claim_hour_ends_at]),
-        job("escalations", 5.0, passes.escalate_unread_events),
-        job("search_index", INDEX_SECONDS, indexer.run, pace=indexer.pace),
+        on_change("escalations", 5.0, passes.escalate_unread_events),
+        on_change("search_index", INDEX_SECONDS, indexer.run, pace=indexer.pace),
     ]
     if relay is not None:
         jobs.append(WebhookJob(relay))
@@ -94,23 +108,27 @@ def make_maintenance_jobs(
 
 def make_process_jobs(database: Database, state: AppState) -> list[Job]:
     """Create the jobs that every web process runs on its own buffers and counters."""
-    job = partial(Job, database)
+    job, on_demand = partial(Job, database), partial(Job, database, idle_seconds=IDLE_SECONDS)
+    sweep = partial(passes.sweep_streams, streams=state.streams)
+    save_presence = partial(passes.save_presence, presence=state.presence)
     databases = [state.database, database]
     updater = stats.MetricsUpdater(state.metrics, databases, state.streams, state.tenant_limiter)
     return [
-        job("sweeper", 0.5, partial(passes.sweep_streams, streams=state.streams)),
+        on_demand("sweeper", 0.5, sweep, has_work=lambda: len(state.streams)),
         _make_history_job(database, state.counters),
-        job("presence", 1.0, partial(passes.save_presence, presence=state.presence)),
-        job(
+        on_demand("presence", 1.0, save_presence, has_work=state.presence.has_pending),
+        on_demand(
             "read_marks",
             0.5,
             partial(passes.save_read_marks, buffer=state.read_marks),
+            has_work=state.read_marks.has_pending,
             on_stop=partial(passes.flush_read_marks, buffer=state.read_marks),
         ),
-        job(
+        on_demand(
             "source_refusals",
             1.0,
             partial(passes.save_refusals, refusals=state.source_refusals),
+            has_work=state.source_refusals.has_pending,
             on_stop=partial(passes.flush_refusals, refusals=state.source_refusals),
         ),
         job(
@@ -139,8 +157,9 @@ def _detect_rewinds(detector: RewindDetector, *databases: Database) -> list[Job]
     for database in databases:
         database.detect_rewinds(detector)
     check = partial(passes.check_for_rewind, detector=detector)
-    is_sqlite = databases[0].engine.dialect.name == "sqlite"
-    return [] if is_sqlite else [Job(databases[0], "rewind_check", 0.5, check)]
+    job = Job(databases[0], "rewind_check", 0.5, check)
+    job.pace = lambda *_: max(job.pause_seconds, passes.get_time_to_check(detector))
+    return [] if databases[0].engine.dialect.name == "sqlite" else [job]
 
 
 class HostMaintenance:
@@ -209,17 +228,18 @@ class Runtime:
         polling = None
         if self.database.engine.dialect.name != "sqlite":
             polling = HostPolling(HostLock(folder / POLLING_LOCK_FILE), self.peers.broadcast)
-        self.jobs = JobGroup(
-            [
-                *_detect_rewinds(RewindDetector(mark), self.database, state.database),
-                streams.StreamRegistryJob(self.database, self.streams),
-                streams.AgentHeartbeatJob(self.database, self.streams, state.presence),
-                NotificationPollJob(self.database, self.hub, self.deduplicator, polling),
-                streams.ConsoleHeartbeatJob(self.database, state.console_streams),
-                streams.ConsoleFeedJob(self.database, state.console_changes, state.console_streams),
-                *make_process_jobs(self.database, state),
-            ]
-        )
+        jobs = [
+            *_detect_rewinds(RewindDetector(mark), self.database, state.database),
+            streams.StreamRegistryJob(self.database, self.streams),
+            streams.AgentHeartbeatJob(self.database, self.streams, state.presence),
+            NotificationPollJob(self.database, self.hub, self.deduplicator, polling),
+            streams.ConsoleHeartbeatJob(self.database, state.console_streams),
+            streams.ConsoleFeedJob(self.database, state.console_changes, state.console_streams),
+            *make_process_jobs(self.database, state),
+        ]
+        pause = min(0.5, self.streams.heartbeat_seconds / 5)
+        waker = Job(self.database, "waker", pause, lambda _: wake_jobs_with_work(jobs))
+        self.jobs = JobGroup([*jobs, waker])
         self.maintenance: HostMaintenance | None = None
         if state.settings.maintenance == "on":
             relay = make_relay(

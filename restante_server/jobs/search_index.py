@@ -46,6 +46,8 @@ class SearchIndexer:
             self._run_batch(job.database, counts)
             if not self._has_more:
                 break
+        if self._has_more:
+            job.wake()
         return counts
 
     def pace(self, took_seconds: float, usual: float) -> float:

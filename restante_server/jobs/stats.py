@@ -40,6 +40,8 @@ TOP_INBOXES = 20
 """The number of fullest inboxes that get their own depth metric."""
 SAMPLER_PACE = pace_by_duration(9)
 """Limits sampling to a tenth of the time, because a pass over many inboxes can exceed a slot."""
+SAMPLER_IDLE_SECONDS = 50.0
+"""The charts need a sample in every minute."""
 HISTORY_PACE = pace_by_duration(49, max_seconds=60.0)
 """Aims at 2% of the time of each web process. Counts keep their minute, so they only show later."""
 USAGE_PACE = pace_by_duration(3)
@@ -53,6 +55,7 @@ def write_sample(job: Job) -> JobResult:
     """Write a sample every 15 seconds. The first process to take a time slot writes it."""
     slot = job.database.run(samples.reserve_slot)
     if slot is None:
+        job.wake()  # The slot's sample may be older than the change that woke the job.
         return {"samples": 0}
     inboxes = _load_depths(job)
     now, oldest_timer = job.database.run(_load_now_and_oldest_timer)
@@ -155,7 +158,10 @@ def flush_history(job: Job, counters: CounterBuffer) -> None:
 
 def measure_usage(job: Job, meter: UsageMeter) -> JobResult:
     """Store the usage against which publishing checks a tenant's quotas."""
-    return meter.measure(lambda: job.is_stopping)
+    counts = meter.measure(lambda: job.is_stopping)
+    if meter.needs_pass:
+        job.wake()
+    return counts
 
 
 def _list_process_usage(limiter: TenantLimiter) -> list[QuotaUse]:
@@ -197,8 +203,10 @@ class MetricsUpdater:
         if self.limiter is not None:
             self.process_metrics.set_process_usage(_list_process_usage(self.limiter))
         if self._pass_number % PASSES_PER_SAMPLE == 0:
-            self.process_metrics.sample = job.database.run(samples.latest_samples)
-            self.process_metrics.set_measured_usage(job.database.run(list_measured_usage))
+            self.process_metrics.sample, usage = job.database.run(
+                lambda session: (samples.latest_samples(session), list_measured_usage(session))
+            )
+            self.process_metrics.set_measured_usage(usage)
         self._pass_number += 1
         return {"streams": len(self.streams or ())}
 

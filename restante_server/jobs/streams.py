@@ -29,7 +29,7 @@ from restante.reporting.stats.samples import SLOT_SECONDS
 from restante.session import Session
 from restante.storage.ids import new_id
 from restante.storage.transaction import Database
-from restante_server.jobs.base import Job, JobResult
+from restante_server.jobs.base import IDLE_SECONDS, Job, JobResult
 
 MAX_UNCHECKED_HEARTBEATS = 3
 """A stream ends when this many consecutive authorisation checks could not be run."""
@@ -54,6 +54,7 @@ class HeartbeatJob(Job, Generic[SubscriberT]):
 
     def __init__(self, database: Database, streams: OpenStreams[SubscriberT]) -> None:
         super().__init__(database, self.name, min(1.0, streams.heartbeat_seconds / 5) / SLICES)
+        self.idle_seconds, self.has_work = IDLE_SECONDS, lambda: len(streams)
         self._streams = streams
         self._pass_number = 0
 
@@ -172,6 +173,8 @@ class StreamRegistryJob(Job):
 
     def __init__(self, database: Database, streams: OpenStreams[Claims]) -> None:
         super().__init__(database, "registrar", 1.0)
+        self.idle_seconds = registry.NODE_TIMEOUT.total_seconds() / 3
+        self.has_work = lambda: len(streams) or self._registered
         self.node_id = new_id()
         self._streams = streams
         self._registered: set[bytes] = set()
@@ -180,9 +183,9 @@ class StreamRegistryJob(Job):
 
     def run_once(self) -> JobResult:
         closed_elsewhere = 0
-        if self._pass_number % LIVENESS_UPDATE_PASSES == 0:
+        if self._pass_number % LIVENESS_UPDATE_PASSES == 0 or not self._registered:
             count = self.database.run(
-                lambda session: registry.record_heartbeat(session, self.node_id)
+                lambda s: registry.record_heartbeat(s, self.node_id, count=bool(self._registered))
             )
             if count is None:
                 # Another process considered this one dead and deleted its rows.
@@ -279,7 +282,8 @@ class ConsoleFeedJob(Job):
     def __init__(
         self, database: Database, changes: ChangedTopics, console_streams: OpenStreams[Watcher]
     ) -> None:
-        super().__init__(database, "watching", 1.0)
+        super().__init__(database, "watching", 1.0, idle_seconds=IDLE_SECONDS)
+        self.has_work = lambda: changes.has_pending() or len(console_streams)
         self._changes = changes
         self._console_streams = console_streams
         self._pass_number = 0

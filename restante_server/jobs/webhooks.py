@@ -106,6 +106,8 @@ class WebhookJob(Job):
             with suppress(*TRANSIENT_ERRORS):
                 self._relay.abandon_lease(lease)
             return 0
+        finally:
+            self.has_changed_data = True
 
     def _send_challenges(self) -> int:
         if not self._challenge_lock.acquire(blocking=False):

@@ -12,7 +12,7 @@ from enum import StrEnum
 from sqlalchemy import insert, select
 
 from restante.session import Session
-from restante.storage.clock import database_now
+from restante.storage.clock import clock_offset, database_now, utc_now
 from restante.storage.tables.stats import sample
 from restante.storage.transaction import retry_on_duplicate
 
@@ -69,22 +69,26 @@ def write_samples(
 
 def find_last_slot(session: Session) -> datetime | None:
     """Return the start of the last complete slot, or None if there is none."""
-    query = select(sample.c.sampled_at).where(
-        sample.c.scope == GLOBAL_SCOPE, sample.c.measure == Measure.PENDING
-    )
-    return session.scalar(query.order_by(sample.c.sampled_at.desc()).limit(1))
+    return session.scalar(_LAST_SLOT)
 
 
 def latest_samples(session: Session) -> SampleValues:
     """Return the values of the last complete slot, ignoring any that is only reserved."""
-    last = find_last_slot(session)
-    if last is None:
+    rows = session.execute(_LATEST).all()
+    if not rows:
         return {}
-    rows = session.execute(
-        select(sample.c.scope, sample.c.measure, sample.c.amount).where(
-            sample.c.sampled_at == last, sample.c.measure != Measure.SLOT
-        )
-    )
     values = {(row.scope, row.measure): row.amount for row in rows}
-    age = (database_now(session) - last).total_seconds()
+    age = (rows[0].now + clock_offset(session) - rows[0].sampled_at).total_seconds()
     return values | {(GLOBAL_SCOPE, Measure.SAMPLE_AGE): max(0.0, age)}
+
+
+_LAST_SLOT = (
+    select(sample.c.sampled_at)
+    .where(sample.c.scope == GLOBAL_SCOPE, sample.c.measure == Measure.PENDING)
+    .order_by(sample.c.sampled_at.desc())
+    .limit(1)
+)
+_LATEST = select(sample, utc_now().label("now")).where(
+    sample.c.sampled_at == _LAST_SLOT.correlate(None).scalar_subquery(),
+    sample.c.measure != Measure.SLOT,
+)

@@ -75,10 +75,13 @@ class UsageMeter:
         self._database = database
         self._measured: dict[usage_segments.SegmentKey, _Measured] = {}
         self._pass_number = 0
+        self.needs_pass = True
+        """Whether the last pass found a changed segment that must wait, or a nearly full tenant."""
 
     def measure(self, should_stop: Callable[[], bool] = lambda: False) -> dict[str, int]:
         """Run one pass. Return the numbers of segments that it measured and of tenants that changed."""
         self._pass_number += 1
+        self.needs_pass = False
         segments: dict[bytes, list[usage_segments.Segment]] = defaultdict(list)
         for segment in self._list_segments():
             segments[segment.tenant_id].append(segment)
@@ -121,9 +124,12 @@ class UsageMeter:
         for segment in sorted(segments, key=lambda s: self._measured.get(s.key, never).pass_number):
             measured = self._measured.get(segment.key, never)
             size, age = measured.size, self._pass_number - measured.pass_number
-            if age <= size.rows // LARGE_SEGMENT_ROWS:
+            is_changed = measured.version != segment.version
+            is_early = age <= size.rows // LARGE_SEGMENT_ROWS
+            self.needs_pass |= is_urgent or (is_changed and (is_early or row_budget <= 0))
+            if is_early:
                 continue
-            if measured.version != segment.version:
+            if is_changed:
                 if row_budget > 0:
                     row_budget -= segment.rows
                     yield segment

@@ -88,7 +88,7 @@ def test_figures_topic_is_sent_periodically(world: World, feed_job: ConsoleFeedJ
     assert Topic.FIGURES in parse_frame(next(frames))[1]["topics"]
 
 
-def test_no_notification_is_written_without_active_sessions(
+def test_only_maintenance_is_notified_without_active_sessions(
     world: World, alice: Caller, bob: Caller, feed_job: ConsoleFeedJob
 ) -> None:
     signed_in(world)
@@ -96,7 +96,7 @@ def test_no_notification_is_written_without_active_sessions(
     before = count_notifications(world)
     world.pass_time(SessionTimeouts().idle.total_seconds() + 1)
     assert feed_job.run_once()["notified"] == 0
-    assert count_notifications(world) == before
+    assert count_notifications(world) == before + 1
 
 
 @pytest.mark.parametrize("what", ["signed out", "idle", "role", "disabled"])

@@ -99,22 +99,22 @@ def test_job_group_starts_and_stops_all_jobs() -> None:
 
 def test_job_that_waits_to_be_woken_runs_once_per_wake() -> None:
     job = CountingJob()
-    job.run_only_when_woken()
+    job.idle_seconds = 3_600
     job.start()
-    for count in (1, 2):
+    wait_until(lambda: job.runs, "the first pass")
+    for count in (2, 3):
         job.wake()
         wait_until(lambda count=count: job.runs >= count, "the pass after the wake")
     job.stop()
-    assert job.runs == 2
+    assert job.runs == 3
     assert job._thread is not None
     assert not job._thread.is_alive()
 
 
-def test_woken_job_continues_while_work_remains() -> None:
-    job = CountingJob(more=5)
-    job.run_only_when_woken()
+def test_idle_job_continues_after_a_failure_and_while_work_remains() -> None:
+    job = CountingJob(fails=2, more=5)
+    job.idle_seconds = 3_600
     job.start()
-    job.wake()
     assert job.done.wait(30)
     job.stop()
     assert job.runs == 5

@@ -20,7 +20,8 @@ def test_only_jobs_with_due_rows_are_woken(
     database: TestDatabase, inbox: AgentInbox, timer: str
 ) -> None:
     timers, triage = (
-        Mock(due_columns=make_job(name, database).due_columns) for name in ("timers", "triage")
+        Mock(due_columns=make_job(name, database).due_columns, idle_seconds=0)
+        for name in ("timers", "triage")
     )
     due_work = Job(database, "due_work", 0, DueWorkPoller([timers, triage]).run)
     if timer == "delay":

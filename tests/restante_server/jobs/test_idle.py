@@ -1,0 +1,217 @@
+"""Test what an idle server costs, and that it still reacts in time.
+
+The tests run every thread that `Runtime` starts in simulated time, so they also count a new job.
+"""
+
+from __future__ import annotations
+
+import random
+import sys
+import tempfile
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from sqlalchemy import event, update
+
+from restante.accounts.quotas.limits import Quota, encode_amounts
+from restante.audit.chain import record_entry
+from restante.audit.entries import SERVER, Action, AuditEntry
+from restante.auth.access_tokens import Claims
+from restante.notifications.console_feed import Topic
+from restante.notifications.peers import LocalPeers
+from restante.notifications.streams import Stream
+from restante.notifications.tailer import GAP_TIMEOUT_SECONDS
+from restante.storage import clock
+from restante.storage.tables.accounts import tenant
+from restante_server.jobs.base import IDLE_SECONDS, log
+from restante_server.jobs.runtime import Runtime
+from testkit.factories import AgentInbox
+from testkit.serving import scratch
+from tests.blueprints.support.world import open_world
+from tests.support.databases import TestDatabase
+from tests.support.simulated_time import SimulatedTime
+
+SETTLE_SECONDS = 35
+BUDGETS = {
+    # (dialect, open streams): (statements, wake-ups) per minute. BEGIN and COMMIT count.
+    ("mysql", 0): (560, 650),
+    ("mysql", 1): (3_050, 3_530),
+    ("sqlite", 0): (515, 310),
+    ("sqlite", 1): (1_280, 960),
+}
+
+
+@dataclass
+class Server:
+    """The jobs of a server with default settings. The first worker runs the maintenance."""
+
+    time: SimulatedTime
+    workers: list[Runtime]
+    statements: Counter[str]
+    clock_step_seconds: float = 0
+
+    def runs(self, *jobs: str, within: float) -> bool:
+        """Return whether each of these jobs sends a statement within so many seconds."""
+        self.statements.clear()
+        return self.time.run(within, lambda: all(self.statements[f"restante-{j}"] for j in jobs))
+
+
+@pytest.fixture
+def server(database: TestDatabase, inbox: AgentInbox, tmp_path: Path) -> Iterator[Server]:
+    """Return a server that has become idle."""
+    inbox.publish()
+    inbox.ack(inbox.take_one())
+    inbox.tenant.agent().publish()  # This event waits for an agent that is offline.
+    is_sqlite = database.engine.dialect.name == "sqlite"
+    start = datetime.now(UTC).replace(second=0, microsecond=0) + timedelta(minutes=1)
+    modules = [module for name, module in list(sys.modules.items()) if name.startswith("restante")]
+    classes = [item for m in modules for item in vars(m).values() if issubclass(type(item), type)]
+
+    def read_time(_zone: object = None) -> datetime:
+        return start + timedelta(seconds=server.time.now + server.clock_step_seconds)
+
+    def set_time(driver: Any, *_: object) -> None:
+        driver.query(f"SET timestamp = {read_time().timestamp():.6f}")
+
+    def count(*_: object) -> None:
+        server.statements[server.time.running] += 1
+
+    with pytest.MonkeyPatch.context() as patch, ExitStack() as stack:
+        server = Server(SimulatedTime(patch, classes), [], Counter())
+        patch.setattr(random, "uniform", lambda low, high: (low + high) / 2)
+        patch.setattr(clock, "datetime", Mock(wraps=datetime, now=read_time))
+        patch.setattr(LocalPeers, "_receive_loop", lambda _: None)  # It blocks without a timeout.
+        patch.setattr(log, "warning", failures := Mock())
+        folder = Path(tempfile.mkdtemp(dir=scratch()))
+        for _ in range(1 if is_sqlite else 2):
+            world = open_world(database.url, {"instance": tmp_path}, populate=False)
+            worker = Runtime(stack.enter_context(world).state, folder)
+            engine = worker.database.engine
+            for name in ("before_cursor_execute", "commit", "rollback"):
+                event.listen(engine, name, count)
+                stack.callback(event.remove, engine, name, count)
+            if not is_sqlite:
+                event.listen(engine, "checkout", set_time)
+                stack.callback(engine.dispose)
+            stack.callback(server.time.run, 1)
+            stack.callback(worker.stop)
+            worker.start()
+            server.workers.append(worker)
+        server.time.run(SETTLE_SECONDS)
+        yield server
+        failures.assert_not_called()
+
+
+@pytest.fixture(params=[0, 1], ids=["no_stream", "one_stream"])
+def stream_count(
+    server: Server,
+    inbox: AgentInbox,
+    subscribe: Callable[[AgentInbox], Stream[Claims]],
+    request: pytest.FixtureRequest,
+    monkeypatch: pytest.MonkeyPatch,
+) -> int:
+    """Open no stream or one, and return the number."""
+    streams = server.workers[-1].streams
+    if request.param:
+        monkeypatch.setattr(Stream, "request_heartbeat", lambda _: None)  # It is sent at once.
+        like = subscribe(inbox)
+        streams.open(inbox.id, like.project_ids, tenant_id=b"tenant", subscriber=like.subscriber)
+        server.time.run(GAP_TIMEOUT_SECONDS + 1)
+    return len(streams)
+
+
+def check_budget(server: Server, stream_count: int) -> None:
+    worker = server.workers[-1]
+    server.statements.clear()
+    server.time.wakeups.clear()
+    minutes = 1 if stream_count else IDLE_SECONDS / 60  # Include the rarest passes.
+    server.time.run(60 * minutes)
+    assert [stream.ending for stream in worker.streams.all()] == [None] * stream_count
+    statements, wakeups = BUDGETS[worker.database.engine.dialect.name, stream_count]
+    assert server.statements.total() / minutes <= statements, server.statements
+    assert server.time.wakeups.total() / minutes <= wakeups, server.time.wakeups
+
+
+def test_idle_minute_stays_within_its_budget(server: Server, stream_count: int) -> None:
+    check_budget(server, stream_count)
+
+
+@pytest.mark.servers_only
+def test_idle_minute_of_two_workers_stays_within_its_budget(
+    server: Server, stream_count: int
+) -> None:
+    check_budget(server, stream_count)
+
+
+def test_every_kind_of_change_wakes_maintenance(server: Server, inbox: AgentInbox) -> None:
+    worker = server.workers[-1]
+    entry = AuditEntry(None, SERVER, Action.SCHEDULE_PAUSE)
+    changes: dict[str, Callable[[], object]] = {
+        "publish elsewhere": inbox.publish,
+        "request": lambda: worker.state.console_changes.record(inbox.tenant.id, [Topic.MEMORY]),
+        "command": lambda: inbox.run(lambda session: record_entry(session, entry)),
+        "clock": lambda: setattr(server, "clock_step_seconds", -10),
+    }
+    jobs = ("clock", "retention", "pruner", "quota_usage", "escalations", "search_index")
+    for name, change in changes.items():
+        assert not server.runs("quota_usage", within=11), name
+        change()
+        assert server.runs(*jobs, within=2), name
+
+
+def test_expiry_of_an_event_wakes_maintenance(server: Server, inbox: AgentInbox) -> None:
+    inbox.on(server.workers[0].database).publish(expires_in_seconds=30)
+    server.time.run(29)
+    assert server.runs("timers", "quota_usage", within=2.5)
+
+
+def test_usage_of_a_nearly_full_tenant_is_measured_without_a_change(
+    server: Server, inbox: AgentInbox
+) -> None:
+    limits = update(tenant).values(quota_limits=encode_amounts({Quota.STORED_BYTES: 1}))
+    inbox.publish()
+    inbox.run(lambda session: session.execute(limits))
+    assert all(server.runs("quota_usage", within=11) for _ in range(4))
+
+
+@pytest.mark.servers_only
+def test_timers_run_within_half_a_second(server: Server, inbox: AgentInbox) -> None:
+    for delay in (0.1, 0.1, 0.7, 5.1, 5.6, 6.1):
+        inbox.on(server.workers[-1].database).publish(delay_seconds=delay)
+        assert not server.runs("timers", within=delay)
+        assert server.runs("timers", within=0.5)
+        server.time.run(2.5)
+
+
+def test_first_subscriber_gets_only_new_events_from_other_hosts(
+    server: Server, inbox: AgentInbox
+) -> None:
+    inbox.publish()
+    with server.workers[-1].hub.subscribe(inbox.id, [inbox.tenant.projects["p"].id]) as waiting:
+        assert server.time.run(0, waiting.consume)  # It is asked to check its inbox itself.
+        assert waiting.head == 0
+        inbox.publish()
+        assert server.time.run(0.25, waiting.consume)
+
+
+def test_buffer_is_written_even_if_it_holds_a_row_back(server: Server, inbox: AgentInbox) -> None:
+    for seconds in (0.5, 11):
+        server.workers[-1].state.presence.record(inbox.id)
+        assert server.runs("presence", within=seconds)
+
+
+@pytest.mark.servers_only
+def test_idle_workers_keep_checking_for_lost_commits(server: Server) -> None:
+    detectors = [worker.database._rewind_detector for worker in server.workers]
+    for _ in range(200):
+        server.time.run(0.1)
+        first, second = (server.time.now - each.checked_at for each in detectors if each)
+        assert first < 0.51
+        assert second < 1.26
