@@ -93,6 +93,7 @@ def admit_caller(
 
 def admit_remembered(credential: str) -> None:
     """Queue the request for the tenant that `remember_client` named, or else as anonymous."""
+    _close_ticket()  # A public view that goes on to check a session already has one.
     key = hash_secret(credential)
     request.environ[_CREDENTIAL_KEY] = key
     _admit(request, app_state().known_clients.get(key))

@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 
+from restante.permissions.roles import Role
 from restante_server.fairness.lanes import LaneKind
 from restante_server.fairness.semaphore import ANONYMOUS
 from testkit.serving import Served
@@ -24,6 +25,7 @@ from tests.blueprints.console.support.browser import SESSION, signed_in
 from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.all_routes import RouteCase, iter_routes
+from tests.blueprints.support.browser_logins import McpClient, register
 from tests.blueprints.support.sources import SECRET, sign
 from tests.blueprints.support.world import Caller, World, open_world
 
@@ -109,6 +111,11 @@ def test_anonymous_request_without_a_turn_is_not_refused_at_once(
     assert world.client.get("/docs", environ_overrides=environ).status_code == 503
     assert world.client.get("/health/live", environ_overrides=environ).status_code == 200
     assert len(pauses) == 1
+
+
+def test_browser_login_gives_back_its_anonymous_turn(world: World, alice: Caller) -> None:
+    McpClient(signed_in(world, role=Role.TENANT_ADMIN), register(world)).log_in(alice)
+    assert world.state.scheduler.get_lane(ANONYMOUS, LaneKind.ANONYMOUS).running == 0
 
 
 def test_signed_delivery_is_charged_to_its_tenant(world: World, alice: Caller) -> None:
