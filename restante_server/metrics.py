@@ -288,6 +288,12 @@ class _AllProcessesCollector(Collector):
 
     def collect(self) -> Iterable[Metric]:
         families = list(self._files.collect())
+        # The files cannot forget a series, so they hold every tenant that was ever active.
+        quotas = {f.name: f for f in families if f.name.startswith("process_quota_")}
+        if usage := quotas.get("process_quota_usage"):
+            in_use = [sample.labels for sample in usage.samples if sample.value]
+            for family in quotas.values():
+                family.samples = [sample for sample in family.samples if sample.labels in in_use]
         yield from families
         names = {family.name for family in families}
         for family in _REGISTRY.collect():

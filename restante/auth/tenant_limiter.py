@@ -116,8 +116,13 @@ class TenantLimiter:
             return usage | {Quota.REQUESTS_PER_SECOND: round(state.rate)}
 
     def list_limits(self) -> dict[bytes, QuotaLimits]:
-        """Return the limits of the tenants that this process has served, as of their last request."""
+        """Forget the idle tenants, and return the limits of the others as of their last request."""
         with self._lock:
+            self._tenants = {
+                tenant_id: state
+                for tenant_id, state in self._tenants.items()
+                if state.requests or state.rate or any(state.slots.values())
+            }
             return {tenant_id: state.limits for tenant_id, state in self._tenants.items()}
 
     def _get_state(self, tenant_id: bytes, limits: QuotaLimits) -> _TenantState:

@@ -36,3 +36,15 @@ def test_rate_refills_and_is_reported() -> None:
         assert refused.value.retry_after_seconds == 1
     now = 5.0
     assert limiter.get_usage(b"a")[Quota.REQUESTS_PER_SECOND] == 2
+
+
+def test_idle_tenant_is_forgotten_unless_it_holds_a_slot() -> None:
+    now = 0.0
+    limiter = TenantLimiter(clock=lambda: now)
+    limiter.count_request(b"idle", LIMITS)
+    limiter.take_slot(b"waiting", LIMITS, Quota.HELD_REQUESTS)
+    for _ in range(2):
+        assert b"idle" in limiter.list_limits()
+        now += 5
+        limiter.get_usage(b"idle")
+    assert list(limiter.list_limits()) == [b"waiting"]
