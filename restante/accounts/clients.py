@@ -14,7 +14,12 @@ from typing import Any
 from sqlalchemy import Select, delete, select, update
 
 from restante.accounts.names import find_client_id
-from restante.accounts.offboarding import close_inbox, pause_schedules, release_rooms
+from restante.accounts.offboarding import (
+    close_inbox,
+    pause_schedules,
+    release_rooms,
+    retire_webhooks_and_keys,
+)
 from restante.accounts.operators import Administrator
 from restante.accounts.revocation import mark_revoked
 from restante.accounts.throttle import Throttle
@@ -212,9 +217,9 @@ def set_status(
     """Enable, disable or remove a client, and return it.
 
     Disabling and removal pause the client's schedules, and enabling does not resume them. Removal
-    also revokes its credentials, ends its grants and room memberships, and starts a job that cancels
-    an agent's events. Its name stays taken, because events refer to it. If the client already has the
-    status, nothing is changed or audited.
+    also revokes its credentials, ends its grants, webhooks and room memberships, and starts a job
+    that cancels an agent's events. Its name stays taken, because events refer to it. If the client
+    already has the status, nothing is changed or audited.
 
     Raises:
         NotFound: The client does not exist, or it is removed and `status` is another status.
@@ -233,6 +238,7 @@ def set_status(
         pause_schedules(session, admin, client.public_id)
     if status is ClientStatus.REMOVED:
         release_rooms(session, admin.tenant_id, client.id, client.public_id)
+        retire_webhooks_and_keys(session, client.id)
         mark_revoked(session, credential.c.principal_id == client.id, database_now(session))
         session.execute(delete(granted_scope).where(granted_scope.c.principal_id == client.id))
     action = _ACTIONS[kind, status]

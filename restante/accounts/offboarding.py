@@ -10,10 +10,12 @@ from restante.lifecycle import RECIPIENT_REMOVED
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.tables.auth import signing_key
 from restante.storage.tables.coordination import room, room_member, room_post
 from restante.storage.tables.inbox import inbox
 from restante.storage.tables.quarantine import triage_job
 from restante.storage.tables.schedules import schedule
+from restante.storage.tables.webhooks import callback, callback_secret
 
 CREATOR_INACTIVE = (
     "The schedule's creator was disabled or removed. If the schedule is still wanted, enable the "
@@ -62,6 +64,23 @@ def close_inbox(session: Session, admin: Administrator, agent_id: bytes) -> None
             due_at=now,
         )
         session.execute(job)
+
+
+def retire_webhooks_and_keys(session: Session, client_id: bytes) -> None:
+    """Remove a removed client's webhooks and revoke its signing keys, so that they are pruned."""
+    now = database_now(session)
+    keys = update(signing_key).filter_by(principal_id=client_id, revoked_at=None)
+    session.execute(keys.values(revoked_at=now))
+    webhooks = select(callback.c.callback_id).filter_by(agent_id=client_id, removed_at=None)
+    for callback_id in sorted(session.scalars(webhooks)):
+        session.execute(
+            update(callback)
+            .filter_by(callback_id=callback_id)
+            .values(status="removed", changed_at=now, removed_at=now)
+            .values(due_at=None, challenge_due_at=None, challenge_id=None)
+            .values(lease_generation=callback.c.lease_generation + 1)
+        )
+        session.execute(delete(callback_secret).filter_by(callback_id=callback_id))
 
 
 def release_rooms(session: Session, tenant_id: bytes, client_id: bytes, public_id: str) -> None:

@@ -33,7 +33,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.prune import BATCH_SIZE
 from restante.storage.tables.accounts import credential, principal
-from restante.storage.tables.auth import refresh_family, refresh_token
+from restante.storage.tables.auth import refresh_family, refresh_token, signing_key
 from restante.tokens import encode_base64url, hash_secret, new_secret
 
 FAMILY_LIFETIME = timedelta(days=90)
@@ -336,6 +336,7 @@ def prune_families(session: Session) -> int:
     )
     expired_ids = result.scalars().all()
     if expired_ids:
-        session.execute(delete(credential).where(credential.c.credential_id.in_(expired_ids)))
+        for table in (signing_key, credential):
+            session.execute(delete(table).where(table.c.credential_id.in_(expired_ids)))
         session.execute(delete(refresh_family).where(refresh_family.c.family_id.in_(expired_ids)))
     return len(expired_ids)

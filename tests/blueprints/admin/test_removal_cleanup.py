@@ -1,0 +1,46 @@
+"""Test that the rows that nobody can use or remove any more are pruned."""
+
+from __future__ import annotations
+
+from sqlalchemy import Table, func, select, update
+
+from restante.permissions.roles import Role
+from restante.storage.tables.auth import refresh_family, signing_key
+from restante.storage.tables.webhooks import callback, callback_secret
+from tests.blueprints.console.support.browser import signed_in
+from tests.blueprints.support.administration import step
+from tests.blueprints.support.browser_logins import McpClient, register
+from tests.blueprints.support.callbacks import FakeReceiver, registered
+from tests.blueprints.support.route_requests import JWK
+from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.jobs import make_job
+
+
+def count_after_two_years(world: World, *tables: Table) -> list[int]:
+    database = world.state.database
+    world.signed_in.clear()  # A removed agent cannot renew its token.
+    world.pass_time(2 * 365 * 86_400)
+    make_job("pruner", database).run_once()
+    queries = [select(func.count()).select_from(table) for table in tables]
+    return database.run(lambda session: [session.execute(query).scalar_one() for query in queries])
+
+
+def test_webhooks_and_signing_keys_of_a_removed_agent_are_pruned(
+    world: World, admin: Caller, fake_receiver: FakeReceiver, webhook_agent: Caller
+) -> None:
+    other = world.agent("acme", "other", verbs("main", "read", "claim", "callback"))
+    for agent in (webhook_agent, other):
+        registered(agent)
+        assert agent.post("A/signing-keys", {"public_jwk": JWK}).status_code == 201
+    step(admin, webhook_agent, "remove")
+    assert count_after_two_years(world, callback, callback_secret, signing_key) == [1, 1, 1]
+
+
+def test_signing_key_is_pruned_with_its_login(world: World, alice: Caller) -> None:
+    McpClient(signed_in(world, role=Role.TENANT_ADMIN), register(world)).log_in(alice)
+    assert alice.post("A/signing-keys", {"public_jwk": JWK}).status_code == 201
+    login_id = select(refresh_family.c.family_id).scalar_subquery()
+    world.state.database.run(
+        lambda s: s.execute(update(signing_key).values(credential_id=login_id))
+    )
+    assert count_after_two_years(world, refresh_family, signing_key) == [0, 0]
