@@ -111,6 +111,10 @@ chaos: venv ## Inject faults under load and check the guarantees (options: BACKE
 	@exec $(BIN)/python -m tests.chaos.run $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),60) \
 		$(if $(SEED),--seed $(SEED)) $(if $(BROKEN),--broken $(BROKEN)) $(CHAOS_ARGS)
 
+.PHONY: soak
+soak: venv ## Use every feature for an hour, and check that nothing keeps growing (options: BACKEND=mariadb/mysql/sqlite SECONDS=3600)
+	@exec $(BIN)/python -m tests.soak.run $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),3600)
+
 .PHONY: stress
 stress: venv ## Run random concurrent writes and check the guarantees (options: BACKEND=mariadb/mysql/sqlite SECONDS=60 SEED=7)
 	@exec $(BIN)/python -m tests.chaos.stress $(or $(BACKEND),mariadb) --seconds $(or $(SECONDS),60) \

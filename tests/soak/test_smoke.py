@@ -1,0 +1,24 @@
+"""Run the soak test's traffic once, so that it keeps up with the product."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from testkit.unavailable import had
+from tests.soak import tables
+from tests.soak.installation import install
+from tests.soak.run import report, run_traffic
+from tests.support.npm import node
+
+
+@pytest.mark.slow
+def test_every_feature_succeeds_and_is_measured(tmp_path: Path) -> None:
+    had(node)
+    with install("sqlite", tmp_path) as site:
+        (sample,) = run_traffic(site, seconds=0)
+    assert (sample.failures, sample.logged_errors) == ({}, [])
+    assert sample.pids.keys() == {"master", "web-1", "python", "javascript", "relay"}
+    assert {f"rows {name}" for name in tables.MAY_GROW | tables.MAY_STAY_EMPTY} < sample.gauges.keys()
+    assert report([sample])
