@@ -14,7 +14,10 @@ from tests.sdk.fake_responses import AGENT, SECRET, STATS, Reply, Row, problem
 
 
 class FakeInbox:
-    """`now` is the server's clock. `before` sees each request and may respond instead."""
+    """`now` is the server's clock. `before` sees each request and may respond instead.
+
+    A long poll calls `while_waiting` instead of waiting, and then claims once more.
+    """
 
     def __init__(self, now: Callable[[], float]) -> None:
         self.now = now
@@ -23,6 +26,7 @@ class FakeInbox:
         self.requests: list[tuple[str, str, dict[str, str], Any]] = []
         self.before: Callable[[str, str, Any], Reply | None] = lambda *_: None
         self.after: Callable[[str, str, Reply], Reply | None] = lambda *_: None
+        self.while_waiting: Callable[[], object] = lambda: None
         self.claims: dict[str, list[tuple[str, int]]] = {}
         self.epoch, self.head, self.oldest = "ep_1", 0, 0
         self.tokens_issued = 0
@@ -211,6 +215,9 @@ class FakeInbox:
         settlements = {name: body[name] for name in ("ack", "release", "reject") if name in body}
         settled = self._settle_all(settlements)[2] if settlements else {}
         status, headers, answer = self._lease(body)
+        if body.get("wait_seconds") and answer.get("events") == [] and "spent" not in answer:
+            self.while_waiting()
+            status, headers, answer = self._lease(body)
         return status, headers, {**answer, **settled}
 
     def _lease(self, body: dict[str, Any]) -> Reply:

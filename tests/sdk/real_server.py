@@ -33,8 +33,8 @@ class Account:
     def client(self, **options: Any) -> Client:
         return Client(self.url, self.client_id, self.client_secret, **options)
 
-    def async_client(self) -> AsyncClient:
-        return AsyncClient(self.url, self.client_id, self.client_secret)
+    def async_client(self, **options: Any) -> AsyncClient:
+        return AsyncClient(self.url, self.client_id, self.client_secret, **options)
 
     def fetch_token(self) -> str:
         """Return an access token with all granted scopes."""

@@ -21,6 +21,13 @@ import { NO_RETRY, PollSchedule, uniform } from "./timing.js";
 /** How long handlers may take to return after their signal is aborted at shutdown. */
 const ABORT_GRACE_SECONDS = 5;
 const SHUTDOWN_RETRY = { attempts: 3, budgetSeconds: 3, baseSeconds: 0.25, capSeconds: 10 };
+/**
+ * How long a claim with acks waits for the next event, and so delays their results and a stop. A stop does not abort
+ * it. Behind a proxy, the server could still claim an event for the request.
+ */
+const LONG_POLL_SECONDS = 1;
+/** Claims wait only this long after an empty claim, because only those advance the saved position. */
+const LONG_POLL_WINDOW_SECONDS = 10;
 /** How often a worker without a stream requests the head of the inbox. */
 const HEAD_REFRESH_SECONDS = 600;
 /** How long claims leave out a project after the server denied access to it. */
@@ -502,6 +509,7 @@ class Fetcher {
   #position = null;
   /** The ID of a claim that has no response yet. Repeating it returns the same events instead of new ones. */
   #pendingClaimId = null;
+  #longPollUntil = -Infinity;
   #cursorGone = null;
   #cursorGoneCount = 0;
   #loggedThrottle = null;
@@ -558,6 +566,7 @@ class Fetcher {
       limit,
       prefetch,
       probe,
+      wait_seconds: !probe && this.#shouldWait() ? LONG_POLL_SECONDS : null,
       lease_seconds: options.leaseSeconds,
       consumer: worker.consumer,
       claim_id: this.#pendingClaimId,
@@ -589,12 +598,25 @@ class Fetcher {
       );
     }
     const isEmpty = !(claim.events.length || claim.claimable || claim.reason || claim.spent);
+    if (isEmpty && !options.untilEmpty) this.#longPollUntil = worker.clock.now() + LONG_POLL_WINDOW_SECONDS;
     if (isEmpty && head !== null && !options.projects) {
       // Every event up to the head that was known before the request is now settled or leased.
       await worker.state.move(head);
       this.#position = head;
     }
     return claim;
+  }
+
+  /**
+   * Return whether the next claim should wait for an event. The server commits the queued outcomes at once, but their
+   * results arrive after the wait. So they must acknowledge every held event, and no renewal may become due before the
+   * response.
+   */
+  #shouldWait() {
+    const { clock, leases, settler } = this.#worker;
+    const now = clock.now();
+    const acksAll = leases.size > 0 && settler.queuedAcks === leases.size;
+    return now < this.#longPollUntil && acksAll && leases.nextRenewalAt > now + 2 * LONG_POLL_SECONDS;
   }
 
   #handleError(error) {

@@ -114,6 +114,10 @@ export class LeaseRenewer {
     return this.#leases.size;
   }
 
+  get nextRenewalAt() {
+    return Math.min(...this.#activeLeases().map(({ renewAt }) => renewAt));
+  }
+
   /** Track a lease that lasts for `duration` from `start`. */
   add(delivery, start, duration) {
     const renewAt = start + duration * uniform(this.#worker.random, ...RENEW_AT_FRACTION);
@@ -143,10 +147,9 @@ export class LeaseRenewer {
     const worker = this.#worker;
     while (!worker.closed) {
       const now = worker.clock.now(); // Read the clock first: detecting a step reschedules the leases.
-      const leases = this.#activeLeases();
-      const due = leases.filter(({ renewAt }) => renewAt <= now);
+      const due = this.#activeLeases().filter(({ renewAt }) => renewAt <= now);
       if (due.length) await this.#renewDue(due, now);
-      else await worker.waitForChange(Math.min(...leases.map(({ renewAt }) => renewAt)) - now);
+      else await worker.waitForChange(this.nextRenewalAt - now);
     }
   }
 

@@ -133,6 +133,10 @@ export class Settler {
     return this.#queue.size;
   }
 
+  get queuedAcks() {
+    return [...this.#queue.values()].filter(({ outcome }) => outcome instanceof Ack).length;
+  }
+
   isQueued(delivery) {
     return this.#queue.has(delivery);
   }

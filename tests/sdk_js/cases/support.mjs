@@ -61,6 +61,8 @@ export class FakeInbox {
   /** Hooks for tests: `before` may respond instead of the server, and `after` may replace its response. */
   before = () => null;
   after = (_request, reply) => reply;
+  /** A long poll calls this instead of waiting. */
+  whileWaiting = () => {};
 
   constructor(clock) {
     this.clock = clock;
@@ -149,6 +151,7 @@ export class FakeInbox {
       );
       return ok({ ...response, claimable: 0, events: live, ...(!live.length && { spent: true }) });
     }
+    if (body.wait_seconds && !this.#claimable().length) this.whileWaiting();
     const candidates = this.#claimable();
     if (body.probe) candidates.sort((a, b) => (a.lastClaim ?? -1) - (b.lastClaim ?? -1));
     const claimed = candidates.slice(0, body.limit + (body.prefetch ?? 0));

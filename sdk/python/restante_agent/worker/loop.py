@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import math
 import os
 import sqlite3
 import sys
@@ -71,7 +72,7 @@ from restante_agent.worker.settle import (
     remove_trace,
     replace_release,
 )
-from restante_agent.worker.settler import Settler, is_refused_batch
+from restante_agent.worker.settler import Finished, Settler, is_refused_batch
 from restante_agent.worker.state import Outcome, Summary, WorkerState
 
 log = logging.getLogger("restante_agent")
@@ -85,6 +86,13 @@ MAX_WAITING = 32
 """How many handlers may wait for other agents without occupying a slot, by default."""
 STOP_GRACE_SECONDS = 5.0
 """How long handlers get to return after they are told to stop."""
+LONG_POLL_SECONDS = 1
+"""How long a claim with acks waits for the next event, and so delays their results and a stop.
+
+A stop does not abort it. Behind a proxy, the server could still claim an event for the request.
+"""
+LONG_POLL_WINDOW_SECONDS = 10.0
+"""Claims wait only this long after an empty claim, because only those advance the saved position."""
 HEAD_REFRESH_SECONDS = 600.0
 PROJECT_RETRY_SECONDS = 60.0
 """How long claims leave out a project after the server denied access to it."""
@@ -360,9 +368,13 @@ class Worker:
         return deliveries
 
     def _start_handlers(self, deliveries: list[Delivery], limit: int) -> None:
-        """Start at least the first `limit` events of a claim, and let the others wait for a slot."""
+        """Start at least the first `limit` events of a claim, and let the others wait for a slot.
+
+        After a stop, start none. The shutdown releases them.
+        """
         with self._state.changed:
-            first = deliveries[: max(limit, self._count_free_slots())]
+            starting = 0 if self._state.stopping else max(limit, self._count_free_slots())
+            first = deliveries[:starting]
             self._prefetcher.waiting.extend(deliveries[len(first) :])
             busy_slots = self._busy_slots = self._busy_slots + len(first)
         for delivery in first:
@@ -505,6 +517,7 @@ class Fetcher:
         self._cursor_error: CursorGone | None = None
         self._cursor_errors_in_a_row = 0
         self._pending_claim_id: str | None = None  # Set until the claim's response arrives.
+        self._long_poll_until = -math.inf
         self._inherited_leases_settled = False
         self._logged_throttle: datetime | None = None
         self._head_fetched_at = state.clock.monotonic()
@@ -550,6 +563,7 @@ class Fetcher:
                 limit=limit,
                 prefetch=prefetch,
                 probe=probe,
+                wait_seconds=LONG_POLL_SECONDS if self._should_wait(batch) else None,
                 lease_seconds=self._config.lease_seconds,
                 consumer=self._consumer,
                 claim_id=self._pending_claim_id,
@@ -577,11 +591,30 @@ class Fetcher:
             self._logged_throttle = claim.throttled_until
             log.warning("%s", describe_throttle(claim.throttled_until))
         is_empty = not (claim.events or claim.claimable or claim.reason or claim.spent)
+        if is_empty and not self._config.until_empty:
+            self._long_poll_until = state.clock.monotonic() + LONG_POLL_WINDOW_SECONDS
         if is_empty and head is not None and head != position and self._config.projects is None:
             # Every event up to the head that was known before the claim is settled or leased.
             self._journal.advance(head)
             self._position = head
         return claim
+
+    def _should_wait(self, batch: Sequence[Finished]) -> bool:
+        """Return whether the claim that carries `batch` should wait for the next event.
+
+        The server commits the batch at once, but its results arrive after the wait. So the batch
+        must acknowledge every held event, and no renewal may become due before the response.
+        """
+        state = self._state
+        with state.changed:
+            now = state.clock.monotonic()
+            return (
+                now < self._long_poll_until
+                and not state.outage.is_active
+                and 0 < len(batch) == len(state.leases)
+                and all(isinstance(item.action, Ack) for item in batch)
+                and state.leases.next_deadline() > now + 2 * LONG_POLL_SECONDS
+            )
 
     async def _settle_inherited_leases(self) -> None:
         """Settle the leases of a killed process that had this consumer name.
