@@ -300,7 +300,9 @@ class Journal:
     def _lock_recent(self) -> FileIO:
         if self._recent is None:
             self._recent = FileIO(self._recent_path, "a+")
-        filelock.lock_descriptor(self._recent.fileno(), poll_interval=0.001)
+        # The blocking call costs much more, even if the lock is free.
+        if not filelock.lock_descriptor(self._recent.fileno(), blocking=False):
+            filelock.lock_descriptor(self._recent.fileno(), poll_interval=0.001)
         return self._recent
 
     def _write(self, statement: str, parameters: tuple[object, ...]) -> None:

@@ -8,7 +8,7 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
-from functools import partial
+from functools import lru_cache, partial
 from threading import Lock, current_thread, main_thread
 from typing import Generic, TypeVar
 
@@ -273,12 +273,21 @@ def lowercase_headers(headers: httpx2.Headers) -> dict[str, str]:
     return {name.lower(): value for name, value in headers.items()}
 
 
+@lru_cache(maxsize=32)  # Parsing is slow, and most requests go to the same few URLs.
+def _parse_url(url: str) -> httpx2.URL:
+    return httpx2.URL(url)
+
+
 def _build_request(http: httpx2.Client | httpx2.AsyncClient, step: Send) -> httpx2.Request:
     timeout = httpx2.Timeout(
         connect=CONNECT_SECONDS, read=step.read_seconds, write=WRITE_SECONDS, pool=POOL_SECONDS
     )
     request = http.build_request(
-        step.method, step.url, headers=step.headers, content=step.content, timeout=timeout
+        step.method,
+        _parse_url(step.url),
+        headers=step.headers,
+        content=step.content,
+        timeout=timeout,
     )
     if step.signer is not None:
         # Sign the path and host exactly as httpx2 sends them.

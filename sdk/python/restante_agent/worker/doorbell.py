@@ -72,13 +72,13 @@ class DoorbellListener:
     async def watch_silence(self) -> None:
         """Close a silent stream. The socket's own timeout does not count time spent in suspend."""
         state = self._state
-        with state.changed:
-            while not state.closed:
+        while not state.closed:
+            with state.changed:
                 if self._silent_at is not None and self._silent_at <= state.clock.monotonic():
                     log.info("Closing the stream because no heartbeat arrived")
                     self._silent_at = None
                     self.abort()
-                await state.wait(WATCH_SECONDS)
+            await state.pause(WATCH_SECONDS)
 
     def abort(self) -> None:
         """Close the current stream from another thread or task."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from operator import attrgetter
 from random import Random
 
 from restante_agent.worker.delivery import Delivery, StopReason
@@ -82,8 +83,10 @@ class LeaseTable:
 
     def next_deadline(self) -> float:
         """Return when the next lease is due or expires, or infinity if there is none."""
-        deadlines = (min(lease.renew_at, self._get_expiry(lease)) for lease in self._get_active())
-        return min(deadlines, default=math.inf)
+        if not (active := self._get_active()):
+            return math.inf
+        first_to_expire = min(active, key=attrgetter("expires_at"))
+        return min(self._get_expiry(first_to_expire), *[lease.renew_at for lease in active])
 
     def _get_expiry(self, lease: _Lease) -> float:
         return max(lease.expires_at, self._confirm_by)

@@ -429,7 +429,7 @@ class Worker:
                         result = self._handler(delivery)
                         if self._runtime.is_async and inspect.isawaitable(result):
                             result = await result
-                        else:
+                        elif result is not None:
                             check_handler_ran(result, USE_ASYNC_AGENT)
                     return action_for_result(delivery, result)
                 except HandlerDidNotRun as error:
@@ -477,9 +477,7 @@ class Worker:
                 log.info("Released all leases consumer=%s", self._consumer)
             except RestanteError as error:
                 log.warning("Could not release the leases, so they will expire: %s", error)
-        with state.changed:
-            state.closed = True
-            state.changed.notify_all()
+        state.close()
         self._doorbell.abort()
 
     async def _wait_until_idle(self, get_deadline: Callable[[], float]) -> bool:

@@ -53,8 +53,7 @@ class LeaseRenewer:
         """Check for expired leases in a separate loop, which a hanging renewal cannot delay."""
         while not self._state.closed:
             self.stop_expired()
-            with self._state.changed:
-                await self._state.wait(WATCH_SECONDS)
+            await self._state.pause(WATCH_SECONDS)
 
     async def renew_due(self) -> None:
         """Renew all leases that are due, in batches."""

@@ -99,6 +99,7 @@ class WorkerState:
         waits_for_access: bool = True,
     ) -> None:
         self.clock, self.random, self.changed = clock, random, changed
+        self._closing = type(changed)()
         self.schedule = PollSchedule(random=random, now=clock.monotonic())
         self.downtime = DowntimeLog(clock.monotonic)
         self.outage = OutageWait(clock.monotonic)
@@ -153,6 +154,13 @@ class WorkerState:
             self.stopping = True
             self.changed.notify_all()
 
+    def close(self) -> None:
+        """End the background loops."""
+        for condition in (self.changed, self._closing):
+            with condition:
+                self.closed = True
+                condition.notify_all()
+
     def fail(self, error: RestanteError) -> None:
         """Stop the worker and make its run raise `error`."""
         with self.changed:
@@ -173,11 +181,18 @@ class WorkerState:
 
     async def wait(self, seconds: float | None) -> None:
         """Wait for a notification, the timeout or the end of the run. The caller holds `changed`."""
-        timeout = None if seconds == math.inf else seconds
-        if isinstance(self.changed, AsyncCondition):
-            await self.changed.wait(timeout)
+        await self._wait_on(self.changed, None if seconds == math.inf else seconds)
+
+    async def pause(self, seconds: float) -> None:
+        """Wait between two periodic checks, without waking at every change of the state."""
+        with self._closing:
+            await self._wait_on(self._closing, seconds)
+
+    async def _wait_on(self, condition: Condition | AsyncCondition, seconds: float | None) -> None:
+        if isinstance(condition, AsyncCondition):
+            await condition.wait(seconds)
         elif not self.closed:
-            self.clock.wait(self.changed, timeout)
+            self.clock.wait(condition, seconds)
 
     async def sleep(self, seconds: float, *, unless: Callable[[], bool] = lambda: False) -> None:
         """Sleep, counting time spent in suspend. End early if `unless()` or the worker is closed."""
