@@ -8,6 +8,8 @@ from __future__ import annotations
 import argparse
 import os
 import platform
+import re
+import subprocess
 import sys
 import tempfile
 import time
@@ -67,8 +69,10 @@ def main(scenarios: Mapping[str, Callable[[Context], Outcome]], args: argparse.N
         folder.chmod(0o711)  # PostgreSQL may run as another user.
         databases = [_start(kind, folder, args.pool_gib, stack) for kind in args.kinds.split(",")]
         conditions = {
+            "commit": _describe_commit(),
             "machine": _machine(),
             "servers": {server.kind: database_settings(server) for server in databases},
+            "rounds": args.rounds,
             "short": args.short,
         }
         for name in args.scenarios.split(","):
@@ -167,9 +171,25 @@ def _start(kind: str, folder: Path, pool_gib: int, stack: ExitStack) -> servers.
     return server
 
 
+def _describe_commit() -> str:
+    """Return the commit's hash, with "-dirty" if a tracked file other than a result differs."""
+
+    def run_git(*args: str) -> str:
+        command = ["git", "-C", str(Path(__file__).parents[1]), *args]
+        return subprocess.check_output(command, text=True).strip()  # noqa: S603 - fixed arguments
+
+    try:
+        changes = run_git("status", "--porcelain", "--untracked-files=no", ":!bench/history")
+        return run_git("rev-parse", "--short=8", "HEAD") + ("-dirty" if changes else "")
+    except (OSError, subprocess.CalledProcessError):
+        return "unknown"
+
+
 def _machine() -> dict[str, Any]:
+    model = re.search(r"model name\s*: (.+)", Path("/proc/cpuinfo").read_text())
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     return {
+        "processor": model[1] if model else platform.machine(),
         "processors": os.cpu_count(),
         "memory_gib": round(memory / 2**30, 1),
         "python": platform.python_version(),

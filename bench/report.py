@@ -1,8 +1,13 @@
-"""Print the Markdown tables of the performance page from a result file, and draw its chart."""
+"""Write the performance tables and the chart of the documentation from the release's result file.
+
+A page gets the block NAME between the lines `[//]: # (bench.report NAME)` and `[//]: # (end)`.
+These are Markdown comments, because the documentation site would display HTML comments.
+"""
 
 from __future__ import annotations
 
 import argparse
+import re
 from collections.abc import Callable, Iterable, Sequence
 from html import escape
 from pathlib import Path
@@ -13,8 +18,82 @@ from bench.peers.base import REFERENCE
 from bench.peers.restante_http import TITLES
 from bench.results import Results, load
 
+ROOT = Path(__file__).parents[1]
+RELEASE_RESULTS = ROOT / "bench/history/0.1.0.json"
+PAGES = (ROOT / "README.md", ROOT / "docs/explanation/performance.md")
+CHART = ROOT / "docs/images/performance.svg"
+SCENARIOS = ("worker", "throughput", "noisy_neighbor", "snapshot", "idle")
+"""The scenarios that the pages show."""
+BLOCK = re.compile(r"(\[//\]: # \(bench\.report (\w+)\)).*?(\[//\]: # \(end\))", re.DOTALL)
+DATABASES = {"mariadb": "MariaDB", "mysql": "MySQL"}
 CPU_PARTS = ("client", "web", "database")
 CHART_WIDTH, BARS_LEFT, BARS_WIDTH, ROW_HEIGHT = 720, 196, 420, 28
+
+
+def build_files(results: Results) -> dict[Path, str]:
+    """Return the text that each page and the chart must have.
+
+    Raises:
+        ValueError: A scenario is missing, or the scenarios differ in their commit or machine.
+
+    """
+    if missing := [name for name in SCENARIOS if name not in results]:
+        raise ValueError(f"Results are missing. Add them with --scenarios {','.join(missing)}.")
+    for name, entry in results.items():
+        for condition in ("commit", "machine"):
+            if entry[condition] != results["worker"][condition]:
+                raise ValueError(
+                    f"The results of {name} and worker differ in their {condition}. "
+                    "Delete the result file, and measure all scenarios again."
+                )
+    worker = results["worker"]["results"]
+    blocks = {
+        "conditions": format_conditions(results),
+        "summary": format_summary(worker),
+        "worker": format_worker(worker),
+        "throughput": format_throughput(results["throughput"]["results"]),
+        "noisy_neighbor": format_noisy_neighbor(results["noisy_neighbor"]["results"]),
+        "snapshot": format_snapshot(results["snapshot"]["results"]),
+        "idle": format_idle(results["idle"]["results"]),
+        "targets": format_missed_targets(results),
+    }
+
+    def fill(match: re.Match[str]) -> str:
+        start, name, end = match.groups()
+        return _join_blocks(start, blocks[name], end)
+
+    pages = {page: BLOCK.sub(fill, page.read_text(encoding="utf-8")) for page in PAGES}
+    return pages | {CHART: draw_chart(worker)}
+
+
+def format_conditions(results: Results) -> str:
+    """Format a list of what was measured, when and on which machine."""
+    run = results["worker"]
+    machine = run["machine"]
+    databases = ", ".join(
+        f"{DATABASES[kind]} {settings['version'].partition('-')[0]}"
+        for kind, settings in run["servers"].items()
+    )
+    notes = [
+        f"Code: commit `{run['commit']}`, measured on {run['measured_at'][:10]}",
+        "Machine: {processors} cores (`{processor}`), {memory_gib} GiB of memory".format(**machine),
+        f"Software: Python {machine['python']}, {databases}",
+        f"Rounds: {run['rounds']}. Each rate is the median of these interleaved rounds",
+    ]
+    if shortened := [f"`{name}`" for name, entry in results.items() if entry["short"]]:
+        notes.append(f"Shortened with `--short`: {', '.join(shortened)}")
+    return _format_notes(notes)
+
+
+def format_summary(worker: Result) -> str:
+    """Format each default worker's rate and median latency, fastest first."""
+    return _format_table(
+        ["Worker", "Events per second", "From publish to handler"],
+        [
+            [row["system"], f"{row['rate']:,.0f}", f"{row['p50_ms']:.1f} ms"]
+            for row in sorted(worker["rows"], key=lambda row: -row["rate"])
+        ],
+    )
 
 
 def format_worker(results: Result) -> str:
@@ -71,58 +150,69 @@ def format_throughput(results: Result) -> str:
     )
 
 
-def format_doorbell(results: Sequence[Result]) -> str:
+def format_noisy_neighbor(results: Sequence[Result]) -> str:
+    """Format the light tenant's latencies and the noisy tenant's rate, by database."""
+    templates = {
+        "Median, alone": "{quiet[p50_ms]:.1f} ms",
+        "Median, in the flood": "{noisy[p50_ms]:.1f} ms",
+        "99th percentile, alone": "{quiet[p99_ms]:.1f} ms",
+        "99th percentile, in the flood": "{noisy[p99_ms]:.1f} ms",
+        "Slowest request in the flood": "{noisy[max_ms]:,.0f} ms",
+        "Errors in the flood": "{noisy[errors]}",
+        "Peak memory of a server process": "{peak_rss_mib} MiB",
+        "Noisy tenant's responses per second, alone": "{noise_per_second_alone:.1f}",
+        "The same, beside the first tenant": "{noise_per_second:.1f}",
+    }
     return _format_table(
-        ["Publish to stream frame", "Median", "99th percentile"],
-        [
-            [
-                f"{TITLES[result['kind']]}, {host.replace('_', ' ')}",
-                *(f"{result[f'{host}_p{p}_ms']:.1f} ms" for p in (50, 99)),
-            ]
-            for host in ("same_host", "other_host")
-            for result in results
-        ],
+        ["Measurement", *(DATABASES[result["kind"]] for result in results)],
+        [[label, *map(template.format_map, results)] for label, template in templates.items()],
     )
 
 
-def format_slowdowns(results: Result) -> str:
-    """Format how many times as long each operation takes in the growth or snapshot scenario."""
+def format_snapshot(results: Result) -> str:
+    """Format how many times as long each operation takes while a snapshot is open."""
     ratios: dict[str, dict[str, str]] = {}
     for timing in results["timings"]:
-        label = f"{TITLES[timing['kind']]}, {timing['case']}"
+        label = f"{DATABASES[timing['kind']]}, {timing['case']}"
         ratios.setdefault(label, {})[timing["operation"]] = f"{timing['ratio']:.1f}"
     operations = map(str.capitalize, next(iter(ratios.values())))
     rows = ([label, *cells.values()] for label, cells in ratios.items())
-    return _format_table(["Time relative to a small inbox", *operations], rows)
+    return _format_table(["Time relative to no snapshot", *operations], rows)
 
 
-FORMATTERS = {
-    "worker": format_worker,
-    "throughput": format_throughput,
-    "doorbell": format_doorbell,
-    "snapshot": format_slowdowns,
-    "growth": format_slowdowns,
-}
+def format_idle(results: Sequence[Result]) -> str:
+    """Format an idle server's statements and CPU time, with the largest history."""
+    rows = []
+    for result in results:
+        costs = result["per_second"]
+        states = {"no clients": costs[max(costs, key=int)], "one stream": result["one_stream"]}
+        rows += [
+            [
+                f"{DATABASES[result['kind']]}, {state}",
+                f"{cost['statements']:.1f}",
+                f"{cost['server_cpu_ms'] / 1000:.1%}",
+                f"{cost['database_cpu_ms'] / 1000:.1%}",
+            ]
+            for state, cost in states.items()
+        ]
+    return _format_table(["Setup", "Statements per second", "Server CPU", "Database CPU"], rows)
 
 
-def format_page(results: Results) -> str:
-    """Format each scenario that has tables, followed by the targets of all scenarios."""
-    blocks = []
-    for name, formatter in FORMATTERS.items():
-        if name in results:
-            blocks += [f"## {name.capitalize()}", formatter(results[name]["results"])]
+def format_missed_targets(results: Results) -> str:
+    """Count the targets that the run met, and list the others."""
+    targets = [target for entry in results.values() for target in entry["targets"]]
     rows = [
         [
             target["name"],
-            f"{target['value']:.2f}",
+            f"{target['value']:.3f}",
             f"{'at least' if target['at_least'] else 'at most'} {target['bound']:g}",
-            "met" if target["met"] else "**missed**",
         ]
-        for entry in results.values()
-        for target in entry["targets"]
+        for target in targets
+        if not target["met"]
     ]
-    targets = _format_table(["Target", "Measured", "Bound", "Result"], rows)
-    return _join_blocks(*blocks, "## Targets", targets)
+    count = f"This run met {len(targets) - len(rows)} of its {len(targets)} targets."
+    table = _format_table(["Missed target", "Measured", "Goal"], rows) if rows else ""
+    return _join_blocks(count, table)
 
 
 def draw_chart(worker: Result) -> str:
@@ -197,15 +287,14 @@ def _join_blocks(*blocks: str) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.report", description=__doc__)
-    parser.add_argument("file", type=Path, help="a result file of `make bench`")
-    parser.add_argument("--chart", type=Path, help="write the chart to this SVG file")
-    args = parser.parse_args()
-    results = load(args.file)
-    if args.chart:
-        if "worker" not in results:
-            parser.error(f"{args.file} has no worker scenario, which the chart shows")
-        args.chart.write_text(draw_chart(results["worker"]["results"]))
-    print(format_page(results))
+    parser.parse_args()
+    try:
+        files = build_files(load(RELEASE_RESULTS))
+    except (OSError, ValueError) as error:
+        raise SystemExit(str(error)) from error
+    for path, text in files.items():
+        path.write_text(text, encoding="utf-8")
+        print(f"Wrote {path.relative_to(ROOT)}")
 
 
 if __name__ == "__main__":

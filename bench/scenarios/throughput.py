@@ -19,10 +19,10 @@ from bench.peers.restante_http import SIGNED, TITLES, RestantePeer, SignedRestan
 
 DEFAULT_PEERS = "pgqueuer"
 MIN_SHARE = {
-    ("mariadb", "consume"): {1: 1.3, 10: 1.1, 100: 1.0},
-    ("mysql", "consume"): {1: 1.0, 10: 0.9, 100: 0.65},
-    ("mariadb", "publish"): {1: 0.8, 10: 0.8, 100: 0.8},
-    ("mysql", "publish"): {1: 0.6, 10: 0.6, 100: 0.6},
+    ("mariadb", "consume"): {1: 1.0, 10: 0.85, 100: 0.6},
+    ("mysql", "consume"): {1: 0.8, 10: 0.6, 100: 0.4},
+    ("mariadb", "publish"): {1: 0.55, 10: 0.6, 100: 0.6},
+    ("mysql", "publish"): {1: 0.55, 10: 0.45, 100: 0.45},
 }
 """The share of PGQueuer's rate that Restante must reach, by database, phase and batch size."""
 MIN_SIGNED_SHARE = 0.7

@@ -31,6 +31,8 @@ from testkit.processes import die_with_parent
 DEFAULT_PEERS = "pgqueuer,procrastinate,celery"
 MIN_SHARE = {"mariadb": 1.0, "mysql": 0.8}
 """The share of PGQueuer's rate that the SDK worker must reach."""
+MAX_LATENCY_RATIO = {"mariadb": 4.5, "mysql": 5.5}
+"""The limit for the median time from publish to handler, as a multiple of PGQueuer's."""
 FIRST_BACKLOG, MAX_BACKLOG = 200, 90_000
 WARMUP_PUBLISHES = 2
 PAUSE_SECONDS = (0.03, 0.07)
@@ -109,10 +111,14 @@ def build_rows(trials: Mapping[str, Sequence[WorkerTrial]]) -> Iterator[Result]:
 
 
 def check(rows: Sequence[Result]) -> Iterator[Target]:
-    shares = {row["system"]: row["share"] for row in rows}
-    for kind, bound in MIN_SHARE.items():
-        if (share := shares.get(TITLES[kind])) is not None:
-            yield Target(f"{kind}: one default worker vs {REFERENCE}", share, bound, at_least=True)
+    by_system = {row["system"]: row for row in rows}
+    reference = by_system.get(REFERENCE)
+    for kind, title in TITLES.items():
+        if reference and (row := by_system.get(title)):
+            name = f"{kind}: one default worker vs {REFERENCE}"
+            yield Target(name, row["share"], MIN_SHARE[kind], at_least=True)
+            name = f"{kind}: time from publish to handler vs {REFERENCE}"
+            yield Target(name, row["p50_ms"] / reference["p50_ms"], MAX_LATENCY_RATIO[kind])
 
 
 def _estimate_rate(context: Context, peer: Peer, min_seconds: float) -> float:

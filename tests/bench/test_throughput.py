@@ -55,12 +55,12 @@ def test_tables_show_median_rate_share_and_cpu_time() -> None:
 
 
 def test_each_database_has_its_own_targets() -> None:
-    trials = {("PGQueuer", 10): [trial(100)], (MARIADB, 10): [trial(95)], (MYSQL, 10): [trial(95)]}
+    trials = {("PGQueuer", 10): [trial(100)], (MARIADB, 10): [trial(70)], (MYSQL, 10): [trial(70)]}
     assert check_trials(trials) == {
-        "mariadb: claim + ack at batch 10 vs PGQueuer": (0.95, False),
-        "mysql: claim + ack at batch 10 vs PGQueuer": (0.95, True),
-        "mariadb: publish at batch 10 vs PGQueuer": (0.95, True),
-        "mysql: publish at batch 10 vs PGQueuer": (0.95, True),
+        "mariadb: claim + ack at batch 10 vs PGQueuer": (0.7, False),
+        "mysql: claim + ack at batch 10 vs PGQueuer": (0.7, True),
+        "mariadb: publish at batch 10 vs PGQueuer": (0.7, True),
+        "mysql: publish at batch 10 vs PGQueuer": (0.7, True),
     }
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from bench.harness.scenario import Context, Result
 from bench.peers.base import Handler, Peer, WorkerQueue
-from bench.report import BARS_WIDTH, draw_chart, format_page
+from bench.report import BARS_WIDTH, draw_chart, format_missed_targets, format_worker
 from bench.scenarios.worker import WorkerTrial, build_rows, check, run_trial
 
 SVG = "{http://www.w3.org/2000/svg}"
@@ -81,13 +81,19 @@ def test_trial_fails_if_events_return_to_the_queue(context: Context) -> None:
         run_trial(context, ScriptedPeer([0, 1, 2], requeued=2), 3, publishes=0)
 
 
-def test_page_shows_medians_latencies_and_targets(rows: list[Result]) -> None:
-    targets = [target.to_dict() for target in check(rows)]
-    page = format_page({"worker": {"results": {"rows": rows, "notes": []}, "targets": targets}})
+def test_tables_show_medians_and_latencies(rows: list[Result]) -> None:
+    page = format_worker({"rows": rows, "notes": []})
     assert "| PGQueuer | 1,000 | 500 to 4,000 | 1.00 | 10 + 0 + 20 |" in page
     assert "| PGQueuer | 2.0 ms | 4.0 ms |" in page
-    assert "| mariadb: one default worker vs PGQueuer | 0.90 | at least 1 | **missed** |" in page
-    assert "| mysql: one default worker vs PGQueuer | 0.90 | at least 0.8 | met |" in page
+
+
+def test_each_database_has_its_own_rate_and_latency_targets(rows: list[Result]) -> None:
+    rows[0]["p50_ms"] = rows[1]["p50_ms"] = 10.0
+    targets = [target.to_dict() for target in check(rows)]
+    page = format_missed_targets({"worker": {"targets": targets}})
+    assert "met 2 of its 4 targets" in page
+    assert "| mariadb: one default worker vs PGQueuer | 0.900 | at least 1 |" in page
+    assert "| mariadb: time from publish to handler vs PGQueuer | 5.000 | at most 4.5 |" in page
 
 
 def test_chart_has_proportional_bars_and_a_text_alternative(rows: list[Result]) -> None:
