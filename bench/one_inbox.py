@@ -15,7 +15,7 @@ from bench.harness.clients import HTTPClient
 from bench.harness.load import CLIENTS, PHASES, run_trial
 from bench.harness.servers import RestanteServer
 from bench.harness.system import MachineLoad, cpu_seconds
-from bench.harness.tables import ARCHIVE, CONTENT, EVENTS
+from bench.harness.tables import ARCHIVE, CONTENT, EVENTS, SEARCH
 from testkit.group import start_group
 from testkit.servers import Server, start
 from testkit.serving import RestanteCommand
@@ -92,22 +92,28 @@ def _print_empty_claim_cost(server: Server, app: RestanteServer) -> None:
 def _print_storage(server: Server, app: RestanteServer) -> None:
     """Print the bytes that an event with a 300-byte payload takes in tables and in the binary log."""
     body = b'{"text":"' + b"x" * 289 + b'"}'
+    tables, settings = (EVENTS, CONTENT, SEARCH), {"RESTANTE_PUBLIC_URL": app.served.url}
+
+    def maintain() -> None:
+        RestanteCommand(app.url, settings=settings).run("maintain", "--once", timeout_seconds=300)
+
     with closing(HTTPClient(app.port, *app.create_agents(1))) as client:
         # Only the second pass counts, because by then InnoDB reuses the space of settled events.
         for _ in range(2):
-            tables_before, log_before = _table_bytes(server, EVENTS, CONTENT), _log_bytes(server)
+            tables_before, log_before = _table_bytes(server, *tables), _log_bytes(server)
             for _ in range(0, STORAGE_EVENTS, 100):
                 client.publish([body] * 100)
                 client.ack(client.claim(100))
-    table_bytes = (_table_bytes(server, EVENTS, CONTENT) - tables_before) / STORAGE_EVENTS
+            maintain()  # Complete the search index.
+    table_bytes = (_table_bytes(server, *tables) - tables_before) / STORAGE_EVENTS
     log_bytes = (_log_bytes(server) - log_before) / STORAGE_EVENTS
     print(f"  bytes per completed event: tables {table_bytes:,.0f}, binary log {log_bytes:,.0f}")
 
     archive_before = _table_bytes(server, ARCHIVE)
-    settings = {"RESTANTE_RETENTION_DAYS": "0.00001", "RESTANTE_PUBLIC_URL": app.served.url}
+    settings["RESTANTE_RETENTION_DAYS"] = "0.00001"
     rows, previous = 0, -1
     while previous < rows < 2 * STORAGE_EVENTS:
-        RestanteCommand(app.url, settings=settings).run("maintain", "--once", timeout_seconds=300)
+        maintain()
         previous, rows = rows, server.execute(f"SELECT COUNT(*) FROM bench.{ARCHIVE}")[0][0]
     archive_bytes = (_table_bytes(server, ARCHIVE) - archive_before) / max(1, rows)
     print(f"  bytes per archived event: {archive_bytes:,.0f} ({rows} rows)")

@@ -1,6 +1,6 @@
 """Estimate the machines that a workload needs, and find its first limit.
 
-This is arithmetic on measured costs, plus two small simulations with a fixed seed. It starts no
+This is arithmetic on assumed costs, plus two small simulations with a fixed seed. It starts no
 servers. docs/explanation/scaling.md explains the model.
 """
 
@@ -58,22 +58,22 @@ class Machines:
 
 @dataclass(frozen=True)
 class Costs:
-    """Measured costs: CPU microseconds, bytes and events per second. See docs/explanation/scaling.md.
+    """Round figures for slow cores: CPU microseconds, bytes and events per second.
 
     They assume one publish request per event, and claims and acks in batches of ten.
     """
 
-    database_us: float = 840.0
-    web_us: float = 1_270.0
-    empty_database_us: float = 670.0
-    empty_web_us: float = 1_550.0
-    inbox_rate: float = 620.0
-    batched_inbox_rate: float = 6_400.0
+    database_us: float = 2_000.0
+    web_us: float = 4_000.0
+    empty_database_us: float = 2_500.0
+    empty_web_us: float = 4_000.0
+    inbox_rate: float = 350.0
+    batched_inbox_rate: float = 5_000.0
     # The sizes exclude the payload, which is deleted when the event completes.
-    live_bytes: float = 1_150.0
-    archived_bytes: float = 760.0
-    logged_bytes: float = 1_700.0
-    stream_kib: float = 12.0
+    live_bytes: float = 1_200.0
+    archived_bytes: float = 800.0
+    logged_bytes: float = 2_000.0
+    stream_kib: float = 22.0
     streams_per_process: int = 10_000
     idle_poll_seconds: float = 300.0
 
@@ -215,15 +215,15 @@ def _row(name: str, value: str, unit: str = "") -> str:
 
 def main(argv: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.scale", description=__doc__)
-    for field in (*fields(Load), *fields(Machines)):
+    for field in (*fields(Load), *fields(Costs), *fields(Machines)):
         option = "--" + field.name.replace("_", "-")
         parser.add_argument(option, type=type(field.default), default=field.default)
     args = parser.parse_args(argv)
-    load, machines = (
+    load, costs, machines = (
         cls(**{field.name: getattr(args, field.name) for field in fields(cls)})
-        for cls in (Load, Machines)
+        for cls in (Load, Costs, Machines)
     )
-    print(*format_report(load, Costs(), machines), sep="\n")
+    print(*format_report(load, costs, machines), sep="\n")
 
 
 if __name__ == "__main__":

@@ -184,7 +184,9 @@ def run_trial(
         backlog += publish_phase.events - warmup.events
         sync()
         # Refill the inbox so that it lasts through the consume phase. This is not measured.
-        needed = 2 * seconds * warmup.events / (warmup.end - warmup.start) + 3 * batch
+        # The first claim is empty if other clients of this inbox have reached `max_in_flight`.
+        rate = warmup.events / (warmup.end - warmup.start) if warmup.events else 0
+        needed = 2 * seconds * rate + 3 * batch
         deadline = time.monotonic() + MAX_REFILL_SECONDS
         while backlog < needed and time.monotonic() < deadline:
             backlog += publish(100)

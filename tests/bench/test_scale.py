@@ -91,3 +91,8 @@ def test_imbalance_grows_as_tenants_change() -> None:
 def test_options_override_the_default_load(capsys: pytest.CaptureFixture[str]) -> None:
     main(["--events-a-day", "86400", "--peak", "1", "--agents", "10", "--streams", "10"])
     assert "10 agents, 10 streams, 86,400 events/day" in capsys.readouterr().out
+
+
+def test_options_override_the_default_costs(capsys: pytest.CaptureFixture[str]) -> None:
+    main(["--inbox-rate", "123"])
+    assert "can handle 123 requests/s" in capsys.readouterr().out
