@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
-from operator import attrgetter
+from operator import itemgetter
 from typing import NamedTuple
 
 from sqlalchemy import bindparam, select, update
@@ -168,7 +168,8 @@ def _advance_heads(
 
 
 _REQUIRED = [name for name in _EventRow._fields if name not in _EventRow._field_defaults]
-_get_required, _get_optional = attrgetter(*_REQUIRED), attrgetter(*_EventRow._field_defaults)
+_get_required = itemgetter(slice(len(_REQUIRED)))
+_get_optional = itemgetter(slice(len(_REQUIRED), None))
 _INSERT_REQUIRED = BulkInsert(agent_inbox, *_REQUIRED)
 _INSERT_ALL_COLUMNS = BulkInsert(agent_inbox, *_EventRow._fields)
 _INSERT_CONTENT = BulkInsert(

@@ -43,6 +43,8 @@ _ERROR = 0xFF
 _BINARY = 63  # The character set id of binary columns.
 _MAX_CACHED_DECODERS = 2_000
 _READ_BYTES = 65_536
+_SMALL_ROW_BYTES = 4_096
+_SMALL_ROWS_PER_CHECKPOINT = 16
 _decoder_cache: dict[bytes, tuple[Decoder | None, ...]] = {}
 
 
@@ -186,7 +188,8 @@ def _read_result(connection: Any, packets: _PacketReader) -> StatementResult:
             return StatementResult(rows)
         if data[0] == _ERROR:
             pymysql.err.raise_mysql_exception(data)
-        checkpoint()
+        if len(data) > _SMALL_ROW_BYTES or not len(rows) % _SMALL_ROWS_PER_CHECKPOINT:
+            checkpoint()
         values, rest = _decode_values(data, leading)
         tail = tails.get(rest)
         if tail is None:
@@ -238,7 +241,9 @@ def _decode_length(data: bytes, position: int) -> tuple[int, int]:
     first = data[position]
     if first < _NULL:
         return first, position + 1
-    size = 2 if first == 0xFC else 3 if first == 0xFD else 8
+    if first == 0xFC:
+        return data[position + 1] | data[position + 2] << 8, position + 3
+    size = 3 if first == 0xFD else 8
     return int.from_bytes(data[position + 1 : position + 1 + size], "little"), position + 1 + size
 
 
@@ -246,17 +251,16 @@ def _decode_values(data: bytes, decoders: tuple[Decoder | None, ...]) -> tuple[R
     """Decode one length-prefixed value per decoder. Return the values and the remaining bytes."""
     position = 0
     values: list[Any] = []
-    add = values.append
     for decode in decoders:
         length = data[position]
         position += 1
-        if length == _NULL:
-            add(None)
-            continue
-        if length > _NULL:
+        if length >= _NULL:
+            if length == _NULL:
+                values.append(None)
+                continue
             length, position = _decode_length(data, position - 1)
         end = position + length
-        add(data[position:end] if decode is None else decode(data[position:end]))
+        values.append(data[position:end] if decode is None else decode(data[position:end]))
         position = end
     return tuple(values), data[position:]
 

@@ -51,6 +51,7 @@ A smaller saving does not pay for the two extra SET statements.
 MAX_DELETE_KEYS = 500
 """The number of keys at which a DELETE is split. MariaDB turns 1,000 IN values into a join."""
 
+_MAX_BYTES_WITHOUT_CHECKPOINT = 256 * 1024
 _PLAIN_TEXT = re.compile(r"[A-Za-z0-9_:*.-]*")
 
 Values = Mapping[str, Any]
@@ -373,9 +374,10 @@ def _render_column(driver: Any, values: Sequence[Any]) -> str | list[str]:
     kinds = set(map(type, values))
     if kinds == {int}:
         return list(map(str, values))
-    if kinds == {bytes}:
-        return [f"X'{value.hex()}'" for value in cooperative(values)]
-    return [literal(driver, value) for value in values]
+    if kinds == {bytes} and sum(map(len, values)) <= _MAX_BYTES_WITHOUT_CHECKPOINT:
+        return [f"X'{value.hex()}'" for value in values]
+    texts = {value: literal(driver, value) for value in cooperative(set(values))}
+    return [texts[value] for value in values]
 
 
 def _extract_variables(columns: list[str | list[str]], row_count: int) -> dict[str, str]:
@@ -392,21 +394,23 @@ def _extract_variables(columns: list[str | list[str]], row_count: int) -> dict[s
     return variables
 
 
-def _join_rows(columns: Sequence[str | list[str]], count: int) -> list[str]:
-    """Return the comma-separated values of each row."""
+def _join_rows(columns: Sequence[str | list[str]], count: int) -> Iterator[str]:
+    """Yield the comma-separated values of each row."""
     expanded = [[column] * count if isinstance(column, str) else column for column in columns]
-    return list(map(",".join, cooperative(zip(*expanded, strict=True))))
+    return map(",".join, zip(*expanded, strict=True))
 
 
-def _split_by_size(rows: list[str]) -> Iterator[list[str]]:
+def _split_by_size(rows: Iterable[str]) -> Iterator[list[str]]:
     """Split rows, in order, into chunks that each fit into one statement."""
-    start = length = 0
-    for index, row in enumerate(rows):
-        if length + len(row) > MAX_INSERT_BYTES and index > start:
-            yield rows[start:index]
-            start, length = index, 0
+    chunk: list[str] = []
+    length = 0
+    for row in rows:
         length += len(row)
-    yield rows[start:]
+        if length > MAX_INSERT_BYTES and chunk:
+            yield chunk
+            chunk, length = [], len(row)
+        chunk.append(row)
+    yield chunk
 
 
 def literal(driver: Any, value: Any) -> str:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from restante.storage.mysql import statements
@@ -26,8 +28,8 @@ def test_what_rows_have_in_common_is_said_once_and_means_the_same() -> None:
         statements._render_column(None, c) for c in ((7, 7, 7), (1, 2, 3), (b"a%s", b"a%s", b"a%s"))
     ]
     assert columns == ["7", ["1", "2", "3"], "X'612573'"]
-    assert statements._join_rows(columns, 3) == [f"7,{n},X'612573'" for n in (1, 2, 3)]
-    assert statements._join_rows(["7", "'50%'"], 2) == ["7,'50%'"] * 2
+    assert list(statements._join_rows(columns, 3)) == [f"7,{n},X'612573'" for n in (1, 2, 3)]
+    assert list(statements._join_rows(["7", "'50%'"], 2)) == ["7,'50%'"] * 2
 
 
 def test_long_bytes_are_a_variable_where_that_leaves_out_enough() -> None:
@@ -43,3 +45,13 @@ def test_an_insert_is_cut_where_it_would_be_too_long() -> None:
     parts = list(statements._split_by_size(texts))
     assert [text for part in parts for text in part] == texts
     assert [len(part) for part in parts] == [1, 2, 1, 1]
+
+
+@pytest.mark.parametrize(("size", "checkpoints"), [(16, 0), (100_000, 10)])
+def test_only_large_values_are_rendered_with_checkpoints(
+    monkeypatch: pytest.MonkeyPatch, size: int, checkpoints: int
+) -> None:
+    monkeypatch.setattr("restante.cooperation.checkpoint", checkpoint := Mock())
+    values = [bytes([number]) * size for number in range(10)] * 2
+    assert statements._render_column(None, values) == [literal(None, value) for value in values]
+    assert checkpoint.call_count == checkpoints
