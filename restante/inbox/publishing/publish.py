@@ -136,7 +136,8 @@ def write_batches(
         append(session, due, {inbox.recipient_id: inbox.head for inbox in inboxes.values()}, now)
     if scheduled := [event for event in events if event.available_at > now]:
         _schedule(session, scheduled)
-    supersede.cancel_within_transaction(session, superseding)  # New events may share a key.
+    if superseding:  # New events may share a key.
+        supersede.cancel_within_transaction(session, superseding)
     for batch in batches:
         if batch.loops:
             failures.record_quarantined(session, batch.loops, now, LOOP_REASON)
