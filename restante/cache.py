@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
@@ -14,33 +15,36 @@ class LRUCache(Generic[K, V]):
     """A least-recently-used cache that threads and greenlets can share."""
 
     def __init__(self, max_size: int) -> None:
-        # `restante.inbox` imports this module, and applications that only publish do not install
-        # cachetools. Only the server creates a cache.
-        import cachetools  # noqa: PLC0415 - an optional dependency
-
-        self._values: cachetools.LRUCache[K, V] = cachetools.LRUCache(max_size)
+        self._max_size = max_size
+        self._values: OrderedDict[K, V] = OrderedDict()
         self._lock = threading.Lock()
 
     def get(self, key: K) -> V | None:
         """Return the value of `key` and mark it as used, or return None."""
         with self._lock:
-            return self._values.get(key)
+            if (value := self._values.get(key)) is not None:
+                self._values.move_to_end(key)
+            return value
 
     def put(self, key: K, value: V) -> None:
         """Store a value. If the cache is full, evict the least recently used one."""
         with self._lock:
-            self._values[key] = value
+            self._store(key, value)
 
     def get_or_add(self, key: K, create: Callable[[], V]) -> V:
         """Return the value of `key`, storing the result of `create()` first if there is none."""
         with self._lock:
-            try:
-                return self._values[key]
-            except KeyError:
-                value = self._values[key] = create()
-                return value
+            value = self._values[key] if key in self._values else create()
+            self._store(key, value)
+            return value
 
     def discard(self, key: K) -> None:
         """Remove the value of `key`, if there is one."""
         with self._lock:
             self._values.pop(key, None)
+
+    def _store(self, key: K, value: V) -> None:
+        self._values[key] = value
+        self._values.move_to_end(key)
+        if len(self._values) > self._max_size:
+            self._values.popitem(last=False)

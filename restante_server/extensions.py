@@ -322,5 +322,6 @@ def _make_relying_party(settings: Settings) -> RelyingParty | None:
 
 def app_state() -> AppState:
     """Return the state of the application that is handling the current request."""
-    state: AppState = current_app.extensions["restante"]
+    app = current_app._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Faster than the proxy.
+    state: AppState = app.extensions["restante"]
     return state

@@ -7,8 +7,8 @@ context, live-update topics and size-limited form parsing.
 from __future__ import annotations
 
 import gzip
+import os
 import re
-import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Generic, NamedTuple, TypeVar
@@ -174,7 +174,7 @@ def request_id(request: Request) -> str:
     if value is None:
         header = environ.get("HTTP_X_REQUEST_ID", "")
         value = environ[_REQUEST_ID_KEY] = (
-            header if _VALID_REQUEST_ID.fullmatch(header) else uuid.uuid4().hex
+            header if _VALID_REQUEST_ID.fullmatch(header) else os.urandom(16).hex()
         )
     return value
 

@@ -108,7 +108,8 @@ class RestanteWorker(GeventWorker):
         # HTTP/1.1 requires a Host header (RFC 9112, section 3.2), but gunicorn does not check.
         if req.version == (1, 1) and all(name != "HOST" for name, _ in req.headers):
             raise InvalidHeader("HOST", req=req)
-        body = req.body = DeadlineBody(req.body)
+        raw_body = req.body
+        body = req.body = DeadlineBody(raw_body)
         buffered = BufferedSocket(sock, req.headers)
         try:
             super().handle_request(listener_name, req, buffered, addr)
@@ -117,6 +118,7 @@ class RestanteWorker(GeventWorker):
         sock.has_response = True
         if not body.discard():
             raise StopIteration  # This makes gunicorn close the connection.
+        req.body = raw_body  # It has fully arrived, so gunicorn's last read needs no timer.
         sock.end_request()
 
     def handle_error(self, req: Any, client: socket.socket, addr: Any, exc: BaseException) -> None:

@@ -288,6 +288,8 @@ class BulkInsert:
     def _render(self, connection: Connection, rows: Sequence[tuple[Any, ...]]) -> list[str]:
         prefix = self._prefix(connection.dialect)
         driver: Any = connection.connection.dbapi_connection
+        if len(rows) == 1:
+            return [f"{prefix}({','.join([literal(driver, value) for value in rows[0]])})"]
         columns = [
             _render_column(driver, column) for column in cooperative(zip(*rows, strict=True))
         ]
