@@ -17,7 +17,7 @@ import psutil
 
 from tests.soak.installation import WORKERS, Installation
 from tests.soak.tables import UNUSED_ON_SQLITE, count_rows
-from tests.soak.verdict import REFERENCE, Sample
+from tests.soak.verdict import TRAFFIC, Sample
 
 _ERROR = re.compile(r"\b(ERROR|CRITICAL)\b|^Exception (in|ignored)|Greenlet.* failed with")
 
@@ -33,14 +33,16 @@ class Recorder:
         self._cpu_seconds: dict[str, float] = {}
         self._log_offsets: Counter[Path] = Counter()
         served, database = site.servers.served, site.servers.server
-        pids = {name: program.pid for name, program in site.programs.items()}
+        pids = {TRAFFIC: os.getpid()} | {
+            name: program.pid for name, program in site.programs.items()
+        }
         pids |= {f"web-{n}": pid for n, pid in enumerate(served.worker_pids(), 1)}
         pids |= {"master": served.process.pid} | ({"database": database.pid} if database else {})
         self._processes = {name: psutil.Process(pid) for name, pid in pids.items()}
 
     def record(self, feature: str, operation: Callable[[], object]) -> None:
         """Run an operation, and record its duration or its error."""
-        started_at, cpu_seconds = time.monotonic(), time.thread_time()
+        started_at = time.monotonic()
         try:
             operation()
         except Exception as error:  # noqa: BLE001 - one failure must not end the run
@@ -51,8 +53,6 @@ class Recorder:
             self._sample.durations_ms[feature].append(
                 round(1e3 * (time.monotonic() - started_at), 2)
             )
-            if feature == REFERENCE:
-                self._sample.cpu_ms[REFERENCE] += 1e3 * (time.thread_time() - cpu_seconds)
 
     def take_sample(self) -> Sample:
         sample = self._sample
@@ -69,7 +69,7 @@ class Recorder:
         return sample
 
     def _start_sample(self) -> Sample:
-        return Sample(0, cpu_ms={REFERENCE: 0}, durations_ms={name: [] for name in self._features})
+        return Sample(0, durations_ms={name: [] for name in self._features})
 
     def _measure_process(self, sample: Sample, name: str, process: psutil.Process) -> None:
         if process.status() == psutil.STATUS_ZOMBIE:
@@ -81,7 +81,7 @@ class Recorder:
         used_ms = round(1e3 * (total - self._cpu_seconds.get(name, total)))
         sample.cpu_ms[group] = sample.cpu_ms.get(group, 0) + used_ms
         self._cpu_seconds[name] = total
-        if name != "database":  # It fills its buffer pool and its caches by design.
+        if name not in (TRAFFIC, "database"):  # The database fills its caches by design.
             sample.gauges[f"memory_mib {name}"] = round(process.memory_info().rss / 2**20, 2)
             sample.gauges[f"descriptors {name}"] = process.num_fds()
             sample.gauges[f"threads {name}"] = process.num_threads()

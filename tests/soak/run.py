@@ -89,7 +89,9 @@ def soak(backend: str, seconds: float, folder: Path) -> None:
 
 def report(samples: Sequence[Sample]) -> bool:
     """Print the levels and the verdict. Return whether the run passed."""
-    say("Levels in the three periods after the first third of the run:")
+    say(
+        "Levels in the three periods after the first third of the run, and ratios to the reference:"
+    )
     for trend in compute_trends(samples):
         subject = trend.name.split()[1]
         say(f"{trend}  {(MAY_GROW | MAY_STAY_EMPTY).get(subject, '')}".rstrip())

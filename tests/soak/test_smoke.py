@@ -19,7 +19,7 @@ def test_every_feature_succeeds_and_is_measured(tmp_path: Path) -> None:
     with install("sqlite", tmp_path) as site:
         (sample,) = run_traffic(site, seconds=0)
     assert (sample.failures, sample.logged_errors) == ({}, [])
-    assert sample.pids.keys() == {"master", "web-1", "python", "javascript", "relay"}
+    assert sample.pids.keys() > {"master", "web-1", "python", "javascript", "relay"}
     assert {
         f"rows {name}" for name in tables.MAY_GROW | tables.MAY_STAY_EMPTY
     } < sample.gauges.keys()

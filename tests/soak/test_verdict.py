@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.soak.verdict import REFERENCE, TIMED, Sample, find_faults, find_growth
+from tests.soak.verdict import REFERENCE, TIMED, TRAFFIC, Sample, find_faults, find_growth
 
 Curve = Callable[[int], float]
 
@@ -18,7 +18,7 @@ def build_hour(name: str = "threads web", curve: Curve = lambda _: 4) -> list[Sa
             60 * minute,
             gauges={name: curve(minute)},
             pids={"web": 7},
-            cpu_ms={"web": 100, REFERENCE: 10},
+            cpu_ms={"web": 100, TRAFFIC: 10},
             durations_ms={feature: [10] for feature in (*TIMED, REFERENCE)},
         )
         for minute in range(61)
@@ -68,7 +68,7 @@ def test_slowdown_counts_unless_the_machine_slows_down_too() -> None:
     names = [problem.partition(" grows")[0] for problem in find_growth(samples)]
     assert names == ["latency_ms publish_one", "cpu_ms_per_operation web"]
     for minute, sample in enumerate(samples):
-        sample.durations_ms[REFERENCE], sample.cpu_ms[REFERENCE] = [minute], minute
+        sample.durations_ms[REFERENCE], sample.cpu_ms[TRAFFIC] = [minute], minute
     assert list(find_growth(samples)) == []
 
 

@@ -11,11 +11,15 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 from math import nan
+from statistics import fmean
 
 from tests.soak.tables import MAY_GROW, MAY_STAY_EMPTY
 
 MIN_SECONDS = 2_700
 """In a shorter run, the workers' journals of 10,000 events are not full after the first third."""
+
+TRAFFIC = "traffic"
+"""The test's own process. It is the reference for CPU time, which also rises on a busy machine."""
 
 REFERENCE = "do_reference_work"
 TIMED = (
@@ -50,7 +54,7 @@ class Sample:
         seconds: The time since the traffic started.
         gauges: Current values. A name is a key of `TOLERANCES`, a space and a subject.
         pids: The ID of each running process.
-        cpu_ms: The CPU time of each process, and of the reference work.
+        cpu_ms: The CPU time of each process.
         durations_ms: The durations of each feature's successful operations.
         failures: The errors of each feature's failed operations.
         logged_errors: The errors in the logs of all processes.
@@ -67,17 +71,18 @@ class Sample:
 
 @dataclass(frozen=True)
 class Trend:
-    """The three levels of a measure. For a time, `reference` has those of the reference work."""
+    """The three levels of a measure. A time also has its ratios to a reference."""
 
     name: str
     levels: Sequence[float]
-    reference: Sequence[float] = (1, 1, 1)
+    ratios: Sequence[float] = ()
 
     @property
     def is_growing(self) -> bool:
         """Whether the measure rises, also after allowing for a machine that has become slower."""
-        pairs = zip(self.levels, self.reference, strict=True)
-        adjusted = [level * self.reference[0] / reference for level, reference in pairs]
+        if not (self.ratios and self.ratios[0]):
+            return self._rises(self.levels)
+        adjusted = [self.levels[0] * ratio / self.ratios[0] for ratio in self.ratios]
         return self._rises(self.levels) and self._rises(adjusted)
 
     def _rises(self, levels: Sequence[float]) -> bool:
@@ -89,7 +94,8 @@ class Trend:
         return last - first > (noise if is_steady else 3 * noise)
 
     def __str__(self) -> str:
-        return f"{self.name:<40}" + "".join(f"{level:>11.1f}" for level in self.levels)
+        levels = "".join(f"{level:>11.1f}" for level in self.levels)
+        return f"{self.name:<40}{levels}" + "".join(f"{ratio:>8.2f}x" for ratio in self.ratios)
 
 
 def find_faults(samples: Sequence[Sample]) -> Iterator[str]:
@@ -129,22 +135,29 @@ def compute_trends(samples: Sequence[Sample]) -> Iterator[Trend]:
     for name in sorted({name for sample in samples for name in sample.gauges}):
         values = [[s.gauges[name] for s in period if name in s.gauges] for period in periods]
         yield Trend(name, [_find_percentile(part, 25) for part in values])
+    for name in TIMED:
+        levels = [_find_percentile(_list_durations(period, name), 5) for period in periods]
+        yield Trend(f"latency_ms {name}", levels, [_compare_latency(p, name) for p in periods])
+    for name in sorted(samples[0].cpu_ms.keys() - {TRAFFIC}):
+        levels = [_measure_cpu(period, name) for period in periods]
+        ratios = [_measure_cpu(p, name) / (_measure_cpu(p, TRAFFIC) or nan) for p in periods]
+        yield Trend(f"cpu_ms_per_operation {name}", levels, ratios)
 
-    def measure_latency(name: str) -> list[float]:
-        return [_find_percentile(_list_durations(period, name), 5) for period in periods]
 
-    def measure_cpu(name: str, *features: str) -> list[float]:
-        return [
-            sum(sample.cpu_ms.get(name, 0) for sample in period)
-            / (len(_list_durations(period, *features)) or nan)
-            for period in periods
-        ]
+def _compare_latency(samples: Sequence[Sample], feature: str) -> float:
+    """Return the median ratio of a feature's duration to that of the reference work at the time."""
+    ratios = [
+        duration / fmean(reference)
+        for sample in samples
+        if (reference := sample.durations_ms[REFERENCE])
+        for duration in sample.durations_ms[feature]
+    ]
+    return _find_percentile(ratios, 50)
 
-    for name in (*TIMED, REFERENCE):
-        yield Trend(f"latency_ms {name}", measure_latency(name), measure_latency(REFERENCE))
-    for name in sorted(samples[0].cpu_ms.keys() - {REFERENCE}):
-        levels = measure_cpu(name, *samples[0].durations_ms)
-        yield Trend(f"cpu_ms_per_operation {name}", levels, measure_cpu(REFERENCE, REFERENCE))
+
+def _measure_cpu(samples: Sequence[Sample], process: str) -> float:
+    operations = sum(len(times) for sample in samples for times in sample.durations_ms.values())
+    return sum(sample.cpu_ms.get(process, 0) for sample in samples) / (operations or nan)
 
 
 def _split(samples: Sequence[Sample]) -> list[Sequence[Sample]]:
@@ -152,8 +165,8 @@ def _split(samples: Sequence[Sample]) -> list[Sequence[Sample]]:
     return [samples[start:end] for start, end in pairwise(bounds)]
 
 
-def _list_durations(samples: Sequence[Sample], *features: str) -> list[float]:
-    return [ms for sample in samples for name in features for ms in sample.durations_ms[name]]
+def _list_durations(samples: Sequence[Sample], feature: str) -> list[float]:
+    return [ms for sample in samples for ms in sample.durations_ms[feature]]
 
 
 def _find_percentile(values: Sequence[float], percent: int) -> float:
