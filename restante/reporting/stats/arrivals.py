@@ -9,9 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import datetime
 
-from sqlalchemy import String, bindparam, cast, func, insert, literal_column, or_, select
+from sqlalchemy import bindparam, func, insert, or_, select
 
 from restante.reporting.stats.counters import ActivityCounts, CounterKey, add_counts
 from restante.reporting.stats.slots import upsert
@@ -58,11 +57,11 @@ def count_arrivals(session: Session, after: bytes) -> ArrivalBatch:
             after = row.recipient_id
         if not budget:
             break
+    query = _COUNTS.group_by(_MINUTE[session.connection().dialect.name])
+    rows = session.execute(query.where(or_(*ranges))) if ranges else ()
     counts = {
-        CounterKey(recipient_id, project_id, datetime.fromisoformat(minute)): ActivityCounts(events)
-        for recipient_id, project_id, minute, events in (
-            session.execute(_COUNTS.where(or_(*ranges))) if ranges else ()
-        )
+        CounterKey(recipient_id, project_id, at.replace(second=0, microsecond=0)): ActivityCounts(n)
+        for recipient_id, project_id, at, n in rows
     }
     has_more = not budget or len(inboxes) == INBOXES_PER_BATCH
     return ArrivalBatch(counts, marks, after if has_more else None)
@@ -105,14 +104,13 @@ _WITH_NEW_EVENTS = (
     .order_by(inbox.c.recipient_id)
     .limit(INBOXES_PER_BATCH)
 )
-_MINUTE = func.substr(
-    cast(agent_inbox.c.available_at, String(32)),
-    literal_column("1"),
-    literal_column(str(len("2026-11-30 12:00"))),
-).label("arrival_minute")
-_GROUPS = (agent_inbox.c.recipient_id, agent_inbox.c.project_id, _MINUTE)
+_MINUTE = {
+    "mysql": func.to_seconds(agent_inbox.c.available_at).op("DIV")(60),
+    "sqlite": func.substr(agent_inbox.c.available_at, 1, len("2026-11-30 12:00")),
+}
+_GROUPS = (agent_inbox.c.recipient_id, agent_inbox.c.project_id)
 _COUNTS = (
-    select(*_GROUPS, func.count())
+    select(*_GROUPS, func.min(agent_inbox.c.available_at), func.count())
     .with_hint(agent_inbox, "FORCE INDEX (PRIMARY)", "mysql")
     .group_by(*_GROUPS)
 )

@@ -90,7 +90,7 @@ def measure_depths(session: Session, after: bytes) -> tuple[list[InboxDepth], by
     projects: defaultdict[bytes, dict[bytes, Depth]] = defaultdict(dict)
     for row in session.execute(_COUNTS_WITH_OLDEST, {"recipients": ids}):
         projects[row.recipient_id][row.project_id] = Depth(
-            pending=int(row.pending), quarantined=int(row.quarantined), oldest_at=row.available_at
+            pending=row.pending, quarantined=row.queued - row.pending, oldest_at=row.available_at
         )
     for status, query in (("scheduled", _SCHEDULED_COUNTS), ("claimed", _CLAIMED_COUNTS)):
         for recipient_id, project_id, number in session.execute(query, {"recipients": ids}):
@@ -108,26 +108,21 @@ _NEXT_INBOXES = (
     .order_by(inbox.c.recipient_id)
     .limit(INBOXES_PER_BATCH)
 )
-_KINDS = dict.fromkeys(PENDING_STATES, "pending") | {State.QUARANTINED: "quarantined"}
 # Join on one state at a time. With `IN`, the database would also read the entries of an inbox's
 # cancelled and expired events.
 _STATES = union_all(
-    *(
-        select(literal(state.value).label("state"), literal(kind).label("kind"))
-        for state, kind in _KINDS.items()
-    )
+    *(select(literal(state.value).label("state")) for state in (*PENDING_STATES, State.QUARANTINED))
 ).subquery("states")
+_PENDING_NUMBER = case(
+    (queue_entry.c.state != State.QUARANTINED.value, queue_entry.c.sequence_number)
+)
 _COUNTS = (
     select(
         inbox.c.recipient_id,
         project.c.project_id,
-        *(
-            func.sum(case((_STATES.c.kind == kind, 1), else_=0)).label(kind)
-            for kind in ("pending", "quarantined")
-        ),
-        func.min(case((_STATES.c.kind == "pending", queue_entry.c.sequence_number))).label(
-            "lowest"
-        ),
+        func.count().label("queued"),
+        func.count(_PENDING_NUMBER).label("pending"),
+        func.min(_PENDING_NUMBER).label("lowest"),
     )
     .with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
     # Otherwise MySQL joins the states last and reads the whole inbox.

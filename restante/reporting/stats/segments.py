@@ -7,7 +7,7 @@ each row costs. See `stats.usage`.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache
 from typing import Any, NamedTuple
@@ -15,22 +15,22 @@ from typing import Any, NamedTuple
 from sqlalchemy import (
     Column,
     ColumnElement,
-    FromClause,
     LargeBinary,
     Select,
     Table,
-    and_,
     bindparam,
     func,
     literal,
     or_,
     select,
     true,
+    union_all,
 )
 
 from restante.inbox.indexes import SCHEDULED_INDEX_HINT, select_in_states
 from restante.lifecycle import PENDING_STATES, State
 from restante.session import Session
+from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.numbering import Numbering
 from restante.storage.tables import coordination as coordination_tables
 from restante.storage.tables.accounts import tenant
@@ -200,47 +200,71 @@ def measure_segments(session: Session, keys: Sequence[SegmentKey]) -> dict[Segme
     """Return the sizes of segments that all have the same kind."""
     kind = keys[0].kind
     sizes = dict.fromkeys(keys, Size())
-    for table in kind.tables:
-        groups: list[ColumnElement[Any]] = [table.c[kind.owner]]
-        groups += [_start_of(table.c[kind.position])] if kind.position else []
-        query = _select_sizes(table).add_columns(*groups).group_by(*groups)
-        query = query.where(kind.condition, or_(*(_is_in_segment(table, key) for key in keys)))
-        for content, output, rows, *fields in session.execute(query):
-            key = SegmentKey(kind, *fields)
-            size = sizes[key]
-            sizes[key] = Size(
-                size.bytes + int(content + output), size.output + int(output), size.rows + rows
-            )
+    read = _read_event_sizes if kind is _EVENTS else _read_sizes
+    for content, output, rows, *fields in read(session, keys):
+        key = SegmentKey(kind, *fields)
+        size = sizes[key]
+        sizes[key] = Size(
+            size.bytes + int(content + output), size.output + int(output), size.rows + rows
+        )
     return sizes
+
+
+def _read_sizes(session: Session, keys: Sequence[SegmentKey]) -> Iterable[Sequence[Any]]:
+    """Return rows of content bytes, output bytes, a number of rows, an owner and a start."""
+    kind = keys[0].kind
+    (table,) = kind.tables
+    groups: list[ColumnElement[Any]] = [table.c[kind.owner]]
+    groups += [_start_of(table.c[kind.position])] if kind.position else []
+    query = _select_sizes(table).add_columns(func.count(), *groups).group_by(*groups)
+    return session.execute(
+        query.where(kind.condition, or_(*(_is_in_segment(table, key) for key in keys)))
+    )
+
+
+def _read_event_sizes(session: Session, keys: Sequence[SegmentKey]) -> Iterable[Sequence[Any]]:
+    """Do the same for events. One statement for each start spares the database a temporary table."""
+    owners: dict[int, list[bytes]] = defaultdict(list)
+    for key in keys:
+        owners[key.start].append(key.owner_id)
+    ranges = [{"owners": owners[n], "first": n, "last": n + SEGMENT_ROWS - 1} for n in owners]
+    results = _EVENT_SIZES.rows_for_each(session, ranges)
+    return [(*row, start) for start, rows in zip(owners, results, strict=True) for row in rows]
+
+
+def _select_event_sizes() -> Iterator[Select[*tuple[Any, ...]]]:
+    """Select the sizes of a range of events, separately for each table that holds their data."""
+    for table, rule in _COUNTED.items():
+        if not rule.with_event and table not in _EVENTS.tables:
+            continue
+        for events in (table,) if "sequence_number" in table.c else _EVENTS.tables:
+            owner, number = events.c.recipient_id, events.c.sequence_number
+            index = _ARCHIVE_INDEX if events is archived_event else "PRIMARY"
+            query = (
+                _select_sizes(table)
+                .add_columns(literal(0) if rule.with_event else func.count(), owner)
+                .with_hint(events, f"FORCE INDEX ({index})", "mysql")
+                .where(owner.in_(_OWNERS), number.between(bindparam("first"), bindparam("last")))
+                .group_by(owner)
+            )
+            if events is not table:
+                # Few events have such a row, and those above the table's highest id need no lookup.
+                # If the table is empty, the database does not even read the events.
+                highest = select(func.max(table.alias().c.event_id)).scalar_subquery()
+                # An outer join makes every database start from the events.
+                query = query.outerjoin_from(events, table, table.c.event_id == events.c.event_id)
+                query = query.where(highest.is_not(None), events.c.event_id <= highest)
+            yield query
 
 
 @cache
 def _select_sizes(table: Table) -> Select[*tuple[Any, ...]]:
-    """Select the content bytes, the output bytes and the number of a table's rows."""
-    source: FromClause = table
-    content: list[ColumnElement[int]] = []
-    output: list[ColumnElement[int]] = []
-    for other, policy in POLICIES.items():
-        rule = policy.storage
-        if not isinstance(rule, Counted):
-            continue
-        if other is table:
-            content += rule.content
-            output += rule.output
-        elif rule.with_event and table in _EVENTS.tables:
-            same_event = [c == table.c[c.name] for c in other.primary_key if c.name in table.c]
-            is_one_row = len(same_event) == len(other.primary_key)
-            source = source.outerjoin(other, and_(*same_event)) if is_one_row else source
-            for total, sizes in ((content, rule.content), (output, rule.output)):
-                sums = (
-                    select(func.sum(size)).where(*same_event).scalar_subquery() for size in sizes
-                )
-                total.extend(sizes if is_one_row else sums)
-    return select(_sum(content), _sum(output), func.count()).select_from(source)
+    """Select the content bytes and the output bytes of a table's rows."""
+    return select(_sum(_COUNTED[table].content), _sum(_COUNTED[table].output))
 
 
 def _sum(sizes: Sequence[ColumnElement[int]]) -> ColumnElement[int]:
-    return func.sum(sum((func.coalesce(size, 0) for size in sizes), literal(0)))
+    return sum((func.coalesce(func.sum(size), 0) for size in sizes), literal(0))
 
 
 def _is_in_segment(table: Table, key: SegmentKey) -> ColumnElement[bool]:
@@ -308,16 +332,17 @@ def _select_first(
 
 
 _OWNERS = bindparam("owners", expanding=True)  # type: ignore[var-annotated]
+_ARCHIVE_INDEX = "ix_restante_archived_event_recipient_id_sequence_number"
+_COUNTED = {
+    t: policy.storage for t, policy in POLICIES.items() if isinstance(policy.storage, Counted)
+}
+_EVENT_SIZES = CompiledStatement(union_all(*_select_event_sizes()))
 _INBOXES = select(
     *inbox.c[
         "recipient_id", "tenant_id", "head", "skips", "oldest_cursor", "scheduled_total", "erasures"
     ],
     _select_first(agent_inbox.c.sequence_number, inbox.c.recipient_id),
-    _select_first(
-        archived_event.c.sequence_number,
-        inbox.c.recipient_id,
-        "ix_restante_archived_event_recipient_id_sequence_number",
-    ),
+    _select_first(archived_event.c.sequence_number, inbox.c.recipient_id, _ARCHIVE_INDEX),
 ).where(inbox.c.head + inbox.c.scheduled_total > 0)
 _MEMORIES = select(
     *coordination_tables.agent_memory.c["agent_id", "tenant_id", "memory_revision"],
