@@ -11,6 +11,7 @@ with their entries. The rarer transitions call `store_states`.
 from __future__ import annotations
 
 import hashlib
+from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from enum import StrEnum
@@ -23,6 +24,7 @@ from sqlalchemy import (
     Select,
     Table,
     bindparam,
+    case,
     delete,
     func,
     insert,
@@ -30,7 +32,7 @@ from sqlalchemy import (
     update,
 )
 
-from restante.cooperation import cooperative
+from restante.cooperation import checkpoint
 from restante.inbox import indexes
 from restante.inbox.rows import join_content, select_by_pk
 from restante.lifecycle import PENDING_STATES, State
@@ -42,7 +44,7 @@ from restante.storage.tables.search import KEY_BYTES, search_entry, search_mark,
 from restante.storage.tenant_status import TenantStatus, load_tenant_status, not_suspended
 
 OPEN_STATES = (State.CLAIMABLE, State.CLAIMED, State.QUARANTINED)
-"""The indexed states that an event can still leave."""
+"""The indexed states that an event can still leave. All other states have higher numbers."""
 
 
 class TermKind(StrEnum):
@@ -124,97 +126,82 @@ def index_events(session: Session, unindexed: UnindexedRange, *, limit: int) -> 
     recipient_id = unindexed.recipient_id
     if load_tenant_status(session, unindexed.tenant_id) is not TenantStatus.ACTIVE:
         return 0, True  # The tenant may have been deleted since the range was listed.
-    mark, event = _lock_mark(session, recipient_id), agent_inbox.c
+    mark = _lock_mark(session, recipient_id)
     if mark >= unindexed.head:
         return 0, True
-    columns = (event.sequence_number, event.event_id, event.project_id, event.available_at)
-    rows = session.execute(
-        join_content(select_by_pk(*columns, event.state, event_content.c.envelope))
-        .where(
-            event.recipient_id == recipient_id,
-            event.sequence_number.between(mark + 1, unindexed.head),
-        )
-        .order_by(event.sequence_number)
-        .limit(limit)
-    ).all()
+    values = {"recipient": recipient_id, "mark": mark, "head": unindexed.head, "limit": limit}
+    rows = _NEW_EVENTS.rows(session, values)
     tenant_id = unindexed.tenant_id
     terms: dict[tuple[TermKind, str], bytes] = {}
     fields: dict[bytes, tuple[bytes | None, ...]] = {}  # The events of a batch share an envelope.
     entries = []
-    for number, event_id, project_id, at, state, envelope in cooperative(rows):
+    for number, event_id, project_id, at, state, envelope in rows:
         if envelope not in fields:
+            checkpoint()
             fields[envelope] = _extract_fields(tenant_id, orjson.loads(envelope), terms)
-        place = (event_id, tenant_id, recipient_id, number, project_id, at)
-        entries.append((*place, _indexed_state(state), *fields[envelope]))
+        entry = (event_id, tenant_id, recipient_id, number, project_id, at, state)
+        entries.append(entry + fields[envelope])
     _INSERT_ENTRIES.defer(session, entries)
     _add_terms(session, tenant_id, terms)
     # Retention and restores leave gaps, so a short batch also completes the range.
-    mark = rows[-1].sequence_number if len(rows) == limit else unindexed.head
-    session.execute(
-        update(search_mark).filter_by(recipient_id=recipient_id).values(sequence_number=mark)
-    )
+    mark = rows[-1][0] if len(rows) == limit else unindexed.head
+    _MOVE_MARK.defer(session, {"recipient": recipient_id, "mark": mark})
     return len(rows), mark == unindexed.head
 
 
 def refresh_states(
     session: Session, after: RefreshCursor | None, *, limit: int
 ) -> tuple[int, RefreshCursor | None]:
-    """Compare up to `limit` entries in `OPEN_STATES` with their events, and update their states.
+    """Compare the next entries in `OPEN_STATES` with their events, and update their states.
+
+    It reads up to `limit` entries from each of three index ranges, and stops at the first full one.
 
     Returns:
         The number of updated entries, and the cursor of the next call, or None after the last entry.
     """
-    entry = search_entry.c
-    states = [state.value for state in OPEN_STATES if after is None or state > after.state]
-    ranges: list[ColumnElement[bool]] = [entry.state.in_(states)] if states else []
-    if after is not None:  # Separate ranges are index seeks in every database.
-        in_state, at = entry.state == after.state, after.available_at
-        later = (entry.available_at >= at) & (
-            (entry.available_at > at) | (entry.event_id > after.event_id)
-        )
-        in_tenant = in_state & (entry.tenant_id == after.tenant_id) & later
-        ranges = [in_tenant, in_state & (entry.tenant_id > after.tenant_id), *ranges]
-    key = [entry[name] for name in RefreshCursor._fields]
-    query = (
-        indexes.select_events(search_entry, *key, agent_inbox.c.state.label("current"))
-        .with_hint(search_entry, use_index("state"), "mysql")
-        .order_by(*key)
+    values = {"limit": limit, "skipped": limit - 1, **(after._asdict() if after else {"state": 0})}
+    changed: dict[tuple[int, int], list[bytes]] = defaultdict(list)
+    last = None
+    for last_entry, changed_entries in _OPEN_RANGES if after else _OPEN_RANGES[-1:]:
+        last = last_entry.first(session, values)
+        for event_id, old, new in changed_entries.rows(session, values):
+            changed[old, new].append(event_id)
+        if last is not None:
+            break
+    return sum(_replace_state(session, ids, *states) for states, ids in changed.items()), last
+
+
+def _compile_range(
+    *conditions: ColumnElement[bool],
+) -> tuple[CompiledStatement[RefreshCursor], CompiledStatement[tuple[Any, ...]]]:
+    """Return the queries for a page of entries: its last one if it is full, and the outdated ones."""
+    key = [search_entry.c[name] for name in RefreshCursor._fields]
+    entries = select(*key).where(*conditions).order_by(*key)
+    entries = entries.with_hint(search_entry, use_index("state"), "mysql")
+    columns = search_entry.c["event_id", "state", "recipient_id", "sequence_number"]
+    page = entries.with_only_columns(*columns).limit(bindparam("limit")).subquery()
+    states = indexes.select_events(page, page.c.event_id, page.c.state, _INDEXED_STATE)
+    return (
+        CompiledStatement(entries.offset(bindparam("skipped")).limit(1), RefreshCursor),
+        CompiledStatement(states.where(page.c.state != _INDEXED_STATE)),
     )
-    rows: list[Any] = []
-    for condition in ranges:
-        if len(rows) < limit:
-            rows += session.execute(query.where(condition).limit(limit - len(rows)))
-    changed: dict[tuple[int, int], list[bytes]] = {}
-    for row in rows:
-        if (state := _indexed_state(row.current)) != row.state:
-            changed.setdefault((row.state, state), []).append(row.event_id)
-    updated = sum(_replace_state(session, ids, *states) for states, ids in changed.items())
-    return updated, RefreshCursor(*rows[-1][:-1]) if len(rows) == limit else None
 
 
 def _replace_state(session: Session, event_ids: Sequence[bytes], old: int, new: int) -> int:
     """Update the entries that still have the old state. Skip locked ones, to avoid a deadlock."""
-    entry = search_entry.c
-    unchanged = session.scalars(
-        select(entry.event_id)
-        .with_hint(search_entry, _BY_PK, "mysql")
-        .where(entry.event_id.in_(sorted(event_ids)), entry.state == old)
-        .with_for_update(skip_locked=True)
-    ).all()
-    if unchanged:
-        session.execute(
-            update(search_entry)
-            .with_hint(_BY_PK, dialect_name="mysql")
-            .where(entry.event_id.in_(unchanged))
-            .values(state=new)
-        )
-    return len(unchanged)
+    ids = sorted(event_ids)
+    chunks = [{"events": ids[n : n + _MAX_IDS], "old": old} for n in range(0, len(ids), _MAX_IDS)]
+    locked = _LOCK_IN_STATE.rows_for_each(session, chunks)
+    for rows in filter(None, locked):
+        _STORE_STATE.defer(session, {"events": [row[0] for row in rows], "new_state": new})
+    return sum(map(len, locked))
 
 
 def store_states(session: Session, event_ids: Mapping[State, list[bytes]]) -> None:
     """Store the new states of those locked events that are indexed. This adds no round trip."""
     for state, listed in event_ids.items():
-        _STORE_STATE.defer(session, {"events": listed, "new_state": _indexed_state(state.value)})
+        indexed = State.CLAIMABLE if state in PENDING_STATES else state
+        _STORE_STATE.defer(session, {"events": listed, "new_state": indexed.value})
 
 
 def erase_keys(session: Session, recipient_id: bytes, event_id: bytes) -> None:
@@ -251,11 +238,10 @@ def delete_entries(session: Session, recipient_id: bytes, event_ids: Collection[
 
 def _lock_mark(session: Session, recipient_id: bytes) -> int:
     """Lock an inbox's mark, which is created if necessary, and return its sequence number."""
-    query = select(search_mark.c.sequence_number).filter_by(recipient_id=recipient_id)
-    if session.scalar(query) is None:
-        row = {"recipient_id": recipient_id, "sequence_number": 0}
-        session.execute(_insert_if_missing(search_mark), row)
-    return int(session.execute(query.with_for_update()).scalar_one())
+    key = {"recipient_id": recipient_id}
+    if _READ_MARK.first(session, key) is None:
+        session.execute(_insert_if_missing(search_mark), {**key, "sequence_number": 0})
+    return int(_LOCK_MARK.rows(session, key)[0][0])
 
 
 def _extract_fields(
@@ -289,11 +275,53 @@ def _insert_if_missing(table: Table) -> Insert:
     )
 
 
-def _indexed_state(state: int) -> int:
-    return State.CLAIMABLE.value if state in PENDING_STATES else state
-
-
 _BY_PK = "FORCE INDEX (PRIMARY)"
+_MAX_IDS = 500
+"""The ids in one statement. MariaDB turns 1,000 IN values into a join."""
+_INDEXED_STATE = case(
+    (agent_inbox.c.state.in_([state.value for state in PENDING_STATES]), State.CLAIMABLE.value),
+    else_=agent_inbox.c.state,
+)
+_NEW_EVENTS = CompiledStatement(
+    join_content(select_by_pk(*agent_inbox.c["sequence_number", "event_id", "project_id"]))
+    .add_columns(agent_inbox.c.available_at, _INDEXED_STATE, event_content.c.envelope)
+    .where(
+        agent_inbox.c.recipient_id == bindparam("recipient"),
+        agent_inbox.c.sequence_number > bindparam("mark"),
+        agent_inbox.c.sequence_number <= bindparam("head"),
+    )
+    .order_by(agent_inbox.c.sequence_number)
+    .limit(bindparam("limit"))
+)
+_ONE_MARK = select(search_mark.c.sequence_number).filter_by(recipient_id=bindparam("recipient_id"))
+_READ_MARK = CompiledStatement(_ONE_MARK)
+_LOCK_MARK = CompiledStatement(_ONE_MARK.with_for_update())
+_MOVE_MARK = CompiledStatement(
+    update(search_mark)
+    .filter_by(recipient_id=bindparam("recipient"))
+    .values(sequence_number=bindparam("mark"))
+)
+_ENTRY = search_entry.c
+# The entries after a `RefreshCursor`. Separate ranges are index seeks in every database.
+_OPEN_RANGES = (
+    _compile_range(
+        _ENTRY.state == bindparam("state"),
+        _ENTRY.tenant_id == bindparam("tenant_id"),
+        _ENTRY.available_at >= bindparam("available_at"),
+        (_ENTRY.available_at > bindparam("available_at"))
+        | (_ENTRY.available_at == bindparam("available_at"))
+        & (_ENTRY.event_id > bindparam("event_id")),
+    ),
+    _compile_range(_ENTRY.state == bindparam("state"), _ENTRY.tenant_id > bindparam("tenant_id")),
+    _compile_range(_ENTRY.state > bindparam("state"), _ENTRY.state <= max(OPEN_STATES).value),
+)
+_LOCK_IN_STATE = CompiledStatement(
+    select(_ENTRY.event_id)
+    .with_hint(search_entry, _BY_PK, "mysql")
+    .where(_ENTRY.event_id.in_(bindparam("events", expanding=True)))
+    .where(_ENTRY.state == bindparam("old"))
+    .with_for_update(skip_locked=True)
+)
 _INSERT_ENTRIES = BulkInsert(search_entry, *search_entry.c.keys())
 _STORE_STATE = CompiledStatement(
     update(search_entry)
