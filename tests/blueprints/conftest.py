@@ -6,15 +6,15 @@ Database differences are tested in tests/restante and test_api_flow.py.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from typing import Any
 
 import pytest
-from sqlalchemy import Engine, event
+from sqlalchemy import Engine
 
 from tests.blueprints.support.callbacks import FakeReceiver, call_out_to
 from tests.blueprints.support.world import Caller, World, open_world, verbs
 from tests.support.databases import empty_tables
+from tests.support.statements import collect_statements
 
 
 @pytest.fixture
@@ -60,20 +60,7 @@ def ci(world: World) -> Caller:
 @pytest.fixture
 def record_statements(world: World) -> Callable[[], Any]:
     """Return a context manager that collects the SQL statements run inside it."""
-
-    @contextmanager
-    def collect() -> Iterator[list[str]]:
-        seen: list[str] = []
-
-        def note(connection: object, cursor: object, statement: str, *rest: object) -> None:
-            if not statement.startswith("BEGIN"):
-                seen.append(statement)
-
-        event.listen(world.state.database.engine, "before_cursor_execute", note)
-        yield seen
-        event.remove(world.state.database.engine, "before_cursor_execute", note)
-
-    return collect
+    return lambda: collect_statements(world.state.database.engine)
 
 
 @pytest.fixture

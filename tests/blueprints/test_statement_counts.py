@@ -1,18 +1,83 @@
-"""Test the number of SQL statements of frequent requests. Each includes one that confirms the caller."""
+"""Limit the work of frequent requests, and of the background jobs that follow them.
+
+Each request includes one statement that confirms the caller.
+"""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.blueprints.support.event_costs import measure_costs
 from tests.blueprints.support.world import Caller, World
+from tests.support.databases import TestDatabase, create_with_tables
 
-pytestmark = pytest.mark.usefixtures("database")
+COLUMNS = ("requests", "transactions", "statements", "calls")
+BUDGETS = {
+    ("sqlite", "publish 1"): (1, 1, 9, 1619),
+    ("sqlite", "claim, then ack 1"): (2, 4, 15, 4053),
+    ("sqlite", "ack with claim 1"): (1, 2, 13, 2576),
+    ("sqlite", "publish 100"): (1, 1, 8, 7666),
+    ("sqlite", "claim, then ack 100"): (2, 4, 15, 10114),
+    ("sqlite", "ack with claim 100"): (1, 2, 13, 8637),
+    ("sqlite", "jobs for 1"): (0, 6, 29, 7421),
+    ("sqlite", "jobs for 1000"): (0, 8, 51, 34316),
+    ("mysql", "publish 1"): (1, 1, 11, 1417),
+    ("mysql", "claim, then ack 1"): (2, 4, 23, 3809),
+    ("mysql", "ack with claim 1"): (1, 2, 17, 2310),
+    ("mysql", "publish 100"): (1, 1, 12, 6256),
+    ("mysql", "claim, then ack 100"): (2, 4, 23, 7113),
+    ("mysql", "ack with claim 100"): (1, 2, 17, 5614),
+    ("mysql", "jobs for 1"): (0, 6, 40, 10128),
+    ("mysql", "jobs for 1000"): (0, 8, 66, 21429),
+}
+"""The measured `COLUMNS` for the number of events in the name. "mysql" includes MariaDB."""
+CALL_MARGIN = 1.1
+"""The factor by which calls may exceed the table. The other columns have no margin."""
+HOW_TO_UPDATE = (
+    "If the additional work is intended, copy the printed rows to BUDGETS in this file. To print "
+    "them for all databases, run: pytest -n0 -s -k budget tests/blueprints/test_statement_counts.py"
+)
+
+
+def test_events_stay_within_budget_on_sqlite(tmp_path: Path) -> None:
+    url, engine = create_with_tables("sqlite", "costs", tmp_path)
+    engine.dispose()
+    check_budgets(TestDatabase("sqlite", url, engine), tmp_path)
+
+
+@pytest.mark.servers_only
+def test_events_stay_within_budget_on_a_server(database: TestDatabase, tmp_path: Path) -> None:
+    """Servers have their own code for batches, so `make test` needs one of them as well."""
+    with database.engine.begin() as connection:  # The ids of earlier tests would be polled as gaps.
+        connection.exec_driver_sql("TRUNCATE TABLE restante_notification")
+    check_budgets(database, tmp_path)
+
+
+def check_budgets(database: TestDatabase, folder: Path) -> None:
+    costs, problems = measure_costs(database.url, folder), []
+    print(f"\n    # {database.kind}")  # noqa: T201 - See HOW_TO_UPDATE.
+    for scenario, work in costs.items():
+        counts = [work.get(column, Counter()) for column in COLUMNS]
+        totals = tuple(count.total() for count in counts)
+        print(f'    ("{database.dialect}", "{scenario}"): {totals},')  # noqa: T201 - The same.
+        assert all(totals[1:]), "A counter no longer sees the server's work."
+        budgets = BUDGETS.get((database.dialect, scenario), (0, 0, 0, 0))
+        for column, count, budget in zip(COLUMNS, counts, budgets, strict=True):
+            limit = int(budget * CALL_MARGIN) if column == "calls" else budget
+            if count.total() > limit:
+                problems.append(f"{scenario}: {count.total()} {column}, but the limit is {limit}.")
+                problems += [f"{number:8} {name}" for name, number in count.most_common(15)]
+    if problems:
+        pytest.fail("\n".join([*problems, HOW_TO_UPDATE]), pytrace=False)
 
 
 @pytest.mark.parametrize("batch", [1, 20])
+@pytest.mark.usefixtures("database")
 def test_statement_count_does_not_grow_with_batch_size(
     world: World, alice: Caller, bob: Caller, record_statements: Callable[[], Any], batch: int
 ) -> None:
@@ -39,6 +104,7 @@ def test_statement_count_does_not_grow_with_batch_size(
     assert len(claiming_nothing) <= 2, claiming_nothing
 
 
+@pytest.mark.usefixtures("database")
 def test_claim_id_adds_one_statement(
     alice: Caller, bob: Caller, record_statements: Callable[[], Any]
 ) -> None:
@@ -50,6 +116,7 @@ def test_claim_id_adds_one_statement(
     assert len(claiming) <= 8, claiming
 
 
+@pytest.mark.usefixtures("database")
 def test_rejected_requests_only_confirm_the_caller(
     alice: Caller, record_statements: Callable[[], Any]
 ) -> None:
