@@ -19,6 +19,8 @@ MAX_BATCHES = 1_000
 BUSY_SHARE = 0.04
 """The share of the time that the job takes while its process has other work."""
 IDLE_SHARE = 0.3
+CATCH_UP_SECONDS = 3_600.0
+"""The age of a round at which the job no longer pauses. Its share grows steadily until then."""
 BUSY_LOAD = 0.15
 """The processor load, measured while the job pauses, from which the process counts as busy."""
 
@@ -34,6 +36,7 @@ class SearchIndexer:
         self._queue: deque[search_index.UnindexedRange] = deque()
         self._cursor: search_index.RefreshCursor | None = None
         self._listed_at = 0.0
+        self._indexed_since_check = 0
         self._has_more = False
         self._pause_started: tuple[float, float] | None = None
         self._is_busy = True
@@ -55,6 +58,8 @@ class SearchIndexer:
         self._pause_started = time.monotonic(), time.process_time()
         # Checking a large backlog never ends, so only indexing may use an idle process.
         share = IDLE_SHARE if self._queue and not self._is_busy else BUSY_SHARE
+        if self._queue:
+            share = max(share, min((time.monotonic() - self._listed_at) / CATCH_UP_SECONDS, 1))
         pause = min(took_seconds * (1 / share - 1), 2 * INDEX_SECONDS)
         return pause if self._has_more else max(pause, usual)
 
@@ -70,9 +75,12 @@ class SearchIndexer:
                 partial(search_index.index_events, unindexed=unindexed, limit=BATCH_SIZE)
             )
             counts["indexed"] += indexed
+            self._indexed_since_check += indexed
             if not is_complete:
                 self._queue.appendleft(unindexed)
-        if not self._queue:
+        # A check that has begun keeps pace with indexing, so that constant traffic cannot stall it.
+        if not self._queue or (self._cursor and self._indexed_since_check >= BATCH_SIZE):
+            self._indexed_since_check = 0
             updated, self._cursor = run(
                 partial(search_index.refresh_states, after=self._cursor, limit=2 * BATCH_SIZE)
             )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from sqlalchemy import select
@@ -177,3 +178,32 @@ def test_events_on_both_sides_of_a_restore_are_found(
     assert find(inbox) == [after, before]
     assert make_job("search_index", database).run_once()["indexed"] == 2
     assert find(inbox) == [after, before]
+
+
+def test_indexer_pauses_less_the_further_it_is_behind(
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = Mock(return_value=100.0)
+    monkeypatch.setattr(search_index, "time", Mock(monotonic=clock, process_time=clock))
+    monkeypatch.setattr(search_index, "BATCH_SIZE", 1)
+    inbox.publish_many([inbox.publication()] * 2)
+    indexer = search_index.SearchIndexer()
+    indexer.run(Mock(database=inbox.database, is_looping=True))
+    for age, pause in ((60, 2.4), (360, 0.9), (7_200, 0)):
+        clock.return_value = 100.0 + age
+        assert indexer.pace(0.1, 5) == pytest.approx(pause)
+
+
+def test_indexer_updates_states_while_it_is_behind(
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(search_index, "BATCH_SIZE", 1)
+    monkeypatch.setattr(search_index, "INDEX_SECONDS", -1)
+    inbox.publish_many([inbox.publication()] * 4)
+    make_job("search_index", inbox.database).run_once()
+    inbox.take(limit=4)
+    indexer, job = search_index.SearchIndexer(), Mock(database=inbox.database, is_looping=True)
+    assert indexer.run(job)["updated"] == 2
+    inbox.publish_many([inbox.publication()] * 4)
+    counts = indexer.run(job)
+    assert (counts["indexed"], counts["updated"]) == (1, 2)
