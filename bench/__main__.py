@@ -21,6 +21,7 @@ from typing import Any
 from bench import results
 from bench.harness.scenario import Context, Outcome, Target
 from bench.harness.servers import database_settings
+from bench.harness.system import MachineLoad
 from bench.peers import PEERS
 from bench.scenarios import (
     ask,
@@ -78,8 +79,9 @@ def main(scenarios: Mapping[str, Callable[[Context], Outcome]], args: argparse.N
         for name in args.scenarios.split(","):
             print(f"\n{name}")
             (folder / name).mkdir()
+            load = MachineLoad()
             outcome = scenarios[name](Context(databases, folder / name, args))
-            results.save(args.out, name, outcome, conditions)
+            results.save(args.out, name, outcome, conditions | {"load": load.to_dict()})
             targets += outcome.targets
     print(f"\nTargets (the run took {time.monotonic() - start:.0f} s):")
     for target in targets:
