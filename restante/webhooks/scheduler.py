@@ -209,10 +209,16 @@ class CallbackLease:
 
 @dataclass(frozen=True, slots=True)
 class AcquiredLeases:
-    """The leases that were acquired. `has_more` means that more callbacks may be due."""
+    """The leases that were acquired.
+
+    Attributes:
+        has_more: Whether more callbacks may be due.
+        has_claimable: Whether a due callback has claimable events, even if it was not leased.
+    """
 
     leases: list[CallbackLease]
     has_more: bool
+    has_claimable: bool = False
 
 
 def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
@@ -257,7 +263,8 @@ def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
         in_state = [lease.callback.id for lease in chosen if lease.circuit is circuit]
         values = {"lease_generation": callback.c.lease_generation + 1, "circuit": circuit.value}
         _set_due(session, in_state, now + LEASE_DURATION, **values)
-    return AcquiredLeases(chosen, has_more=len(ids) == SCAN_LIMIT and len(chosen) < capacity.free)
+    has_more = len(ids) == SCAN_LIMIT and len(chosen) < capacity.free
+    return AcquiredLeases(chosen, has_more, any(each.has_work for each in backlogs.values()))
 
 
 def is_current(session: Session, lease: CallbackLease, *, locked: bool = False) -> bool:

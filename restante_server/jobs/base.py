@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any
 
 from sqlalchemy import Column
@@ -36,6 +37,18 @@ Pace = Callable[[float, float], float]
 """Takes the duration of a pass and the usual pause, and returns the pause to make, all in seconds."""
 
 
+@dataclass
+class Recheck:
+    """A due column whose rows come due every `interval` only to look for changes.
+
+    While nothing changes, `DueWorkPoller` lets these checks run `delay` later.
+    """
+
+    column: Column[Any]
+    interval: timedelta
+    delay: timedelta
+
+
 @dataclass(eq=False)
 class Job:
     """A loop in its own thread that calls `run` on every pass.
@@ -53,10 +66,12 @@ class Job:
         has_work: Returns whether a pass is needed. It is polled, so it must only read memory.
         due_columns: Indexed timestamp columns. `DueWorkPoller` wakes the job when a time in one of
             them has passed.
+        recheck: Describes one of `due_columns` whose times may be delayed.
         pace: Adjusts the pause after a pass.
         cursors: The ids after which the next pass continues, by a key that `run` chooses.
         failures: The number of consecutive failed passes.
         has_changed_data: Set by a pass to make `DueWorkPoller` wake the other maintenance jobs.
+        active_at: The monotonic time of the last call to `mark_active`.
     """
 
     database: Database
@@ -67,12 +82,14 @@ class Job:
     idle_seconds: float = 0.0
     has_work: Callable[[], object] = lambda: False
     due_columns: Sequence[Column[Any]] = ()
+    recheck: Recheck | None = None
     pace: Pace | None = None
 
     def __post_init__(self) -> None:
         self.cursors: dict[bytes, bytes] = {}
         self.failures = 0
         self.has_changed_data = False
+        self.active_at = -math.inf
         self._stopping = threading.Event()
         self._woken = threading.Event()
         self._thread: threading.Thread | None = None
@@ -112,6 +129,10 @@ class Job:
     def wake(self) -> None:
         """Request another pass as soon as the usual pause is over. A pass may call this itself."""
         self._woken.set()
+
+    def mark_active(self) -> None:
+        """Record that data has changed or work is waiting, so that no recheck is delayed for now."""
+        self.active_at = time.monotonic()
 
     def stop(self, *, timeout_seconds: float = 5.0) -> None:
         """Stop the loop, wait for it to end, and call `finish`."""

@@ -82,6 +82,9 @@ _WITH_DEPENDENT_ROWS = {
 }
 """Further such columns, each with a function that also takes care of the rows in other tables."""
 
+_WAKING_TABLES = ("kept_payload", "room_post", "a2a_task", "room", "callback", "self_test")
+"""These count for a quota, or are pruned in small batches that may leave rows for the next pass."""
+
 _DUE = DueQuery(
     [
         *(column for column, _ in EXPIRY_COLUMNS),
@@ -116,7 +119,7 @@ def delete_expired_rows(job: Job, notifications: NotificationPruner) -> JobResul
     deleted["notification"] = job.database.run(notifications.run)
     deleted["self_test"] = job.database.run(prune_self_tests)
     deleted["node"] = job.database.run(prune_nodes)
-    job.has_changed_data |= deleted["kept_payload"] > 0
+    job.has_changed_data |= any(deleted[name] for name in _WAKING_TABLES)
     deleted["more"] = int(
         max(deleted.values()) >= BATCH_SIZE
         or assignments >= PRUNE_BATCH_SIZE

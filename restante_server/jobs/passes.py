@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
+from datetime import timedelta
 from functools import partial
 
 from sqlalchemy.exc import SQLAlchemyError
@@ -107,8 +109,11 @@ def escalate_unread_events(job: Job) -> JobResult:
     """Escalate events that have stayed unread for longer than their project allows."""
     result = {"escalated": 0, "failed": 0, "more": 0}
     for policy in job.database.run(load_escalation_policies):
-        job.wake()  # Events become overdue without any change.
         after = job.cursors.pop(policy.project_id, b"")
+        soon = replace(policy, after=policy.after - timedelta(seconds=job.idle_seconds))
+        if not job.database.run(partial(inboxes_due_for_escalation, policy=soon, limit=1)):
+            continue
+        job.wake()  # An event would become overdue while the job rests.
         due = job.database.run(
             partial(inboxes_due_for_escalation, policy=policy, limit=BATCH_SIZE, after=after)
         )

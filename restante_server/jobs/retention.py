@@ -49,7 +49,8 @@ def apply_retention(job: Job) -> JobResult:
     job.cursors[b""] = b"" if is_last_page else recipients[-1]
     scheduled = job.database.run(retention.prune_scheduled) if is_last_page else 0
     deleted_tombstones = _delete_tombstones(job) if is_last_page else 0
-    job.has_changed_data |= pruned > 0
+    # This also wakes this job, which may have left rows for its next pass.
+    job.has_changed_data |= any((archived, pruned, scheduled, deleted_tombstones))
     return {
         "inboxes": len(recipients),
         "archived": archived,

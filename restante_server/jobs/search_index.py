@@ -35,7 +35,7 @@ class SearchIndexer:
     def __init__(self) -> None:
         self._queue: deque[search_index.UnindexedRange] = deque()
         self._cursor: search_index.RefreshCursor | None = None
-        self._listed_at = 0.0
+        self._listed_at = self._round_started_at = 0.0
         self._indexed_since_check = 0
         self._has_more = False
         self._pause_started: tuple[float, float] | None = None
@@ -44,12 +44,17 @@ class SearchIndexer:
     def run(self, job: Job) -> JobResult:
         """Process one batch, or a whole round if the job does not loop."""
         self._measure_load()
+        if not self._has_more:
+            self._round_started_at = time.monotonic()
         counts = {"indexed": 0, "updated": 0}
         for _ in range(1 if job.is_looping else MAX_BATCHES):
             self._run_batch(job.database, counts)
             if not self._has_more:
                 break
-        if self._has_more:
+        if counts["indexed"]:
+            job.mark_active()  # The round may not have listed every inbox.
+        # A round can miss what changes while it runs.
+        if self._has_more or job.active_at >= self._round_started_at:
             job.wake()
         return counts
 

@@ -20,10 +20,16 @@ from restante.storage.tables.webhooks import callback
 from restante.storage.transaction import Database
 from restante.webhooks.delivery import Delivery
 from restante.webhooks.relay import LeaseProgress, Relay
-from restante.webhooks.scheduler import MAX_LEASES, CallbackLease, Capacity
+from restante.webhooks.scheduler import (
+    IDLE_DELAY,
+    LEASE_DURATION,
+    MAX_LEASES,
+    CallbackLease,
+    Capacity,
+)
 from restante.webhooks.secrets import CallbackSecrets
 from restante_server.config import Settings
-from restante_server.jobs.base import TRANSIENT_ERRORS, Job, JobResult, log_failure
+from restante_server.jobs.base import TRANSIENT_ERRORS, Job, JobResult, Recheck, log_failure
 from restante_server.tracing import make_delivery_tracing
 
 if TYPE_CHECKING:
@@ -71,6 +77,7 @@ class WebhookJob(Job):
     def __init__(self, relay: Relay) -> None:
         due_columns = (callback.c.due_at, callback.c.challenge_due_at)
         super().__init__(relay.database, "webhooks", 0.5, due_columns=due_columns)
+        self.recheck = Recheck(callback.c.due_at, IDLE_DELAY, delay=LEASE_DURATION)
         self._relay = relay
         # The extra thread sends the challenges.
         self._threads = ThreadPoolExecutor(MAX_LEASES + 1, thread_name_prefix="restante-webhook")
@@ -89,6 +96,8 @@ class WebhookJob(Job):
         if capacity.free <= 0:
             return {"turns": 0}
         leased = self._relay.acquire_leases(capacity)
+        if leased.has_claimable:
+            self.mark_active()  # A reminder becomes due without a change.
         started = {self._threads.submit(self._deliver, lease): lease for lease in leased.leases}
         self._running |= started
         if not self.is_looping:

@@ -26,10 +26,11 @@ from restante.session import Session
 from restante.sources.counts import Outcome
 from restante.sources.refusals import _Unsaved
 from restante.storage.clock import database_now
+from restante.storage.due import DueQuery
 from restante.storage.ids import new_id
 from restante.storage.tables.accounts import member_channel, operator, project
 from restante.storage.tables.coordination import agent_memory
-from restante.storage.tables.inbox import unread_mark
+from restante.storage.tables.inbox import lease_entry, unread_mark
 from restante.storage.tables.webhooks import callback
 from restante_server.extensions import AppState
 from restante_server.jobs import clock, notifications, streams
@@ -38,7 +39,7 @@ from restante_server.jobs.runtime import Runtime
 from restante_server.jobs.stats import record_arrivals
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from testkit.large_inbox import Amounts, fill
-from testkit.plans import Cost, cost_of_transactions
+from testkit.plans import Cost, cost_of, cost_of_transactions
 from tests.blueprints.support.world import World, open_world
 from tests.query_plans.history import add_history
 from tests.support.databases import TestDatabase
@@ -83,6 +84,24 @@ def test_periodic_work_does_not_grow_with_history(
         if cost.rows > short[name].rows + ALLOWED_GROWTH
     ]
     assert grown == []
+
+
+def test_poll_for_due_work_does_not_read_every_lease(database: TestDatabase) -> None:
+    inbox = make_tenant(database).agent()
+    lease = {"recipient_id": inbox.id, "project_id": new_id(), "rank": 0}
+    now = inbox.run(database_now)
+    rows = [
+        lease | {"sequence_number": n, "due_at": now + timedelta(seconds=n)} for n in range(2_000)
+    ]
+    with database.engine.begin() as connection:
+        connection.execute(insert(lease_entry), rows)
+        connection.exec_driver_sql(f"ANALYZE TABLE {lease_entry.name}")
+    query = DueQuery([lease_entry.c.due_at])
+    try:
+        assert inbox.run(query.run).earliest == {lease_entry.c.due_at: now}
+        assert cost_of(database, query.run).rows < 20
+    finally:
+        inbox.run(lambda session: session.execute(delete(lease_entry)))
 
 
 def grow_history(inbox: AgentInbox, numbers: range) -> None:

@@ -46,6 +46,7 @@ from restante.inbox.indexes import select_in_states
 from restante.inbox.publishing.append import LockedInboxRow
 from restante.inbox.summary import IN_FLIGHT_CAP
 from restante.lifecycle import PENDING_STATES
+from restante.notifications.notify import notify_maintenance
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
@@ -238,6 +239,7 @@ def add_pending(session: Session, counts: Mapping[bytes, int]) -> None:
 def add_scheduled(session: Session, counts: Mapping[bytes, int]) -> None:
     """Add new scheduled events to the totals of locked inboxes."""
     _add(session, inbox.c.scheduled_total, counts)
+    notify_maintenance(session)  # The events count for quotas before any subscriber is notified.
 
 
 def _add(session: Session, counter: ColumnElement[int], counts: Mapping[bytes, int]) -> None:

@@ -67,6 +67,10 @@ class _StoredUsage(NamedTuple):
     quota_usage: str | None
     claims_stopped: bool
 
+    def is_nearly_full(self, quota: Quota) -> bool:
+        limit, used = decode_limits(self.quota_limits)[quota], decode_amounts(self.quota_usage)
+        return limit is not None and used.get(quota, 0) >= URGENT_SHARE * limit
+
 
 class UsageMeter:
     """Measures the usage of all tenants in small transactions. Any number of copies can run."""
@@ -115,9 +119,9 @@ class UsageMeter:
         self, segments: Sequence[usage_segments.Segment], quotas: _StoredUsage
     ) -> Iterator[usage_segments.Segment]:
         """Yield the segments of one tenant that this pass measures."""
-        limit = decode_limits(quotas.quota_limits)[Quota.STORED_BYTES]
-        used = decode_amounts(quotas.quota_usage).get(Quota.STORED_BYTES, 0)
-        is_urgent = limit is not None and used >= URGENT_SHARE * limit
+        is_urgent = quotas.is_nearly_full(Quota.STORED_BYTES)
+        # A refused publish wakes no job, so a full tenant must not depend on another wake.
+        self.needs_pass |= is_urgent or quotas.is_nearly_full(Quota.PENDING_EVENTS)
         row_budget = MAX_CHANGED_ROWS
         byte_budget = URGENT_RECHECK_BYTES if is_urgent else RECHECK_BYTES
         never = _Measured(None, usage_segments.Size(), 0)
@@ -126,7 +130,7 @@ class UsageMeter:
             size, age = measured.size, self._pass_number - measured.pass_number
             is_changed = measured.version != segment.version
             is_early = age <= size.rows // LARGE_SEGMENT_ROWS
-            self.needs_pass |= is_urgent or (is_changed and (is_early or row_budget <= 0))
+            self.needs_pass |= is_changed and (is_early or row_budget <= 0)
             if is_early:
                 continue
             if is_changed:

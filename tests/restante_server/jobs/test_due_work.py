@@ -20,7 +20,12 @@ def test_only_jobs_with_due_rows_are_woken(
     database: TestDatabase, inbox: AgentInbox, timer: str
 ) -> None:
     timers, triage = (
-        Mock(due_columns=make_job(name, database).due_columns, idle_seconds=0)
+        Mock(
+            due_columns=make_job(name, database).due_columns,
+            idle_seconds=0,
+            recheck=None,
+            active_at=0,
+        )
         for name in ("timers", "triage")
     )
     due_work = Job(database, "due_work", 0, DueWorkPoller([timers, triage]).run)
@@ -36,7 +41,7 @@ def test_only_jobs_with_due_rows_are_woken(
 
 
 def test_failed_query_wakes_every_job() -> None:
-    timers = Mock(due_columns=TIMER_COLUMNS)
+    timers = Mock(due_columns=TIMER_COLUMNS, recheck=None)
     due_work = Job(
         Mock(run=Mock(side_effect=Overloaded)), "due_work", 0, DueWorkPoller([timers]).run
     )

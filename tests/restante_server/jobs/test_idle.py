@@ -13,28 +13,43 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 from unittest.mock import Mock
 
 import pytest
-from sqlalchemy import event, update
+from sqlalchemy import event, select, update
 
 from restante.accounts.quotas.limits import Quota, encode_amounts
 from restante.audit.chain import record_entry
 from restante.audit.entries import SERVER, Action, AuditEntry
 from restante.auth.access_tokens import Claims
+from restante.inbox import retention, search_index
+from restante.member_notifications import notifier
+from restante.member_notifications.items import Item
 from restante.notifications.console_feed import Topic
+from restante.notifications.notify import notify_maintenance
 from restante.notifications.peers import LocalPeers
 from restante.notifications.streams import Stream
 from restante.notifications.tailer import GAP_TIMEOUT_SECONDS
+from restante.sources.manage import create_source
+from restante.sources.schemes import Scheme
+from restante.sources.secrets import SourceSecrets
 from restante.storage import clock
-from restante.storage.tables.accounts import tenant
+from restante.storage.tables.accounts import project, tenant
+from restante.storage.tables.inbox import unread_escalation
+from restante.webhooks.callbacks import CallbackMode
+from restante.webhooks.scheduler import Capacity
 from restante_server.jobs.base import IDLE_SECONDS, log
 from restante_server.jobs.runtime import Runtime
 from testkit.factories import AgentInbox
-from testkit.serving import scratch
+from testkit.serving import SECRET_KEY, scratch
+from tests.blueprints.support.callbacks import http
 from tests.blueprints.support.world import open_world
+from tests.restante.member_notifications.test_notifier import Team
+from tests.restante.schedules.helpers import add_schedule
+from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 from tests.support.simulated_time import SimulatedTime
 
@@ -46,6 +61,8 @@ BUDGETS = {
     ("sqlite", 0): (515, 310),
     ("sqlite", 1): (1_280, 960),
 }
+TYPICAL_BUDGET = 10.4
+"""The statements per second of the `typical` installation."""
 
 
 @dataclass
@@ -56,6 +73,11 @@ class Server:
     workers: list[Runtime]
     statements: Counter[str]
     clock_step_seconds: float = 0
+
+    def get_job(self, name: str) -> Any:
+        """Return a maintenance job."""
+        assert self.workers[0].maintenance is not None
+        return next(job for job in self.workers[0].maintenance.jobs.jobs if job.name == name)
 
     def runs(self, *jobs: str, within: float) -> bool:
         """Return whether each of these jobs sends a statement within so many seconds."""
@@ -127,6 +149,37 @@ def stream_count(
     return len(streams)
 
 
+@dataclass
+class Installation:
+    """A tenant with a notified member, a schedule, a source, a webhook and an escalation policy."""
+
+    team: Team
+    hooks: Hooks
+    hooked: AgentInbox
+
+
+@pytest.fixture
+def typical(server: Server) -> Installation:
+    """Add the features that most installations use, and let the server become idle again."""
+    worker = server.workers[0]
+    team, hooks = Team(cast("TestDatabase", worker.database)), Hooks(worker.database)
+    hooked = team.tenant.agent(verbs=VERBS)
+    hooks.active(hooked, mode=CallbackMode.NOTIFY)
+    hooks.receiver.answering = lambda _: http(b"")
+    add_schedule(team.worker, f"0 {(datetime.now(UTC).hour + 12) % 24} * * *")
+    source = partial(
+        create_source, name="hooks", project="p", scheme=Scheme.GITHUB, secret="s" * 32
+    )
+    secrets = SourceSecrets([SECRET_KEY])
+    hooked.run(lambda s: source(s, team.tenant.admin, secrets, recipients=["reviewer"]))
+    policy = update(project).filter_by(project_id=team.tenant.projects["p"].id)
+    hooked.run(lambda session: session.execute(policy.values(unread_after_seconds=400)))
+    server.get_job("webhooks")._relay = hooks.relay()
+    server.get_job("member_notifications")._notifier = team.notifier
+    server.time.run(SETTLE_SECONDS)
+    return Installation(team, hooks, hooked)
+
+
 def check_budget(server: Server, stream_count: int) -> None:
     worker = server.workers[-1]
     server.statements.clear()
@@ -150,11 +203,95 @@ def test_idle_minute_of_two_workers_stays_within_its_budget(
     check_budget(server, stream_count)
 
 
+@pytest.mark.servers_only
+@pytest.mark.usefixtures("typical")
+def test_typical_installation_stays_within_its_budget(server: Server) -> None:
+    server.statements.clear()
+    server.time.run(IDLE_SECONDS)
+    assert server.statements.total() / IDLE_SECONDS <= TYPICAL_BUDGET, server.statements
+
+
+def test_resting_webhook_is_notified_and_reminded_in_time(
+    server: Server, typical: Installation
+) -> None:
+    requests = typical.hooks.receiver.requests
+    assert not server.runs("webhooks", within=5)
+    typical.hooked.publish()
+    assert server.time.run(1, lambda: len(requests) == 1)
+    assert server.time.run(62, lambda: len(requests) == 2)
+
+
+def test_webhook_is_taken_over_when_the_lease_of_another_host_ends(
+    server: Server, typical: Installation
+) -> None:
+    typical.hooked.publish()
+    assert typical.hooks.relay().acquire_leases(Capacity()).leases
+    assert not server.time.run(59, lambda: typical.hooks.receiver.requests)
+    assert server.time.run(2, lambda: typical.hooks.receiver.requests)
+
+
+def test_resting_member_is_notified_and_reminded_in_time(
+    server: Server, typical: Installation
+) -> None:
+    assert not server.runs("member_notifications", within=11)
+    typical.team.questions.publish(expires_in_seconds=140)
+    assert server.time.run(7, lambda: len(typical.team.receiver.titles) == 1)
+    assert server.time.run(115, lambda: len(typical.team.receiver.titles) == 2)
+
+
+def test_alert_that_appears_without_a_change_is_sent_within_75_seconds(
+    server: Server, typical: Installation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(notifier, "list_alert_items", load := Mock(return_value=[]))
+    assert server.time.run(70, lambda: load.called)
+    load.return_value = [Item("Offline agents", "id", None)]
+    server.time.run(30)
+    typical.team.worker.publish()  # The checks that this causes still reuse the old alerts.
+    assert server.time.run(45, lambda: typical.team.receiver.titles)
+
+
+def test_escalations_rest_until_an_event_is_nearly_overdue(
+    server: Server, typical: Installation
+) -> None:
+    inbox = typical.team.worker
+    inbox.publish()
+    server.time.run(10)
+    assert not server.runs("escalations", within=90)
+    server.time.run(306)
+    assert inbox.run(lambda session: session.execute(select(unread_escalation)).all())
+
+
+def test_change_during_a_round_of_the_search_index_causes_another_round(
+    server: Server, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def check_page(_session: object, after: int | None, limit: int) -> tuple[int, int | None]:
+        pages.append(page := after or 0)
+        return 0, page + 1 if page < 5 else None
+
+    pages: list[int] = []
+    server.get_job("search_index").pace = lambda *_: 3
+    monkeypatch.setattr(search_index, "refresh_states", check_page)
+    inbox.run(notify_maintenance)
+    assert server.time.run(10, lambda: 1 in pages)
+    inbox.run(notify_maintenance)
+    server.time.run(60)
+    assert pages.count(0) == 2
+
+
+def test_retention_does_not_rest_while_it_finds_rows(
+    server: Server, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(retention, "prune_scheduled", lambda _: retention.BATCH_SIZE)
+    inbox.run(notify_maintenance)
+    assert all(server.runs("retention", within=6) for _ in range(4))
+
+
 def test_every_kind_of_change_wakes_maintenance(server: Server, inbox: AgentInbox) -> None:
     worker = server.workers[-1]
     entry = AuditEntry(None, SERVER, Action.SCHEDULE_PAUSE)
     changes: dict[str, Callable[[], object]] = {
         "publish elsewhere": inbox.publish,
+        "schedule elsewhere": lambda: inbox.publish(delay_seconds=86_400),
         "request": lambda: worker.state.console_changes.record(inbox.tenant.id, [Topic.MEMORY]),
         "command": lambda: inbox.run(lambda session: record_entry(session, entry)),
         "clock": lambda: setattr(server, "clock_step_seconds", -10),
@@ -164,6 +301,8 @@ def test_every_kind_of_change_wakes_maintenance(server: Server, inbox: AgentInbo
         assert not server.runs("quota_usage", within=11), name
         change()
         assert server.runs(*jobs, within=2), name
+        server.time.run(1)
+        assert server.runs(*jobs, within=11), name  # This pass sees commits that were overtaken.
 
 
 def test_expiry_of_an_event_wakes_maintenance(server: Server, inbox: AgentInbox) -> None:
@@ -172,10 +311,11 @@ def test_expiry_of_an_event_wakes_maintenance(server: Server, inbox: AgentInbox)
     assert server.runs("timers", "quota_usage", within=2.5)
 
 
+@pytest.mark.parametrize("quota", [Quota.STORED_BYTES, Quota.PENDING_EVENTS])
 def test_usage_of_a_nearly_full_tenant_is_measured_without_a_change(
-    server: Server, inbox: AgentInbox
+    server: Server, inbox: AgentInbox, quota: Quota
 ) -> None:
-    limits = update(tenant).values(quota_limits=encode_amounts({Quota.STORED_BYTES: 1}))
+    limits = update(tenant).values(quota_limits=encode_amounts({quota: 1}))
     inbox.publish()
     inbox.run(lambda session: session.execute(limits))
     assert all(server.runs("quota_usage", within=11) for _ in range(4))
