@@ -24,7 +24,7 @@ from restante.errors import (
     TooManyMemoryKeys,
     VersionConflict,
 )
-from restante.inbox.publishing import supersede
+from restante.inbox.publishing import publish
 from restante.storage.tables.coordination import agent_memory, memory_entry
 from testkit.factories import AgentInbox, Tenant, make_tenant, pass_time, set_rules
 from tests.restante.coordination.memory_helpers import (
@@ -233,12 +233,13 @@ def test_write_by_another_principal_notifies_the_agent(inbox: AgentInbox, tenant
 def test_write_and_notification_are_atomic(
     inbox: AgentInbox, tenant: Tenant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def fail(*_: Any) -> None:
+    append = publish.append
+
+    def append_and_fail(*args: Any) -> None:
+        append(*args)
         raise ZeroDivisionError
 
-    monkeypatch.setattr(
-        supersede, "cancel_within_transaction", fail
-    )  # the last step of writing an event
+    monkeypatch.setattr(publish, "append", append_and_fail)
     with pytest.raises(ZeroDivisionError):
         put(inbox, "k", by=make_memory_service(tenant))
     assert (rows(inbox), inbox.inbox_row().head) == (0, 0)
