@@ -6,6 +6,9 @@ tenant, in which client addresses take turns. They reserve no memory in the sche
 
 A client secret or a console session is verified in the request's own transaction. Such a request
 waits in its tenant's lane if the same credential was accepted before.
+
+A request has one ticket at a time, and every ticket must be closed, or its lane loses a turn for
+good. Only `_replace_ticket` may therefore set `current_ticket`.
 """
 
 from __future__ import annotations
@@ -63,7 +66,7 @@ def install_admission(app: Flask, is_public: Callable[[Callable[..., Any]], bool
             admit_remembered(f"{http_request.path} {http_request.headers.get('Authorization')}")
 
     app.after_request(_meter_response)
-    app.teardown_request(_close_ticket)
+    app.teardown_request(lambda _error: _replace_ticket(None))
 
 
 def admit_caller(
@@ -73,18 +76,15 @@ def admit_caller(
 
     Raises the errors of `identify`, and Overloaded if the request does not get its turn in time.
     """
-    _close_ticket()
     environ = http_request.environ
     claimant = Owner(b"tokens", environ.get("HTTP_AUTHORIZATION") or environ.get("PATH_INFO"))
-    current_ticket.set(Ticket(app_state().scheduler, claimant, None, LaneKind.TOKEN))
+    _replace_ticket(Ticket(app_state().scheduler, claimant, None, LaneKind.TOKEN))
     try:
         caller = identify()
     except Exception as error:
         if not isinstance(error, Overloaded):
-            _close_ticket()
-            current_ticket.set(_make_ticket(http_request, None))
+            _replace_ticket(_make_ticket(http_request, None))
         raise
-    _close_ticket()
     owner = get_owner(caller)
     _mark_authenticated(http_request, owner.tenant)
     _admit(http_request, owner)
@@ -93,7 +93,6 @@ def admit_caller(
 
 def admit_remembered(credential: str) -> None:
     """Queue the request for the tenant that `remember_client` named, or else as anonymous."""
-    _close_ticket()  # A public view that goes on to check a session already has one.
     key = hash_secret(credential)
     request.environ[_CREDENTIAL_KEY] = key
     _admit(request, app_state().known_clients.get(key))
@@ -111,8 +110,7 @@ def readmit_client() -> None:
     ticket = current_ticket.get()
     owner = app_state().known_clients.get(request.environ[_CREDENTIAL_KEY])
     if owner is not None and ticket is not None and ticket.owner != owner:
-        _close_ticket()
-        current_ticket.set(_make_ticket(request, owner))
+        _replace_ticket(_make_ticket(request, owner))
 
 
 def forget_client() -> None:
@@ -162,7 +160,7 @@ def _mark_authenticated(http_request: Request, tenant_id: bytes) -> None:
 
 def _admit(http_request: Request, owner: Owner | None) -> None:
     ticket = _make_ticket(http_request, owner)
-    current_ticket.set(ticket)
+    _replace_ticket(ticket)
     environ = http_request.environ
     if environ.get("CONTENT_LENGTH") in (None, "", "0") and "HTTP_TRANSFER_ENCODING" not in environ:
         ticket.take_turn()
@@ -187,7 +185,7 @@ def _meter_response(response: Response) -> Response:
     ticket = current_ticket.get()
     if ticket is None:  # The request was rejected before its token was looked at.
         ticket = _make_ticket(request, None)
-        current_ticket.set(ticket)
+        _replace_ticket(ticket)
     tenant_id = request.environ.get(_TENANT_KEY)
     if tenant_id and ticket.kind is not LaneKind.CONSOLE:
         app_state().scheduler.mark_active(tenant_id)  # A slow request must not end the protection.
@@ -218,7 +216,8 @@ def _send_metered(scheduler: Scheduler, owner: Owner, content: bytes) -> Iterato
         scheduler.memory.release(owner, len(content))
 
 
-def _close_ticket(_error: BaseException | None = None) -> None:
-    if (ticket := current_ticket.get()) is not None:
-        current_ticket.set(None)
-        ticket.close(request.environ.get(_RESPONSE_BYTES_KEY, 0))
+def _replace_ticket(ticket: Ticket | None) -> None:
+    previous = current_ticket.get()
+    current_ticket.set(ticket)
+    if previous is not None:
+        previous.close(request.environ.get(_RESPONSE_BYTES_KEY, 0))

@@ -24,6 +24,7 @@ from restante.storage.ids import Prefix, encode_id
 from restante_server import extensions
 from restante_server.config import Settings
 from testkit.serving import SECRET_KEY
+from tests.blueprints.support.tickets import forbid_leaked_tickets
 from tests.support.databases import release_engine
 from tests.support.warm import create_app_with_shared_routes, share_what_is_compiled
 
@@ -164,6 +165,7 @@ def open_world(url: str, settings: dict[str, object], *, populate: bool = True) 
     """Create the application on an existing schema, with tenant acme and projects main and other."""
     values = {"database_url": url, "secret_key": SECRET_KEY, **settings}
     app = create_app_with_shared_routes(Settings(**values))
+    forbid_leaked_tickets(app)
     one = World(app, app.test_client())
     if populate:
         one.tenant("acme", "main", "other")
