@@ -103,9 +103,10 @@ def follow_task(
         )
         if stream is None:
             raise WaitEnded(task.ids, _NO_ROOM)
+        on_error.callback(state.streams.close, stream)
         attach_slots(stream, *slots)
+        frames = build_body(call, stream, task, snapshot)
         on_error.pop_all()
-    frames = build_body(call, stream, task, snapshot)
     state.streams.limit_to_token(stream, claims.expires_at - state.authenticator.estimate_time())
     if (connection := environ.get("gunicorn.socket")) is not None:
         stream.connection = StreamSocket(connection)
@@ -143,7 +144,8 @@ class TaskFrames(FrameIterator[Claims]):
         self._encoder, self._task, self._ends_at_input = call.encoder, task, ends_at_input
         # Read once at the start, because the task may have changed before the subscription.
         self._read_at = time.monotonic()
-        super().__init__(call.state.streams, stream, self._encode([{"task": snapshot}]))
+        super().__init__(call.state.streams, stream, b"")  # `__del__` runs even if encoding fails.
+        self._first = self._encode([{"task": snapshot}])
 
     def wait(self) -> bytes | None:
         """Block until a frame is due and return it. Return None when the stream has ended."""

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from blueprints.a2a import stream as task_stream
+from restante.accounts.quotas.limits import Quota
 from restante.errors import Overloaded
 from restante.notifications.streams import MAX_STREAMS_PER_AGENT, EndReason, Stream
 from restante.notifications.tailer import Tailer
@@ -257,3 +259,12 @@ def test_error_names_the_task_if_the_last_place_is_taken_during_the_send(
     monkeypatch.setattr(world.state.streams, "has_room", lambda _: room.pop())
     error = client.post("SendMessage", message=build_message()).json["error"]
     assert client.call("ListTasks")["tasks"][0]["id"] in error["message"]
+
+
+def test_stream_is_closed_if_its_first_frame_fails(
+    world: World, client: A2AClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(task_stream.TaskFrames, "_encode", Mock(side_effect=Overloaded()))
+    assert client.post("SendStreamingMessage", message=build_message()).status_code == 503
+    usage = world.state.tenant_limiter.get_usage(world.tenants["acme"])
+    assert (len(world.state.streams), usage[Quota.STREAMS], usage[Quota.HELD_REQUESTS]) == (0, 0, 0)
