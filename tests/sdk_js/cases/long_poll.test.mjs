@@ -47,3 +47,14 @@ for (const isCut of [false, true]) {
     assert.deepEqual([summary.claimed, summary.acked], [1, 1]);
   });
 }
+
+test("a claim does not wait while another handler runs", async () => {
+  const handler = async ({ inbox, clock }) => {
+    if (inbox.head > 1) return;
+    inbox.publish();
+    await clock.sleep(15);
+  };
+  const { inbox } = await runAgent({ handler, concurrency: 2 });
+  const claim = requestBodies(inbox, "claim").find(({ ack }) => ack);
+  assert.deepEqual([claim.limit, claim.wait_seconds], [1, undefined]);
+});
