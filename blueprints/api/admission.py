@@ -25,6 +25,7 @@ from restante.tokens import hash_secret
 from restante_server.extensions import app_state
 from restante_server.fairness.lanes import LaneKind
 from restante_server.fairness.scheduler import (
+    BULK_CPU_SECONDS,
     LARGE_BYTES,
     Scheduler,
     Ticket,
@@ -40,6 +41,8 @@ LANES = {"sources.receive_webhook": LaneKind.SOURCE} | {
     for name in ("ack_event", "release_event", "reject_event", "renew_event", "settle_events")
 }
 """The endpoints with a lane of their own, because a lease or a sender may time out while they wait."""
+BULK_THRESHOLDS = {"agents.claim_events": 0.04}
+"""The exceptions to `BULK_CPU_SECONDS`. A default worker acks and claims 250 events in about 20 ms."""
 REJECTION_REST_SECONDS = 0.02
 """The extra rest of a paced lane after it rejects an anonymous request, such as a wrong secret."""
 REFUSAL_DELAY_SECONDS = 5.0
@@ -177,7 +180,7 @@ def _make_ticket(http_request: Request, owner: Owner | None) -> Ticket:
     else:
         scheduler.mark_active(owner.tenant)
         kind = LANES.get(endpoint, LaneKind.NORMAL)
-    return Ticket(scheduler, owner, endpoint, kind)
+    return Ticket(scheduler, owner, endpoint, kind, BULK_THRESHOLDS.get(endpoint, BULK_CPU_SECONDS))
 
 
 def _meter_response(response: Response) -> Response:

@@ -159,6 +159,7 @@ class Ticket:
         owner: The tenant and principal, or `ANONYMOUS` and a client address.
         route: Requests of one owner to one route are expected to cost about the same.
         kind: The lane to use, unless the request turns out to be bulk work.
+        bulk_seconds: The CPU time from which the owner's next request to the route is bulk work.
     """
 
     def __init__(
@@ -167,13 +168,14 @@ class Ticket:
         owner: Owner,
         route: Hashable,
         kind: LaneKind = LaneKind.NORMAL,
+        bulk_seconds: float = BULK_CPU_SECONDS,
     ) -> None:
         self._scheduler, self.owner, self.kind = scheduler, owner, kind
         self._cost_key = owner, route
         may_be_bulk = kind in (LaneKind.NORMAL, LaneKind.SETTLE)
         self._expected_cost = (scheduler.costs.get(self._cost_key) or 0.0) if may_be_bulk else 0.0
-        self._may_be_bulk = may_be_bulk
-        if self._expected_cost >= BULK_CPU_SECONDS and kind is LaneKind.NORMAL:
+        self._may_be_bulk, self._bulk_seconds = may_be_bulk, bulk_seconds
+        if self._expected_cost >= bulk_seconds and kind is LaneKind.NORMAL:
             self.kind = LaneKind.BULK
         self.lane = scheduler.get_lane(owner.tenant, self.kind)
         self.group_size = 1  # The leader of a group commit does the work of several requests.
@@ -271,7 +273,7 @@ class Ticket:
 
     def _remember_cost(self, cost: float) -> None:
         # The estimate falls gradually, so that a cheap request does not hide the next costly one.
-        if (cost := max(cost, self._expected_cost / 2)) >= BULK_CPU_SECONDS:
+        if (cost := max(cost, self._expected_cost / 2)) >= self._bulk_seconds:
             self._scheduler.costs.put(self._cost_key, cost)
         elif self._expected_cost:
             self._scheduler.costs.discard(self._cost_key)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
+from flask import request_finished
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -16,6 +19,7 @@ from restante.inbox import json_text
 from restante.notifications.polls import MAX_CONCURRENT_ATTEMPTS
 from restante.storage.ids import Prefix, decode_id
 from restante_server.fairness import scheduler
+from restante_server.fairness.cpu import CpuUsage
 from restante_server.fairness.lanes import LaneKind
 from restante_server.fairness.semaphore import FairSemaphore, Owner
 from testkit.waiting import PATIENCE_SECONDS, wait_until
@@ -126,3 +130,21 @@ def test_scan_in_windows_agrees_with_one_scan(parts: list[str], window: int) -> 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(json_text, "WINDOW_BYTES", window)
         assert json_text.find_end(text, 1) == (whole and whole.end())
+
+
+@pytest.mark.parametrize(
+    ("action", "seconds", "is_bulk"),
+    [("claim", 0.03, False), ("claim", 0.05, True), ("release", 0.03, True)],
+)
+def test_full_claim_of_a_default_worker_is_not_bulk_work(
+    world: World, noisy: Caller, action: str, seconds: float, *, is_bulk: bool
+) -> None:
+    shared, used = world.state.scheduler, list[float]()
+    shared.cpu.read = lambda: CpuUsage(sum(used), 0)
+    for kind in LaneKind:
+        lane = shared.get_lane(world.tenants["noisy"], kind)
+        lane.rests_until, lane.is_paced = math.inf, Mock(return_value=kind is LaneKind.BULK)
+    path, body = f"A/inbox/{action}", {"consumer": "a"}
+    with request_finished.connected_to(lambda *_, **__: used.append(seconds), world.app):
+        assert noisy.post(path, body).status_code == 200
+    assert noisy.post(path, body).status_code == (503 if is_bulk else 200)
