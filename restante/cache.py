@@ -29,22 +29,18 @@ class LRUCache(Generic[K, V]):
     def put(self, key: K, value: V) -> None:
         """Store a value. If the cache is full, evict the least recently used one."""
         with self._lock:
-            self._store(key, value)
-
-    def get_or_add(self, key: K, create: Callable[[], V]) -> V:
-        """Return the value of `key`, storing the result of `create()` first if there is none."""
-        with self._lock:
-            value = self._values[key] if key in self._values else create()
-            self._store(key, value)
-            return value
+            self._values[key] = value
+            self._values.move_to_end(key)
+            if len(self._values) > self._max_size:
+                self._values.popitem(last=False)
 
     def discard(self, key: K) -> None:
         """Remove the value of `key`, if there is one."""
         with self._lock:
             self._values.pop(key, None)
 
-    def _store(self, key: K, value: V) -> None:
-        self._values[key] = value
-        self._values.move_to_end(key)
-        if len(self._values) > self._max_size:
-            self._values.popitem(last=False)
+    def evict_while(self, is_old: Callable[[V], bool]) -> None:
+        """Remove the least recently used values, up to the first that is not old."""
+        with self._lock:
+            while self._values and is_old(next(iter(self._values.values()))):
+                self._values.popitem(last=False)

@@ -70,6 +70,7 @@ class _KnownToken:
     """A verified token. `rejection` is set once the token is known to be invalid for good."""
 
     lookup: token_state.TokenLookup
+    added_at: float
     assumption: _Assumption | None = None
     rejection: Callable[[], Unauthenticated] | None = None
     loaded_at: float = -inf
@@ -153,10 +154,7 @@ class Authenticator:
             Unauthenticated: The token is invalid, or is for another audience.
         """
         digest = hash_secret(token)
-        known = self._tokens.get(digest)
-        if known is None:
-            known = _KnownToken(token_state.TokenLookup(self._read_claims(token)))
-            self._tokens.put(digest, known)
+        known = self._tokens.get(digest) or self._add_token(digest, self._read_claims(token))
         # This is checked for each request and never remembered, because all endpoints share the cache.
         claims = known.lookup.claims
         if claims.audience is not Audience.API and claims.audience is not audience:
@@ -167,9 +165,7 @@ class Authenticator:
 
     def load_caller(self, claims: access_tokens.Claims) -> Caller:
         """Return the confirmed caller of a stream ticket or a push token. Raises Unauthenticated."""
-        known = self._tokens.get_or_add(
-            claims, lambda: _KnownToken(token_state.TokenLookup(claims))
-        )
+        known = self._tokens.get(claims) or self._add_token(claims, claims)
         return Caller(known, self._load(known)[0], confirmed=True)
 
     def load_principal(self, session: Session, claims: access_tokens.Claims) -> Principal:
@@ -239,6 +235,16 @@ class Authenticator:
     def estimate_time(self) -> float:
         """Return the database's clock as Unix time, extrapolated from its last reading."""
         return self._monotonic() + self._clock_difference
+
+    def _add_token(
+        self, key: bytes | access_tokens.Claims, claims: access_tokens.Claims
+    ) -> _KnownToken:
+        """Cache a token, and evict old ones. Expired tokens would otherwise fill the cache."""
+        now = self._monotonic()
+        self._tokens.evict_while(lambda old: now - old.added_at > access_tokens.LIFETIME_SECONDS)
+        known = _KnownToken(token_state.TokenLookup(claims), now)
+        self._tokens.put(key, known)
+        return known
 
     def _set_clock(self, snapshot: token_state.Snapshot) -> None:
         if snapshot.now is not None:

@@ -209,3 +209,14 @@ def test_one_statement_confirms_a_group_and_detects_any_changed_member(
     revoke(world, bob, "token")
     with pytest.raises(CallerChanged):
         confirm_all()
+
+
+@pytest.mark.parametrize(("seconds", "is_kept"), [(0, True), (3600, False)])
+def test_new_token_evicts_old_tokens_from_memory(
+    world: World, alice: Caller, seconds: int, is_kept: bool
+) -> None:
+    identify = world.state.authenticator.identify
+    old = identify(alice.token)
+    shift_process_clock(world, seconds)
+    world.state.authenticator.load_caller(old.claims)  # This is cached as another token.
+    assert (identify(alice.token).token is old.token) is is_kept
