@@ -213,7 +213,7 @@ def test_one_statement_confirms_a_group_and_detects_any_changed_member(
 
 @pytest.mark.parametrize(("seconds", "is_kept"), [(0, True), (3600, False)])
 def test_new_token_evicts_old_tokens_from_memory(
-    world: World, alice: Caller, seconds: int, is_kept: bool
+    world: World, alice: Caller, seconds: int, *, is_kept: bool
 ) -> None:
     identify = world.state.authenticator.identify
     old = identify(alice.token)
