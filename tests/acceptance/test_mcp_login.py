@@ -10,10 +10,12 @@ import os
 import re
 import shlex
 import signal
+import socket
 import subprocess
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
@@ -98,6 +100,11 @@ def wait_for_login_url(log: Path) -> str:
     )[0]
 
 
+def is_listening(url: str) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", urlsplit(url).port)) == 0
+
+
 @pytest.fixture
 def node_modules() -> Path:
     return had(mcp_remote.install_mcp_remote)
@@ -119,7 +126,10 @@ def test_clients_register_themselves_and_call_a_tool(
             callback = submit(browser, decision="approve").headers["Location"]
             if way == "direct":
                 os.write(keyboard, f"{callback}\n".encode())
-            else:
+            else:  # mcp-remote prints the URL before it listens for the callback.
+                wait_until(
+                    partial(is_listening, callback), "the callback's port", timeout_seconds=60
+                )
                 urllib.request.urlopen(callback, timeout=60).close()
         assert "reviewer" in log.read_text()
 
