@@ -11,6 +11,7 @@ from typing import Any
 from sqlalchemy import Column, ColumnElement, Table, bindparam, func, select, update
 
 from restante.session import Session
+from restante.storage.clock import database_now
 from restante.storage.tables import metadata
 from restante.storage.transaction import Database
 from restante.storage.types import TABLE_PREFIX
@@ -39,6 +40,8 @@ KEPT_FOR_REMOVED_AGENTS = {
 """The tables that keep a removed agent's rows by design. Those rows are not counted."""
 
 AGE_AFTER_SECONDS = 90
+MARK_UNUSED_AFTER = timedelta(minutes=5)
+"""Every process commits again within this time. Pruning its last mark would look like a lost commit."""
 LONG_AGO = datetime(2001, 1, 1)
 _SERIAL = count()
 AGED_COLUMNS = {
@@ -101,6 +104,7 @@ class RowAger:
         }
 
     def age_rows(self) -> None:
+        self._database.run(_backdate_unused_marks)
         now = time.monotonic()
         for name, known in self._due_at.items():
             column = TABLES[name].c[AGED_COLUMNS[name]]
@@ -112,6 +116,14 @@ class RowAger:
     def _list_keys(self, column: Column[Any]) -> list[tuple[Any, ...]]:
         query = select(*column.table.primary_key).where(column > LONG_AGO)
         return self._database.run(lambda session: list(map(tuple, session.execute(query))))
+
+
+def _backdate_unused_marks(session: Session) -> None:
+    marks = TABLES["commit_mark"]
+    is_unused = marks.c.marked_at < database_now(session) - MARK_UNUSED_AFTER
+    for key in session.execute(select(marks.c.connection_id).where(is_unused)).scalars().all():
+        row = update(marks).where(marks.c.connection_id == key, is_unused)
+        session.execute(row.values(marked_at=LONG_AGO))
 
 
 def _backdate(session: Session, column: Column[Any], keys: list[tuple[Any, ...]]) -> None:
