@@ -80,6 +80,8 @@ def format_conditions(results: Results) -> str:
         f"Software: Python {machine['python']}, {databases}",
         f"Rounds: {run['rounds']}. Each rate is the median of these interleaved rounds",
     ]
+    stolen = (f"{entry['load']['stolen_percent']}% in `{name}`" for name, entry in results.items())
+    notes.append(f"CPU time taken by the virtual machine's host (steal time): {', '.join(stolen)}")
     if shortened := [f"`{name}`" for name, entry in results.items() if entry["short"]]:
         notes.append(f"Shortened with `--short`: {', '.join(shortened)}")
     return _format_notes(notes)
