@@ -96,8 +96,12 @@ class DeliveryBody:
                 return token if numbers_as_text and type(scalar) in (int, float) else scalar
             if numbers_as_text:
                 value = json.loads(self.start, parse_int=str, parse_float=str)
-            for part in path.parts:  # The library would index into a string.
-                value = path.walk(value, part) if isinstance(value, dict | list) else None
+            # The library would index into a string, and format a whole object that lacks a member.
+            for part in path.parts:
+                if isinstance(value, dict):
+                    value = value.get(part)
+                else:
+                    value = path.walk(value, part) if isinstance(value, list) else None
             return value
         return None
 

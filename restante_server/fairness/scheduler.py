@@ -11,6 +11,7 @@ A request gives up its turn while it waits for its client, a notification or ano
 
 from __future__ import annotations
 
+import random
 import threading
 import time
 from collections.abc import Callable, Hashable, Iterator
@@ -27,7 +28,9 @@ from restante_server.fairness.load import LoadTable, find_row
 from restante_server.fairness.semaphore import FairSemaphore, Owner
 
 MAX_WAIT_SECONDS = 10.0
-"""The longest wait for memory and for a turn together."""
+"""The longest wait for memory and for a turn together, before jitter."""
+MAX_WAIT_JITTER = 0.3
+"""The fraction by which a wait may be longer. A flood would otherwise time out and return at once."""
 CONNECTION_WAIT_SECONDS = 1.0
 LARGE_BYTES = 64 * 1024
 """The size above which a body counts against the memory budget, and its request is bulk work."""
@@ -284,7 +287,8 @@ class Ticket:
 
     def _wait(self, resource: str, acquire: Acquire) -> None:
         started_at = self._scheduler.clock()
-        if not self._scheduler.wait_for(resource, acquire, self._patience_seconds):
+        timeout = self._patience_seconds * random.uniform(1, 1 + MAX_WAIT_JITTER)  # noqa: S311 - jitter
+        if not self._scheduler.wait_for(resource, acquire, timeout):
             self._is_refused = True  # The error handlers must not wait again.
             raise Overloaded(_TOO_BUSY)
         self._patience_seconds -= min(self._scheduler.clock() - started_at, self._patience_seconds)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import greenlet
 import pytest
@@ -87,6 +88,16 @@ def test_tenant_is_paced_only_beside_a_much_lighter_one(
     for number, load in enumerate(others):
         process.set_load(b"other %d" % number, load)
     assert process.count_starts(LaneKind.NORMAL) == starts
+
+
+def test_requests_that_arrive_together_time_out_at_different_times(
+    paced_process: Process, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(scheduler, "MAX_WAIT_SECONDS", 10)
+    wait = paced_process.ticket().lane.wait_to_start = Mock(return_value=False)
+    paced_process.count_starts(LaneKind.NORMAL)
+    timeouts = [call.kwargs["timeout"] for call in wait.call_args_list]
+    assert 10 <= min(timeouts) < 11.5 < max(timeouts) <= 13
 
 
 def test_anonymous_callers_are_paced_beside_a_busy_tenant() -> None:

@@ -12,6 +12,7 @@ from urllib.parse import urlencode
 
 import pytest
 
+from restante.sources.body import DeliveryBody
 from restante.sources.schemes import SignatureCheck
 from tests.blueprints.api.test_body_limits import send
 from tests.blueprints.support.sources import OTHER_SECRET, SCHEMES, build_body, create_sender
@@ -87,6 +88,17 @@ def test_body_at_the_limits_of_a_payload_is_kept(world: World, alice: Caller) ->
     body = (b' {"a":' + b"[" * 63 + b"]" * 63 + b"}").ljust(LIMIT)
     create_sender(world).deliver(body)
     assert read_events(alice)[0]["payload"] == json.loads(body)
+
+
+def test_missing_field_does_not_copy_the_body() -> None:
+    body = DeliveryBody(json.dumps({"ref": "main", "text": "x" * 200_000}).encode(), LIMIT)
+    assert body.find("/ref") == "main"
+    tracemalloc.start()
+    try:
+        assert body.find("/action") is None
+        assert tracemalloc.get_traced_memory()[1] < body.size / 2
+    finally:
+        tracemalloc.stop()
 
 
 @pytest.mark.parametrize("settings", [{"payload_limit_bytes": 1024}])
