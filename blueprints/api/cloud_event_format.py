@@ -70,7 +70,7 @@ _WRAPPER_ATTRIBUTES = {
 }
 _ROUTING_ATTRIBUTES = ("type", "correlationid", "causationid", "partitionkey")
 _STRING_ATTRIBUTES = ("time", "subject", "datacontenttype", "dataschema", "data_base64")
-_TIMESTAMP = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:[0-5]\d)")
+_TIMESTAMP = re.compile(r"\d{4}-\d\d-\d\dT([01]\d|2[0-3]):\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:[0-5]\d)")
 _NAME = re.compile(r"[a-z0-9]{1,64}")
 _PRODUCER_ID = re.compile(r"[a-z]+_[0-9a-f]{32}|restante")
 _INTEGERS = range(-(2**31), 2**31)

@@ -86,7 +86,8 @@ def parse_timestamp(value: Any) -> Any:
 
 _TIMESTAMP_ERROR = "must be an RFC 3339 timestamp, such as 2031-05-01T09:30:00Z"
 _RFC3339 = re.compile(
-    r"(\d{4}-\d\d-\d\d)[Tt ](\d\d:\d\d):([0-5]\d|60)(?:\.(\d+))?(?:[Zz]|([+-])([01]\d|2[0-3]):([0-5]\d))",
+    r"(\d{4}-\d\d-\d\d)[Tt ]((?:[01]\d|2[0-3]):\d\d):([0-5]\d|60)(?:\.(\d+))?"
+    r"(?:[Zz]|([+-])([01]\d|2[0-3]):([0-5]\d))",
     re.ASCII,
 )
 _MIN_TIMESTAMP, _MAX_TIMESTAMP = datetime(1970, 1, 1), datetime(9000, 1, 1)

@@ -115,7 +115,7 @@ def test_amend_validates_previews_and_creates_a_correction(
     browser.send(path)
     check_style_size(browser.page)
     assert browser.page.form(path)["payload"] == '{\n  "n": 1\n}'
-    browser.send(path, step="check", payload='{\r\n  "n": 2,\r\n}')
+    browser.send(path, step="check", payload='{\r\n  "n":\r\n}')
     assert browser.answer.status_code == 422
     assert browser.page.one("div", role="alert").text.startswith("Line 3, column 1:")
     browser.send(path, step="check", payload='{\r\n  "n": 2\r\n}')
