@@ -187,11 +187,12 @@ _FIRST_NOT_QUARANTINED = (
     .limit(1)
     .scalar_subquery()
 )
+_CUTOFF = bindparam("cutoff", type_=agent_inbox.c.available_at.type)
 _DUE_INBOXES = CompiledStatement(
     select(inbox.c.recipient_id)
     .where(
         inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)),
-        or_(bindparam("cutoff") > _NEXT_AFTER_CURSOR, bindparam("cutoff") > _FIRST_NOT_QUARANTINED),
+        or_(_CUTOFF > _NEXT_AFTER_CURSOR, _CUTOFF > _FIRST_NOT_QUARANTINED),
     )
     .order_by(inbox.c.recipient_id),
     RetentionDueRow,
