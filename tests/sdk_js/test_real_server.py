@@ -113,6 +113,18 @@ def open_tab(context: BrowserContext, origin: str, account: Account) -> Page:
     return page
 
 
+def close_when_idle(page: Page) -> None:
+    """Close a tab without stopping its agent, once the server has answered all its requests.
+
+    A connection can briefly outlive its tab. A claim that was still waiting would take the next
+    event and hold it until the lease expired.
+    """
+    page.evaluate("() => { globalThis.fetch = () => new Promise(() => {}); }")
+    for request in page.requests():
+        request.response()
+    page.close()
+
+
 def publish(page: Page, n: int) -> str:
     text = """async ([project, n]) => (await client.publish(
         {recipients: [client.agentId], project, payload: {type: "n", n}})).events[0].event_id"""
@@ -157,7 +169,7 @@ def test_cross_origin_tabs_share_a_stream_a_key_and_finished_events(
     assert exported == "InvalidAccessError"  # The key cannot be exported.
     assert result == {"heard": 1}
     assert count_streams(second) == 1
-    first.close()
+    close_when_idle(first)
     publish(second, 2)
     wait_until(lambda: [2, 1, True] in handled_events(second), "the second tab handles events")
     wait_until(lambda: count_streams(second) == 1, "the second tab has the stream")
