@@ -17,8 +17,8 @@ MAX_ITEM_CHARACTERS = 200
 # What happened, for each `reason` of a StaleClaim.
 _STALE_CLAIM_DETAILS = {
     "lease_expired": (
-        "The lease of claim_generation {current} has expired. Stop working on the event, and send "
-        "a new claim request. To keep a lease longer, renew it before it expires."
+        "The lease of claim_generation {current} has expired. Send a claim request with "
+        "`resume`, or stop working on the event. To keep a lease longer, renew it before it expires."
     ),
     "released": (
         "The event was already released under claim_generation {current}. Claim the event again "

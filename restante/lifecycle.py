@@ -65,6 +65,7 @@ class Trigger(StrEnum):
     DUE = "due"
     RETRY = "retry"
     CLAIM = "claim"
+    RESUME = "resume"
     ACK = "ack"
     COMMIT = "commit"
     RELEASE = "release"
@@ -96,6 +97,10 @@ TRANSITIONS = {
     Trigger.DUE: Transition((State.SCHEDULED,), (State.CLAIMABLE, State.WAITING)),
     Trigger.RETRY: Transition((State.DELAYED,), (State.CLAIMABLE,)),
     Trigger.CLAIM: Transition((State.CLAIMABLE,), (State.CLAIMED,)),
+    Trigger.RESUME: Transition(
+        (State.CLAIMABLE, State.DELAYED, State.QUARANTINED),
+        (State.CLAIMED, State.CLAIMABLE, State.CANCELLED, State.EXPIRED),
+    ),
     Trigger.ACK: Transition((State.CLAIMED,), (State.COMPLETED,)),
     Trigger.COMMIT: Transition((State.CLAIMABLE, State.WAITING), (State.COMPLETED,)),
     Trigger.RELEASE: Transition((State.CLAIMED,), _AFTER_CLAIM),
@@ -116,6 +121,7 @@ ENDS_CLAIM_WITHOUT_ACK = frozenset(
     {Trigger.RELEASE, Trigger.FAIL, Trigger.LEASE_END, Trigger.REVOKE, Trigger.REJECT}
 )
 
+ATTEMPTS_EXHAUSTED = "attempts_exhausted"
 CANCEL_REQUESTED = "cancel_requested"
 RELEASE_LOOP = "release_loop"
 SUPERSEDED = "superseded"
@@ -149,6 +155,8 @@ class LockedEvent(NamedTuple):
     max_attempts: int
     releases: int
     claimed_at: datetime | None
+    claim_ref: bytes | None
+    resumable: bool
     claim_ended_by: int
     consumer: str | None
     key_hash: bytes | None
@@ -199,6 +207,8 @@ def next_state(
         is_delayed = not_before is not None and not_before > now
         ending = _find_ending(event, trigger, now, None if is_delayed else max_releases)
         return ending or Step(trigger, State.DELAYED if is_delayed else State.CLAIMABLE)
+    if trigger is Trigger.RESUME:  # The event may have expired or been superseded in quarantine.
+        return _find_ending(event, trigger, now, None) or Step(trigger, State.CLAIMED)
     if trigger is Trigger.REDRIVE and event.key_hash is not None:
         return Step(trigger, State.WAITING)  # Its ordering key promotes it, perhaps at once.
     return Step(trigger, TRANSITIONS[trigger].targets[0])
@@ -223,7 +233,7 @@ def _find_ending(
     if trigger is Trigger.REJECT:
         return Step(trigger, State.QUARANTINED, "rejected")
     if trigger in (Trigger.FAIL, Trigger.LEASE_END) and event.attempts >= event.max_attempts:
-        return Step(trigger, State.QUARANTINED, "attempts_exhausted")
+        return Step(trigger, State.QUARANTINED, ATTEMPTS_EXHAUSTED)
     if has_passed(event.expires_at, now):
         return Step(trigger, State.EXPIRED, "expires_at")
     if max_releases is not None and event.releases >= max_releases:

@@ -19,6 +19,7 @@ from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.inbox import cancel, retention, timers
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult, claim
+from restante.inbox.leasing.resume import resume_claim
 from restante.inbox.leasing.settle import (
     Ack,
     Reject,
@@ -231,6 +232,14 @@ class AgentInbox:
     def take_one(self, *slugs: str, **fields: Any) -> Event:
         (event,) = self.take(*slugs, limit=1, **fields)
         return event
+
+    def resume(self, claim_id: str, *held: Event, **fields: Any) -> list[Event]:
+        """Resume a claim of which the worker still holds these events, and return its leases."""
+        projects = self.agent.require_any(ScopeAction.CLAIM)
+        request = ClaimOptions(projects=tuple(projects), claim_id=claim_id, **fields)
+        generations = {event.id: event.generation for event in held}
+        result = self.run(lambda session: resume_claim(session, self.agent, request, generations))
+        return [Event.of(text) for text in result.events]
 
     def settle(self, *settlements: Settlement) -> list[Any]:
         return self.run(lambda session: settle_many(session, self.agent, settlements))

@@ -8,6 +8,7 @@ This module only translates HTTP. The logic is in `restante.inbox.leasing`.
 
 from __future__ import annotations
 
+from functools import partial
 from time import monotonic
 from typing import Annotated, Any, Literal
 from uuid import uuid4
@@ -29,11 +30,13 @@ from blueprints.api.schemas import ClaimedEvent
 from restante.errors import CursorGone, ValidationFailed
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.claim_id import list_live_claims
+from restante.inbox.leasing.resume import resume_claim
 from restante.inbox.leasing.settle import release_consumer
 from restante.inbox.summary import COUNT_CAP
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
 from restante.storage.clock import format_timestamp
+from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
 
 router = Router(agents, tag="Claims", changes=Affects.EVENTS)
@@ -45,6 +48,25 @@ _LOCKED_RECHECK_SECONDS = 1.0
 """When a long poll tries locked events again. No notification comes if their lock simply ends."""
 _NO_SETTLEMENTS = SettleRequest()
 _SETTLEMENT_FIELDS = frozenset(SettleRequest.model_fields)
+
+
+class HeldEvent(fields.RequestModel):
+    """An event that a worker still holds."""
+
+    event_id: fields.IdText = Field(description="The ID of the event.")
+    claim_generation: fields.Generation
+
+
+class Resumption(fields.RequestModel):
+    """An earlier claim whose leases may have expired while its worker was asleep or offline."""
+
+    claim_id: fields.ClaimId = Field(description="The `claim_id` of the earlier claim.")
+    events: list[HeldEvent] = Field(
+        default=[],
+        max_length=_MAX_EVENTS,
+        description="All events of that claim that the worker still holds. The claim's other "
+        "expired leases get their attempt back, and their events become claimable.",
+    )
 
 
 class ClaimRequest(SettleRequest):
@@ -77,10 +99,22 @@ class ClaimRequest(SettleRequest):
         description="A name for the process that holds the leases. Use it to list or release "
         "that process's claims.",
     )
-    claim_id: Annotated[fields.PrintableText, Field(min_length=16, max_length=64)] | None = Field(
+    claim_id: fields.ClaimId | None = Field(
         default=None,
         description="An idempotency key. Use a new value for each claim, and reuse it only to "
         "retry that claim.",
+    )
+    resumable: bool = Field(
+        default=False,
+        description="Set this if the worker sends `resume` after a lease has expired. If an expired "
+        "lease quarantines an event, the server then waits a day before it tells the sender.",
+    )
+    resume: Resumption | None = Field(
+        default=None,
+        description="Resume an earlier claim of the same `consumer` instead of claiming new events. "
+        "The server returns the attempt of each expired lease, and grants a new lease with a new "
+        "generation unless the event has ended or was claimed again. The response lists the "
+        "claim's live leases. Stop working on any other event.",
     )
     projects: Annotated[list[fields.Slug], Field(min_length=1, max_length=50)] | None = Field(
         default=None,
@@ -179,6 +213,13 @@ class ReleaseClaimsResponse(ResponseModel):
             "wait_seconds": 20,
         },
         "with prefetching": {"limit": 1, "prefetch": 20},
+        "after a sleep": {
+            "consumer": "laptop-a",
+            "resume": {
+                "claim_id": schemas.CLAIM_ID,
+                "events": [{"event_id": schemas.EVENT_ID, "claim_generation": 1}],
+            },
+        },
         "after an ack": {
             "ack": [{"event_id": schemas.OTHER_EVENT_ID, "claim_generation": 1}],
             "limit": 1,
@@ -225,7 +266,8 @@ def claim_events(call: ApiRequest, body: ClaimRequest) -> ApiResponse[ClaimRespo
         probe=body.probe,
         lease_seconds=body.lease_seconds or app_state().settings.lease_seconds,
         consumer=body.consumer,
-        claim_id=body.claim_id,
+        claim_id=body.resume.claim_id if body.resume else body.claim_id,
+        resumable=body.resumable,
         after_cursor=body.after_cursor,
         epoch=body.epoch,
         traceparent=traceparent(call.http_request),
@@ -236,9 +278,11 @@ def claim_events(call: ApiRequest, body: ClaimRequest) -> ApiResponse[ClaimRespo
     results, result = settle_then_claim(
         call,
         _NO_SETTLEMENTS if call.settled else body,
-        None if call.settle_only or refusal or is_abandoned else options,
+        None if call.settle_only or refusal or is_abandoned or body.resume else options,
     )
-    if refusal and not items:  # The transaction has confirmed that the refusal is up to date.
+    if body.resume:  # No quota refuses this, because the worker would then stop its handlers.
+        result = _resume(call, body.resume, options)
+    elif refusal and not items:  # The transaction has confirmed that the refusal is up to date.
         raise refusal
     call.settled = call.settled or Settled(started_at, results)
     settled_at, results = call.settled
@@ -260,6 +304,17 @@ def claim_events(call: ApiRequest, body: ClaimRequest) -> ApiResponse[ClaimRespo
     empty = not (result.events or result.spent or result.reason or is_abandoned)
     recheck_seconds = _LOCKED_RECHECK_SECONDS if result.claimable else None
     return ApiResponse(content, empty=empty, recheck_seconds=recheck_seconds)
+
+
+def _resume(call: ApiRequest, resumption: Resumption, options: ClaimOptions) -> ClaimResult:
+    """Resume a claim in a transaction of its own, because it waits for locks."""
+    held = {
+        event_id: item.claim_generation
+        for item in resumption.events
+        if (event_id := decode_id(Prefix.EVENT, item.event_id))
+    }
+    call_resume = partial(resume_claim, agent=call.principal, request=options, held=held)
+    return app_state().database.run(call_resume)
 
 
 def _serialize_claim(result: ClaimResult) -> dict[str, Any]:

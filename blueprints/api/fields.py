@@ -180,6 +180,7 @@ Epoch = Annotated[
 PrintableText = Annotated[str, Field(pattern=NO_CONTROLS_PATTERN)]
 """A string without control characters, for names and keys."""
 
+ClaimId = Annotated[PrintableText, Field(min_length=16, max_length=64)]
 Consumer = Annotated[
     PrintableText,
     Field(

@@ -265,6 +265,11 @@ class Receipt(ResponseModel):
         "pending when the retention period ended (`retention`)."
     )
     quarantined_at: UtcTimestamp | None
+    resumable: Literal[True] | None = Field(
+        default=None,
+        description="Present if the event is quarantined because its last lease expired, and its "
+        "worker may only be asleep. Keep waiting for the result.",
+    )
     result: StoredResult
     answered_by: schemas.StoredAnsweredBy
     progress: LastProgress

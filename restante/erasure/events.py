@@ -25,6 +25,7 @@ from restante.coordination.rerouting import end_assignment, lock_assignment
 from restante.erasure.copies import lock_copies
 from restante.inbox import (
     failures,
+    lapses,
     locks,
     ordering,
     reports,
@@ -162,6 +163,7 @@ def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, a
             rows.update_by_pk().where(*rows.WHERE_PK).values(payload_bytes=0),
             rows.primary_key(event.row),
         )
+    lapses.delete_lapses(session, [event_id])
     if session.execute(delete(event_failure).filter_by(event_id=event_id)).rowcount:
         _erase_amendments(session, tenant_id, event_id)
     if not timeline.is_erased(session, event_id):

@@ -25,13 +25,22 @@ from restante.storage.tables.inbox import (
     event_correlation,
     inbox,
     kept_payload,
+    lease_lapse,
     ordering_key,
 )
 from restante.storage.tables.quarantine import event_failure, event_history
 from restante.storage.tables.questions import answer
 
 BATCH_SIZE = 200
-SIDE_TABLES = (event_failure, event_history, event_correlation, event_copy, kept_payload, answer)
+SIDE_TABLES = (
+    event_failure,
+    event_history,
+    event_correlation,
+    event_copy,
+    kept_payload,
+    answer,
+    lease_lapse,
+)
 """The tables whose rows are deleted together with their archived event."""
 
 

@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import bindparam, insert, select, update
+from sqlalchemy import bindparam, delete, insert, select, update
 
 from restante.cooperation import cooperative
 from restante.inbox.error_text import clean_error, parse_error, shorten_error
@@ -98,12 +98,18 @@ def compute_signature(event_type: str, failure: Failure) -> str:
 
 
 class FailedEvent(NamedTuple):
-    """An event and its failure. `quarantine_reason` is set if that puts the event in quarantine."""
+    """An event and its failure.
+
+    Attributes:
+        quarantine_reason: Set if the failure puts the event in quarantine.
+        may_be_undone: The failure does not replace an earlier one, unless it quarantines the event.
+    """
 
     event: LockedEvent | NewEvent
     failure: Failure
     attempt: int
     quarantine_reason: str | None
+    may_be_undone: bool = False
 
 
 def save_failures(session: Session, failed: Sequence[FailedEvent], now: datetime) -> None:
@@ -115,7 +121,9 @@ def save_failures(session: Session, failed: Sequence[FailedEvent], now: datetime
     known = set(session.scalars(_FIND_FAILURES, {"events": event_ids}) if event_ids else ())
     recipient_ids = list({item.event.recipient_id for item in failed})
     tenant_ids = dict(_TENANTS.rows(session, {"recipients": recipient_ids}))
-    for event, failure, attempt, quarantine_reason in cooperative(failed):
+    for event, failure, attempt, quarantine_reason, may_be_undone in cooperative(failed):
+        if may_be_undone and not quarantine_reason and event.event_id in known:
+            continue
         values = {
             "tenant_id": tenant_ids[event.recipient_id],
             "recipient_id": event.recipient_id,
@@ -158,6 +166,15 @@ def leave_quarantine(session: Session, event_ids: Iterable[bytes]) -> None:
     """Mark events as no longer quarantined, and keep their failure records."""
     for event_id in event_ids:
         session.execute(_UPDATE_FAILURE, {"event": event_id, "quarantined_at": None})
+
+
+def delete_lapse_failure(session: Session, event_id: bytes, failed_at: datetime) -> None:
+    """Delete an event's last failure if it is the lapse of that time, unless it is in quarantine."""
+    session.execute(
+        delete(event_failure).filter_by(
+            event_id=event_id, code=LEASE_EXPIRED.code, failed_at=failed_at, quarantined_at=None
+        )
+    )
 
 
 def mark_superseded(session: Session, event_id: bytes, replacement_id: bytes) -> None:

@@ -90,6 +90,15 @@ def lock_rows(
     return {row.event_id: row for result in locked for row in result}
 
 
+def lock_head(session: Session, key: ordering.OrderingKey) -> LockedEvent | None:
+    """Lock and return the head event of a locked ordering key, if it has one."""
+    if key.head_sequence is None:
+        return None
+    return _LOCK_ROWS.first(
+        session, {"recipient": key.recipient_id, "numbers": [key.head_sequence]}
+    )
+
+
 def lock_without_waiting(session: Session, events: Sequence[Any]) -> list[Any]:
     """Lock and return those events that no other transaction has locked, without reading them.
 

@@ -23,6 +23,8 @@ class TimelineKind(StrEnum):
 
     CLAIMED = "claimed"  # Only for a traced claim. The reason is its traceparent.
     LEASE_EXPIRED = "lease_expired"
+    RESUMED = "resumed"
+    ATTEMPT_RETURNED = "attempt_returned"  # The holder came back, but got no new lease.
     RELEASED = "released"
     OUTAGE = "outage"  # A release during an outage. See `outages` for the reason.
     LEASE_RELEASED = "lease_released"  # By an operator.

@@ -21,7 +21,17 @@ from sqlalchemy import bindparam, func, update
 
 from restante import lifecycle
 from restante.context import context
-from restante.inbox import failures, indexes, ordering, reports, rows, search_index, timeline
+from restante.inbox import (
+    failures,
+    indexes,
+    lapses,
+    locks,
+    ordering,
+    reports,
+    rows,
+    search_index,
+    timeline,
+)
 from restante.inbox.answers import AnsweredBy
 from restante.inbox.failures import Failure
 from restante.inbox.locks import LockedEvents
@@ -47,6 +57,7 @@ class NewLease(NamedTuple):
     claim_ref: bytes | None
     claimed_at: datetime
     claim_expires_at: datetime
+    resumable: bool = False
 
 
 class Change(NamedTuple):
@@ -55,7 +66,7 @@ class Change(NamedTuple):
     Attributes:
         row: The event as it was before the change.
         due_at: The event's next timer: the end of its lease or delay, or its expiry.
-        lease: The lease, for a claim.
+        lease: The lease, for a claim or a resumption.
         result: The JSON text of an ack's result.
         answered_by: The person who gave that result.
         reason: Why the event was cancelled, expired or quarantined, as its producer is told.
@@ -64,6 +75,7 @@ class Change(NamedTuple):
         note: The caller's text for the timeline. It is also the `reason`, unless the server has one.
         actor: The public id of the client or member that made the change.
         outage: The reason, for a release during an outage.
+        is_provisional: The lease has lapsed, and its holder has said that it will resume.
     """
 
     row: LockedEvent
@@ -79,6 +91,12 @@ class Change(NamedTuple):
     note: str | None = None
     actor: str | None = None
     outage: str | None = None
+    is_provisional: bool = False
+
+    @property
+    def is_reported_later(self) -> bool:
+        """Whether this is a quarantine that may not last. An assignment moves on at once."""
+        return self.is_provisional and self.state is State.QUARANTINED and not self.row.claim_only
 
 
 def decide(
@@ -116,6 +134,7 @@ def decide(
         not_before=not_before if step.state is State.DELAYED else None,
         note=note,
         actor=actor,
+        is_provisional=trigger is Trigger.LEASE_END and row.resumable and lapses.can_resume(row),
     )
 
 
@@ -161,12 +180,21 @@ def change_states(
     _write_rows(session, changes, now)
     _replace_payloads(session, changes)
     _advance_keys(session, changes, keys)
+    _return_to_keys(session, changes, keys)
     _record_failures(session, changes, now)
+    _update_lapses(session, changes, now)
     _write_timelines(session, changes, now)
     _tell_producers(session, changes, now)
     _wake_recipients(session, changes)
     _update_search_index(session, changes)
     _update_counts(session, changes, now)
+    _queue_for_followers(session, changes)
+
+
+def report_quarantines(session: Session, events: Iterable[LockedEvent], now: datetime) -> None:
+    """Send what `change_states` has held back for those locked events whose quarantine has lasted."""
+    changes = _end_holds(session, events)
+    _tell_producers(session, changes, now)
     _queue_for_followers(session, changes)
 
 
@@ -256,10 +284,10 @@ def _replace_payloads(session: Session, changes: Sequence[Change]) -> None:
 
 
 class _HeadColumns(NamedTuple):
-    """The new values of a waiting event that becomes the head of its ordering key."""
+    """The new values of an event that becomes the head of its ordering key, or waits again."""
 
     state: State
-    fence_base: int
+    fence_base: int | None
 
 
 def _advance_keys(session: Session, changes: Sequence[Change], keys: ordering.LockedKeys) -> None:
@@ -281,12 +309,30 @@ def _advance_keys(session: Session, changes: Sequence[Change], keys: ordering.Lo
         notify(session, row.recipient_id, row.project_id)
 
 
+def _return_to_keys(session: Session, changes: Sequence[Change], keys: ordering.LockedKeys) -> None:
+    """Make events that are resumed from quarantine the heads of their keys again."""
+    for change in [c for c in changes if c.trigger is Trigger.RESUME and c.row.key_hash]:
+        key, number = keys[ordering.key_id(change.row)], change.row.sequence_number
+        if change.state in FINAL_STATES or key.head_sequence == number:
+            continue
+        if head := locks.lock_head(session, key):
+            _update_in_groups(session, [(head, _HeadColumns(State.WAITING, None))])
+            indexes.move_entries(session, [(head, State.WAITING, head.due_at)])
+            ordering.block_events(session, [head])
+        key.head_sequence = number
+        ordering.save_keys(session, [key])
+
+
 def _record_failures(session: Session, changes: Sequence[Change], now: datetime) -> None:
     """Keep each event's last error, and the list of quarantined events."""
     quarantined = State.QUARANTINED
     failed = [
         failures.FailedEvent(
-            c.row, c.failure, c.row.attempts, c.reason if c.state is quarantined else None
+            c.row,
+            c.failure,
+            c.row.attempts,
+            c.reason if c.state is quarantined else None,
+            c.is_provisional,
         )
         for c in changes
         if c.failure is not None
@@ -295,6 +341,29 @@ def _record_failures(session: Session, changes: Sequence[Change], now: datetime)
     failures.leave_quarantine(
         session, [change.row.event_id for change in changes if change.row.state == quarantined]
     )
+
+
+def _update_lapses(session: Session, changes: Sequence[Change], now: datetime) -> None:
+    """Record lapsed leases, and close those of events that leave quarantine in another way."""
+    if lapsed := [c for c in changes if c.trigger is Trigger.LEASE_END]:
+        lapses.add_lapses(session, [(c.row, c.is_reported_later) for c in lapsed], now)
+    if left := [c for c in changes if c.row.state == State.QUARANTINED]:
+        # A redrive resets the attempts, so none is left to return.
+        lapses.delete_lapses(
+            session, [c.row.event_id for c in left if c.trigger is Trigger.REDRIVE]
+        )
+        ended = [change.row for change in _in_state(left, *FINAL_STATES)]
+        _tell_producers(session, _end_holds(session, ended), now)
+
+
+def _end_holds(session: Session, events: Iterable[LockedEvent]) -> list[Change]:
+    """Mark the unreported quarantines among these events as reported, and return them."""
+    return [
+        Change(row, Trigger.LEASE_END, State.QUARANTINED, reason=lifecycle.ATTEMPTS_EXHAUSTED)
+        for row in events
+        if row.claim_ended_by == ClaimEnd.LEASE_EXPIRED
+        and lapses.mark_reported(session, row.event_id)
+    ]
 
 
 def _write_timelines(session: Session, changes: Sequence[Change], now: datetime) -> None:
@@ -316,7 +385,7 @@ def _write_timelines(session: Session, changes: Sequence[Change], now: datetime)
 def _tell_producers(session: Session, changes: Sequence[Change], now: datetime) -> None:
     """Send the delivery reports of ended events, and wake the requests that wait for them."""
     for change in _in_state(changes, *ENDED_STATES):
-        if change.row.options is not None:
+        if change.row.options is not None and not change.is_reported_later:
             reports.report_outcome(
                 session,
                 change.row,
@@ -337,7 +406,7 @@ def _update_search_index(session: Session, changes: Sequence[Change]) -> None:
     """Store the changes that an operator looks for at once. The index's job finds the others."""
     event_ids: dict[State, list[bytes]] = defaultdict(list)
     for change in [change for change in changes if change.trigger not in _LEFT_TO_INDEX_JOB]:
-        if change.state in ENDED_STATES or change.trigger is Trigger.REDRIVE:
+        if change.state in ENDED_STATES or change.row.state == State.QUARANTINED:
             event_ids[change.state].append(change.row.event_id)
     search_index.store_states(session, event_ids)
 
@@ -349,8 +418,9 @@ def _update_counts(session: Session, changes: Sequence[Change], now: datetime) -
         groups[change.row.recipient_id, change.row.project_id, change.trigger].append(change.row)
     for (recipient_id, project_id, trigger), events in groups.items():
         _record_metrics(session, trigger, events, MetricSource(recipient_id, project_id, now))
-        if trigger is Trigger.REDRIVE:
-            capacity.add_pending(session, {recipient_id: len(events)})
+        if trigger in (Trigger.REDRIVE, Trigger.RESUME):
+            if count := sum(event.state == State.QUARANTINED for event in events):
+                capacity.add_pending(session, {recipient_id: count})
         elif trigger is Trigger.ACK and (estimates := context(session).in_flight) is not None:
             estimates.subtract(recipient_id, len(events))
 
@@ -388,7 +458,9 @@ def _elapsed(moments: Sequence[datetime | None], now: datetime, unit: timedelta)
 def _queue_for_followers(session: Session, changes: Sequence[Change]) -> None:
     """Queue the changes to the events of assignments (`claim_only`) and A2A tasks."""
     if followed := [change for change in changes if change.row.claim_only or change.row.has_task]:
-        _FOR_FOLLOWERS.setdefault(session, []).extend(followed)
+        _FOR_FOLLOWERS.setdefault(session, []).extend(
+            c for c in followed if not c.is_reported_later
+        )
         before_commit(session, inform_followers)
 
 

@@ -91,10 +91,11 @@ def _restore_inbox(session: Session, recipient_id: bytes, offset: int) -> None:
     session.execute(
         _update_inbox_rows(ordering_key, recipient_id).values(fence=ordering_key.c.fence + offset)
     )
+    # No claim can be resumed, because another worker may have had the event in the lost history.
     session.execute(
         _update_inbox_rows(agent_inbox, recipient_id)
         .where(agent_inbox.c.state < State.COMPLETED)
-        .values(claim_generation=agent_inbox.c.claim_generation + offset)
+        .values(claim_generation=agent_inbox.c.claim_generation + offset, claim_ref=None)
     )
     first = scheduled_event.c.first_generation + offset
     session.execute(

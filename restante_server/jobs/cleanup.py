@@ -9,6 +9,7 @@ from restante.a2a import retention as a2a_retention
 from restante.auth.oauth.refresh_tokens import prune_families
 from restante.coordination.assignments import PRUNE_BATCH_SIZE, prune_assignments
 from restante.coordination.rooms import prune_rooms
+from restante.inbox.leasing.resume import report_overdue_quarantines
 from restante.inbox.publishing import supersede
 from restante.inbox.read_marks import prune_marks
 from restante.notifications.registry import prune_nodes
@@ -91,12 +92,13 @@ _DUE = DueQuery(
         *EVENT_RETENTION_COLUMNS,
         *_WITH_DEPENDENT_ROWS,
         triage_job.c.finished_at,
+        inbox_tables.lease_lapse.c.report_at,
     ]
 )
 
 
 def delete_expired_rows(job: Job, notifications: NotificationPruner) -> JobResult:
-    """Delete one bounded batch from each table."""
+    """Delete one bounded batch from each table, and report the quarantines that have lasted."""
     retention = timedelta(seconds=job.database.context.limits.retention_seconds)
     ages = job.database.run(_DUE.run).ages
     deleted: dict[str, int] = {}
@@ -118,6 +120,9 @@ def delete_expired_rows(job: Job, notifications: NotificationPruner) -> JobResul
     deleted["triage_job"] = job.database.run(remaining.prune_jobs) if has_old_jobs else 0
     deleted["notification"] = job.database.run(notifications.run)
     deleted["self_test"] = job.database.run(prune_self_tests)
+    if ages.get(inbox_tables.lease_lapse.c.report_at, timedelta.min) >= timedelta(0):
+        job.database.run(report_overdue_quarantines)
+        job.has_changed_data = True
     deleted["node"] = job.database.run(prune_nodes)
     job.has_changed_data |= any(deleted[name] for name in _WAKING_TABLES)
     deleted["more"] = int(

@@ -63,7 +63,7 @@ class ManualFetcher:
             clock=clock, random=Random(3), changed=Condition(), waits_for_access=waits_for_access
         )
         api = BlockingAdapter(client)
-        renewer = LeaseRenewer(api, self.state, lease_seconds=60)
+        renewer = LeaseRenewer(api, self.state, consumer="c", lease_seconds=60)
         self.settler = Settler(api, self.state, self.journal, renewer, ThreadRuntime(1).run_io)
         self.fetcher = Fetcher(
             api,

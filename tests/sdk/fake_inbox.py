@@ -28,6 +28,7 @@ class FakeInbox:
         self.after: Callable[[str, str, Reply], Reply | None] = lambda *_: None
         self.while_waiting: Callable[[], object] = lambda: None
         self.claims: dict[str, list[tuple[str, int]]] = {}
+        self.lapses: set[tuple[str, int]] = set()
         self.epoch, self.head, self.oldest = "ep_1", 0, 0
         self.tokens_issued = 0
         self.rejected_tokens: set[str] = set()
@@ -201,6 +202,7 @@ class FakeInbox:
     def _run_timers(self) -> None:
         for row in self.rows.values():
             if row.status == "claimed" and row.deadline <= self.now():
+                self.lapses.add((row.event["event_id"], row.generation))
                 self._end(row, "lease_expired", failed=True)
 
     def _end(self, row: Row, how: str, *, failed: bool) -> None:
@@ -212,6 +214,8 @@ class FakeInbox:
         row.consumer, row.ended_as = None, how
 
     def _claim(self, body: dict[str, Any]) -> Reply:
+        if "resume" in body:
+            return self._resume(body)
         settlements = {name: body[name] for name in ("ack", "release", "reject") if name in body}
         settled = self._settle_all(settlements)[2] if settlements else {}
         status, headers, answer = self._lease(body)
@@ -219,6 +223,31 @@ class FakeInbox:
             self.while_waiting()
             status, headers, answer = self._lease(body)
         return status, headers, {**answer, **settled}
+
+    def _resume(self, body: dict[str, Any]) -> Reply:
+        self._run_timers()
+        claim_id, held = (
+            body["resume"]["claim_id"],
+            {e["event_id"] for e in body["resume"]["events"]},
+        )
+        leases = self.claims.get(claim_id, [])
+        for event_id, generation in self.lapses.intersection(leases):
+            self.lapses.remove((event_id, generation))
+            row = self.rows[event_id]
+            row.event["attempts"] -= 1
+            if row.generation == generation and row.status in ("pending", "quarantined"):
+                row.status = "pending"
+                if event_id in held:
+                    self._grant(row, body)
+                    leases.append((event_id, row.generation))
+        live = [e for e in self._live(None) if (e["event_id"], e["claim_generation"]) in leases]
+        return 200, {}, {"claim_id": claim_id, "events": live}
+
+    def _grant(self, row: Row, body: dict[str, Any]) -> None:
+        row.generation += 1
+        row.event["attempts"] += 1
+        row.status, row.consumer = "claimed", body.get("consumer")
+        row.deadline = self.now() + body.get("lease_seconds", 60)
 
     def _lease(self, body: dict[str, Any]) -> Reply:
         if gone := self._gone(body.get("after_cursor"), body.get("epoch")):
@@ -234,10 +263,7 @@ class FakeInbox:
             candidates.sort(key=lambda row: row.deadline)
         taken = candidates[: body["limit"] + body.get("prefetch", 0)]
         for row in taken:
-            row.generation += 1
-            row.event["attempts"] += 1
-            row.status, row.consumer = "claimed", body.get("consumer")
-            row.deadline = self.now() + body.get("lease_seconds", 60)
+            self._grant(row, body)
         if taken:
             self.claims[claim_id] = [(r.event["event_id"], r.generation) for r in taken]
         answer["claimable"] = len(self._claimable())

@@ -25,7 +25,8 @@ def get_state_dir(home: Path) -> Path:
 
 def log_in_home(server: Server, home: Path, agent_id: str, *actions: str) -> None:
     """Run the device flow for these actions in the project (default: read, claim, publish)."""
-    url, operator = server.served.url, Operator(server, server.tenant, f"{uuid4()}@example.com")
+    url = server.served.settings["RESTANTE_PUBLIC_URL"]
+    operator = Operator(server, server.tenant, f"{uuid4()}@example.com")
     exchange = log_in(
         url,
         agent_id,

@@ -25,7 +25,7 @@ from testkit import mariadb
 
 _TESTS = Path(__file__).resolve().parents[1]
 
-SLOW_FOLDERS = ("acceptance", "attacks", "browser", "chaos", "docs", "fuzz", "packaging")
+SLOW_FOLDERS = ("acceptance", "attacks", "browser", "chaos", "docs", "fuzz", "laptop", "packaging")
 END_TO_END_FOLDERS = ("acceptance", "attacks")
 ALL_DATABASES_FOLDERS = ("migrations", "query_plans", "races", "restante/inbox", "restante/storage")
 

@@ -18,6 +18,8 @@ _ATTEMPT_FAILED = "Attempt failed: "
 _ICON_AND_TITLE = {
     "claimed": ("lease", "Claimed with a trace context"),
     "lease_expired": ("lease", "Lease expired"),
+    "resumed": ("lease", "Resumed after its lease expired, without using an attempt"),
+    "attempt_returned": ("back", "Attempt returned, because the worker came back"),
     "released": ("failed", "Released"),
     "outage": ("paused", "Released during an outage, without using an attempt"),
     "lease_released": ("back", "Lease released"),
@@ -134,7 +136,10 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
         yield TimelineEntry(icon="scheduled", title="Became available", at=event.available_at)
     if event.first_claimed_at is not None:
         yield TimelineEntry(icon="claimed", title="First claimed", at=event.first_claimed_at)
+    resumed = {step["generation"] - 1 for step in event.timeline if step["kind"] == "resumed"}
     for step in event.timeline:
+        if step["kind"] in ("lease_expired", "quarantined") and step["generation"] in resumed:
+            continue  # The resumption stands for it, so that a night of short wakes is one entry.
         icon, title = _ICON_AND_TITLE.get(step["kind"], ("now", step["kind"]))
         reason = step["reason"]
         if step["kind"] == "quarantined" and reason in QUARANTINE_REASONS:

@@ -9,7 +9,7 @@ from orjson import Fragment
 from pydantic import Field
 
 from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.fields import QUERY_INT, Consumer, QueryModel, Slug
+from blueprints.api.fields import QUERY_INT, ClaimId, Consumer, QueryModel, Slug
 from blueprints.api.internal import call_endpoint
 from blueprints.api.parsing import read_query
 from blueprints.api.raw_json import RawJson
@@ -21,6 +21,7 @@ from restante.storage.ids import Prefix, encode_id
 from restante_server.extensions import app_state
 
 T = TypeVar("T")
+_ResumedLease = Annotated[str, Field(pattern=r"^evt_[0-9a-f]{32}(:[1-9][0-9]{0,17}){2}$")]
 
 
 class Options(QueryModel):
@@ -29,12 +30,16 @@ class Options(QueryModel):
     Attributes:
         project: Only events in these projects are counted and claimed. Empty means all projects.
         lease_seconds: The default is long, because nothing renews the lease of a remote client.
+        claim_id: The ID for this call's claim, with which the proxy can resume its leases.
+        resumed: `<event_id>:<first>:<current>`: the generations that a resumed lease has had.
     """
 
     project: Annotated[list[Slug], Field(max_length=50)] = []
     consumer: Consumer | None = None
     lease_seconds: Annotated[int, Field(ge=1, le=43_200), QUERY_INT] = 900
     max_held: Annotated[int | None, Field(ge=1), QUERY_INT] = None
+    claim_id: ClaimId | None = None
+    resumed: Annotated[list[_ResumedLease], Field(max_length=100)] = []
 
 
 class ToolContext:
@@ -47,7 +52,7 @@ class ToolContext:
     def __init__(self, call: ApiRequest) -> None:
         """Read the options. Raises ValidationFailed."""
         self.request = call
-        self.options = read_query(call.http_request, Options, repeatable=("project",))
+        self.options = read_query(call.http_request, Options, repeatable=("project", "resumed"))
         self.leases: dict[str, bool] = {}
 
     @property

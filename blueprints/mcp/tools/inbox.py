@@ -78,6 +78,8 @@ def _try_claim(context: ToolContext, limit: int) -> ApiResponse[Any]:
         "limit": limit,
         "lease_seconds": options.lease_seconds,
         "consumer": context.consumer,
+        "claim_id": options.claim_id,
+        "resumable": options.claim_id is not None,
         "projects": options.project or None,
         "wait_seconds": 1,  # This does not wait here, but claims nothing if the client has left.
     }

@@ -74,13 +74,21 @@ def using_lease(context: ToolContext, handle: str) -> Iterator[Lease]:
         raise unknown
     context.leases[handle] = True
     try:
-        yield Lease(match[1], int(match[2]))
+        yield _follow_resumptions(context, Lease(match[1], int(match[2])))
     except StaleClaim:
         context.leases[handle] = False
         raise
     except NotFound:
         context.leases[handle] = False
         raise unknown from None
+
+
+def _follow_resumptions(context: ToolContext, lease: Lease) -> Lease:
+    """Return the lease with its current generation, if the stdio proxy has resumed it."""
+    for event_id, first, current in (item.split(":") for item in context.options.resumed):
+        if event_id == lease.event_id and int(first) <= lease.claim_generation <= int(current):
+            return Lease(event_id, int(current))
+    return lease
 
 
 def load_event(context: ToolContext, handle: str, *, may_have_ended: bool = False) -> Event:

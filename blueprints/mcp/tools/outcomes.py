@@ -114,6 +114,8 @@ def _get_event(context: ToolContext, event_id: str, wait: Wait, /) -> Result:
     path = {"event_id": event_id}
     load = partial(context.call, "events.get_receipt", path)
     found = wait.run(load, decode_id(Prefix.EVENT, event_id))
+    if found.get("resumable"):  # The recipient may only be asleep, so the model should wait.
+        found |= {"status": "pending", "last_error": None}
     status, is_ask = found["status"], (found["correlation_id"] or "").startswith(ASK_PREFIX)
     if status in OPEN_STATUSES:
         step = _describe_pending(context, event_id)

@@ -49,6 +49,7 @@ class ClaimOptions:
         prefetch: How many more events may be added, to wait in the worker behind those.
         probe: Take the least recently claimed of the next `PROBE_CANDIDATES` events first.
         claim_id: Makes the claim idempotent. A retry returns the events that it still holds.
+        resumable: The worker resumes its leases if they lapse (see `inbox.lapses`).
         after_cursor: Only validated, together with `epoch`. Neither filters the events.
         traceparent: The trace of the claim. It is recorded in each event's timeline.
         count_cap: The number up to which the remaining claimable events are counted.
@@ -61,6 +62,7 @@ class ClaimOptions:
     lease_seconds: int = 60
     consumer: str | None = None
     claim_id: str | None = None
+    resumable: bool = False
     after_cursor: int | None = None
     epoch: str | None = None
     traceparent: str | None = None
@@ -327,7 +329,7 @@ def _grant_leases(session: Session, claims: Sequence[Claim], now: datetime) -> N
     changes, traces = [], []
     for item in claims:
         consumer, trace, end = item.request.consumer, item.request.traceparent, item.lease_end(now)
-        lease = NewLease(consumer or "", item.id.ref, now, end)
+        lease = NewLease(consumer or "", item.id.ref, now, end, item.request.resumable)
         changes += [Change(row, Trigger.CLAIM, State.CLAIMED, end, lease) for row in item.events]
         if trace is not None:
             kind = TimelineKind.CLAIMED

@@ -16,13 +16,14 @@ from sqlalchemy import bindparam, update
 from restante import lifecycle
 from restante.context import MAX_CLAIM_SECONDS, context
 from restante.errors import NotFound, PayloadTooLarge, RestanteError, StaleClaim
-from restante.inbox import indexes, ordering, outages, rows, transitions
+from restante.inbox import indexes, lapses, ordering, outages, rows, transitions
 from restante.inbox.answers import AnsweredBy
 from restante.inbox.delays import delay_error
 from restante.inbox.failures import Failure, FailureOutcome
 from restante.inbox.kept_payloads import keep_payloads
 from restante.inbox.leasing import fence, report_locks
 from restante.inbox.leasing.claim_id import claimed_by
+from restante.inbox.leasing.resume import report_lasting_quarantines
 from restante.inbox.locks import LockedEvents
 from restante.inbox.transitions import Change
 from restante.instrumentation import EngineMetric, record_metric_now
@@ -353,7 +354,10 @@ def _renew(session: Session, settlement: Renew, row: LockedEvent, now: datetime)
 
 
 def release_consumer(session: Session, agent: Principal, consumer: str) -> int:
-    """Release all events that one consumer has claimed, and return how many there were."""
+    """Release all events that one consumer has claimed, and return how many there were.
+
+    The consumer will not resume its lapsed leases, so the quarantines that they caused are reported.
+    """
     projects = [p.id for p in agent.require_any(ScopeAction.CLAIM)]
     held = session.execute(
         indexes.select_events(
@@ -365,6 +369,7 @@ def release_consumer(session: Session, agent: Principal, consumer: str) -> int:
         )
     )
     outcomes = settle_many(session, agent, [Release(*row) for row in held])
+    report_lasting_quarantines(session, lapses.find_unreported(session, agent.id, consumer))
     return sum(not isinstance(outcome, RestanteError) for outcome in outcomes)
 
 

@@ -17,7 +17,7 @@ from sqlalchemy import ColumnElement, Table, and_, bindparam, exists, select
 
 from restante.context import PAGE_BYTES, PAGE_EXAMINED
 from restante.errors import NotFound
-from restante.inbox import failures, rows, timeline, waiting
+from restante.inbox import failures, lapses, rows, timeline, waiting
 from restante.inbox.answers import load_answered_by
 from restante.inbox.cancel import check_producer, check_visible
 from restante.inbox.page_size import ITEM_OVERHEAD_BYTES
@@ -122,14 +122,14 @@ def get_receipt_with_cause(session: Session, producer: Principal, event_id: byte
 
 
 def watch_receipt(session: Session, producer: Principal, event_id: bytes) -> Receipt | NoOutcome:
-    """Return the receipt like `get_receipt` if the event is quarantined or final.
+    """Return the receipt like `get_receipt` if the event is final, or quarantined for good.
 
     Otherwise, arrange that its end sends a notification with the event's id and `OUTCOME`.
     Subscribe to that before the call, and commit before waiting.
     """
     _require_scope(producer)
     event, now = _find_visible(session, producer, event_id)
-    while event.state < State.QUARANTINED:
+    while event.state < State.QUARANTINED or _is_resumable(session, event):
         if recheck := waiting.run_timer_if_due(session, event, now):
             return recheck
         if waiting.is_awaited(event):
@@ -331,11 +331,16 @@ def _build_receipt(session: Session, event: rows.LocatedEvent, now: datetime) ->
         "expired_at": format_timestamp(finished_at) if state is State.EXPIRED else None,
         "expiry_reason": expiry_reason(row, state),
         "quarantined_at": error["at"] if error and state is State.QUARANTINED else None,
+        **({"resumable": True} if _is_resumable(session, event) else {}),
         "result": None if result is None else orjson.Fragment(result),
         "answered_by": load_answered_by(session, event.event_id) if has_answer else None,
         "progress": None if progress is None else orjson.Fragment(progress),
         "last_error": error,
     }
+
+
+def _is_resumable(session: Session, event: rows.LocatedEvent) -> bool:
+    return event.state is State.QUARANTINED and lapses.is_unreported(session, event.event_id)
 
 
 def _stage(state: State, read_at: datetime | None, claimed_at: datetime | None) -> str:

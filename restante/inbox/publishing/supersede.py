@@ -140,10 +140,9 @@ def _supersede(
     locked = locks.LockedEvents(events, keys, database_now(session))
     transitions.apply_trigger(session, locked, Trigger.SUPERSEDE, note=SUPERSEDED)
     for row in events.values():
-        state = effective_state(row, locked.now)
-        if state is State.CLAIMED and not row.superseded:
-            session.execute(_MARK, rows.primary_key(row))
-        if state in (State.CLAIMED, State.QUARANTINED):
+        if effective_state(row, locked.now) in (State.CLAIMED, State.QUARANTINED):
+            if not row.superseded:
+                session.execute(_MARK, rows.primary_key(row))
             event_ids.remove(row.event_id)  # After a redrive, it can be superseded again.
     if event_ids:
         session.execute(

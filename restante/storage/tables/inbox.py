@@ -44,6 +44,7 @@ agent_inbox = Table(
     # Identifies the claim request, so that a repeated request gets the same events.
     Column("claim_ref", types.Id, nullable=True),
     Column("consumer", String(128), nullable=True),
+    # The start of the claim. A resumption moves it forward by the time without a lease.
     Column("claimed_at", types.Instant, nullable=True),
     Column("first_claimed_at", types.Instant, nullable=True),
     Column("claim_expires_at", types.Instant, nullable=True),
@@ -65,13 +66,15 @@ agent_inbox = Table(
     # When the event was completed, was cancelled or expired.
     Column("finished_at", types.Instant, nullable=True),
     Column("cancel_requested", Boolean, nullable=False, server_default="0"),
-    # A newer event with the same supersedes_key was published during the lease.
+    # A newer event with the same supersedes_key was published during the lease or the quarantine.
     Column("superseded", Boolean, nullable=False, server_default="0"),
     Column("redriven", Boolean, nullable=False, server_default="0"),
     # Set for assignments, which need an ack. Committing a cursor does not complete them.
     Column("claim_only", Boolean, nullable=False, server_default="0"),
     # Set for a message of an A2A task. The task follows the event's state.
     Column("has_task", Boolean, nullable=False, server_default="0"),
+    # The last claim said that its worker resumes a lapsed lease.
+    Column("resumable", Boolean, nullable=False, server_default="0"),
     CheckConstraint("state BETWEEN 1 AND 8", name="state"),
     CheckConstraint("(state = 4) = (claim_expires_at IS NOT NULL)", name="claimed_has_deadline"),
     CheckConstraint("(state = 4) = (consumer IS NOT NULL)", name="claimed_has_consumer"),
@@ -401,6 +404,25 @@ claim_record = Table(
     **types.TABLE_OPTIONS,
 )
 
+# One lease that expired, and whose attempt its holder can get back (see restante/inbox/lapses.py).
+lease_lapse = Table(
+    "restante_lease_lapse",
+    types.metadata,
+    Column("event_id", types.Id, primary_key=True),
+    Column("generation", types.Number, primary_key=True, autoincrement=False),
+    Column("recipient_id", types.Id, nullable=False),
+    Column("claim_ref", types.Id, nullable=False),
+    Column("expired_at", types.Instant, nullable=False),
+    # When the timer ran. The error that it recorded has the same time.
+    Column("recorded_at", types.Instant, nullable=False),
+    # Set while the lapse keeps its event in a quarantine that has not been reported.
+    Column("report_at", types.Instant, nullable=True),
+    # Finds the lapses of a claim.
+    Index(None, "recipient_id", "claim_ref"),
+    # Finds the quarantines to report.
+    Index(None, "report_at"),
+    **types.TABLE_OPTIONS,
+)
 
 # One event that was published with a supersedes_key. Lock the inbox's row to use these rows. A row
 # may outlive its event.

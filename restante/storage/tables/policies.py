@@ -302,6 +302,7 @@ POLICIES: Mapping[Table, Policy] = {
         _via(accounts.principal.c.principal_id, "producer_id"), Job.CLEANUP, SHORT_ROWS
     ),
     inbox.claim_record: Policy(_RECIPIENT, Job.CLEANUP, SHORT_ROWS),
+    inbox.lease_lapse: Policy(_RECIPIENT, Job.RETENTION, SHORT_ROWS),
     inbox.supersede_key: Policy(_RECIPIENT, Job.CLEANUP, SHORT_ROWS),
     inbox.read_mark: Policy(_RECIPIENT, Job.CLEANUP, SHORT_ROWS, exported=True),
     inbox.unread_mark: Policy(

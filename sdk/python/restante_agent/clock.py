@@ -64,6 +64,24 @@ async def sleep_async(seconds: float) -> None:
         await anyio.sleep(min(left, SLICE_SECONDS))
 
 
+class Stopwatch:
+    """Measures how long something has run, without pauses and without time spent in suspend.
+
+    Read it at least every `SLICE_SECONDS`. A much longer gap means that the process was not running.
+    """
+
+    def __init__(self) -> None:
+        self.is_paused = False
+        self._seconds, self._read_at = 0.0, time.monotonic()
+
+    def read(self) -> float:
+        """Return the seconds so far."""
+        earlier, self._read_at = self._read_at, time.monotonic()
+        if not self.is_paused:
+            self._seconds += min(self._read_at - earlier, 2 * SLICE_SECONDS)
+        return self._seconds
+
+
 class Clock(Protocol):
     """The worker's source of time. Tests replace it."""
 

@@ -6,7 +6,6 @@ import hashlib
 import os
 import re
 import secrets
-import socket
 import sqlite3
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -77,7 +76,7 @@ def state_root(base: Path | None = None) -> Path:
 def consumer_name(directory: Path, requested: str | None = None) -> Iterator[str]:
     """Reserve a consumer name for this process while the block runs.
 
-    The default name consists of the host, the directory's ID and the first free slot. A restarted
+    The default name consists of the directory's ID and the first free slot. A restarted
     worker therefore gets the same name and can find the leases of its predecessor.
 
     Raises:
@@ -119,7 +118,7 @@ def _reserve_name(directory: Path, requested: str | None) -> tuple[str, FileLock
     for slot in range(MAX_CONSUMERS):
         lock = FileLock(directory / f"slot-{slot}.lock")
         if lock.try_acquire():
-            return f"{_get_host_name()}-{installation}-{slot}", lock
+            return f"{installation}-{slot}", lock
     raise ConfigurationError(
         f"This agent already runs {MAX_CONSUMERS} workers on this machine. Stop one before starting"
         " another."
@@ -127,21 +126,16 @@ def _reserve_name(directory: Path, requested: str | None) -> tuple[str, FileLock
 
 
 def _get_installation_id(directory: Path) -> str:
-    """Return the directory's random ID. It is needed because containers often share a host name."""
+    """Return the directory's random ID. A host name can change, and containers often share one."""
     path = directory / "installation"
     if not path.exists():
         # The link is atomic, so that another process cannot read a partly written file.
         temporary = directory / f"installation.{secrets.token_hex(6)}"
-        temporary.write_text(secrets.token_hex(3))
+        temporary.write_text(secrets.token_hex(6))
         with suppress(FileExistsError):
             os.link(temporary, path)
         temporary.unlink()
     return path.read_text().strip()
-
-
-def _get_host_name() -> str:
-    name = "".join(c for c in socket.gethostname() if c.isalnum() or c in "-_.")
-    return name[:40] or "host"
 
 
 @dataclass(frozen=True, slots=True)

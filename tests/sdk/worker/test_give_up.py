@@ -97,7 +97,7 @@ def test_does_not_give_up_while_a_lease_is_held(
     inbox.publish()
     claim = run.fetch()
     assert claim is not None
-    held = run.state.add_lease(claim.events[0], since=claim.sent_at)
+    held = run.state.add_leases(claim)[0]
     inbox.before = unreachable
     run.once()
     run.state.leases.remove(held)

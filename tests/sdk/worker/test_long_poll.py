@@ -29,7 +29,7 @@ def claim_one(fetcher: ManualFetcher, inbox: FakeInbox) -> Delivery:
     run_blocking(fetcher.fetcher.fetch(1))
     inbox.publish()
     claim = run_blocking(fetcher.fetcher.fetch(1))
-    return fetcher.state.add_lease(claim.events[0], since=claim.sent_at)
+    return fetcher.state.add_leases(claim)[0]
 
 
 def settle(fetcher: ManualFetcher, delivery: Delivery, action: Ack | Release) -> None:

@@ -29,7 +29,7 @@ def finish_events(run: ManualFetcher, inbox: FakeInbox, *actions: Any) -> list[s
     ids = [inbox.publish() for _ in actions]
     claim = run.fetch()
     assert claim is not None
-    deliveries = run.state.add_leases(claim.events, since=claim.sent_at)
+    deliveries = run.state.add_leases(claim)
     for delivery, action in zip(deliveries, actions, strict=True):
         run_blocking(run.settler.settle(delivery, action))
     return ids

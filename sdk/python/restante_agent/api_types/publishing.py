@@ -151,6 +151,8 @@ class Receipt:
     progress: Mapping[str, Any] | None = None
     attempts: int = 0
     last_error: Mapping[str, Any] | None = None
+    resumable: bool = False
+    """The event is quarantined, but its worker may only be asleep and can still complete it."""
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
-from threading import Thread, Timer
+from threading import Lock, Thread, Timer
 from typing import IO
 
 from restante_agent import jsontext
@@ -19,10 +19,12 @@ from restante_agent.api_types.leases import Ack, Reject
 from restante_agent.cli.processes import (
     NEW_PROCESS_GROUP,
     prevent_orphans,
+    signal_process_group,
     start_command,
-    stop_process_group,
 )
+from restante_agent.clock import SLICE_SECONDS, Stopwatch
 from restante_agent.jsontext import parse_result
+from restante_agent.worker.delivery import Delivery
 from restante_agent.worker.error_text import remove_colors
 from restante_agent.worker.settle import reject_result
 
@@ -38,7 +40,14 @@ PIPE_CLOSE_SECONDS = 1.0
 
 
 class ChildProcess:
-    """A command in its own process group. Threads serve its pipes, so it never blocks on them."""
+    """A command in its own process group. Threads serve its pipes, so it never blocks on them.
+
+    A command that the listener has signaled has no result, whatever its output and exit code.
+
+    Attributes:
+        running_time: How long the command has run, which is what a timeout limits.
+
+    """
 
     def __init__(
         self,
@@ -64,6 +73,7 @@ class ChildProcess:
         self._stdout = bytearray()
         self._stderr: deque[bytes] = deque(maxlen=STDERR_TRACE_LINES)
         self._kill_timer: Timer | None = None
+        self._signal_lock, self.running_time = Lock(), Stopwatch()
         self._stdout_reader = _start_thread(self._read_stdout, process.stdout)
         self._stderr_reader = _start_thread(self._read_stderr, process.stderr)
         _start_thread(
@@ -80,29 +90,65 @@ class ChildProcess:
         output = b"".join(self._stderr).rstrip() or self._stdout[-STDOUT_TAIL_BYTES:]
         return remove_colors(output.decode(errors="replace")).rstrip()
 
+    @property
+    def has_exited(self) -> bool:
+        return self._process.poll() is not None
+
+    @property
+    def was_terminated(self) -> bool:
+        return self._kill_timer is not None
+
+    def follow_lease(self, delivery: Delivery) -> None:
+        """Pause the command while the lease has run out, and terminate it if the delivery stops."""
+        delivery.on_pause(self._set_paused)
+        delivery.on_stop(lambda _: self.terminate())
+
     def wait(self, timeout_seconds: float | None) -> int | None:
-        """Return the exit code, or terminate the command after the timeout and return None."""
-        code = None
+        """Return the exit code, or None if the command was terminated, as it is after the timeout."""
         try:
-            code = self._process.wait(timeout_seconds)
-        except subprocess.TimeoutExpired:
-            self.terminate()
-            self._process.wait()
+            if timeout_seconds is not None:
+                self._terminate_at(self.running_time.read() + timeout_seconds)
+            code = self._process.wait()
         finally:
             self._orphan_guard.close()
-        if self._kill_timer is not None:
-            self._kill_timer.cancel()
-        self._stdout_reader.join(PIPE_CLOSE_SECONDS)
+        with self._signal_lock:
+            timer = self._kill_timer
+        # The children of a terminated command have the pipes open while they clean up.
+        self._stdout_reader.join(KILL_AFTER_SECONDS if timer else PIPE_CLOSE_SECONDS)
         self._stderr_reader.join(PIPE_CLOSE_SECONDS)
-        return code
+        if timer is None:
+            return code
+        timer.cancel()
+        signal_process_group(self._process, "SIGKILL")
+        return None
 
     def terminate(self) -> None:
         """Send SIGTERM to the process group, and SIGKILL after `KILL_AFTER_SECONDS`."""
-        stop = partial(stop_process_group, self._process)
-        stop(force=False)
-        self._kill_timer = Timer(KILL_AFTER_SECONDS, partial(stop, force=True))
-        self._kill_timer.daemon = True
-        self._kill_timer.start()
+        send = partial(signal_process_group, self._process)
+        with self._signal_lock:
+            if not (self.has_exited or self.was_terminated):
+                self._kill_timer = Timer(KILL_AFTER_SECONDS, send, ["SIGKILL"])
+                self._kill_timer.daemon = True
+                self._kill_timer.start()
+                send("SIGTERM")
+                send("SIGCONT")
+                self.running_time.is_paused = False
+
+    def _terminate_at(self, deadline: float) -> None:
+        while not self.has_exited and (left := deadline - self.running_time.read()) > 0:
+            with suppress(subprocess.TimeoutExpired):
+                self._process.wait(min(left, SLICE_SECONDS))
+        self.terminate()
+
+    def _set_paused(self, is_paused: bool) -> None:  # noqa: FBT001 - a callback
+        with self._signal_lock:
+            if not (self.has_exited or self.was_terminated):
+                if is_paused:
+                    log.info(
+                        "Pausing the command until its lease is resumed pid=%d", self._process.pid
+                    )
+                self.running_time.is_paused = is_paused
+                signal_process_group(self._process, "SIGSTOP" if is_paused else "SIGCONT")
 
     def read_result(self, event_id: str) -> Ack | Reject:
         """Return an Ack with stdout as its result, or a Reject if stdout cannot be a result."""

@@ -49,9 +49,10 @@ class CommandHandler:
             child = ChildProcess(self.argv, environ, stdin=f"{text}\n".encode())
         except OSError as error:
             raise Outage(f"Cannot start {self.argv[0]}: {error.strerror}") from error
-        delivery.on_stop(lambda _: child.terminate())
+        child.follow_lease(delivery)
         code = child.wait(self.timeout_seconds)
         if code is None:
+            delivery.raise_if_stopped()
             output, trace = split_trace(child.error_text)
             message = f"The command timed out after {self.timeout_seconds:g} s.\n{output}"
             return Release(error=make_failure("timeout", message, FailureOutcome.UNKNOWN, trace))
@@ -60,7 +61,6 @@ class CommandHandler:
     def _action_for_exit(self, delivery: Delivery, child: ChildProcess, code: int) -> Action:
         if code == 0:
             return child.read_result(delivery.event.event_id)
-        delivery.raise_if_stopped()
         if code == EX_TEMPFAIL:
             return Release(delay_seconds=self.delay_seconds)
         name = f"signal_{-code}" if code < 0 else f"exit_{code}"

@@ -80,7 +80,6 @@ class _TestCommand(CommandHandler):
     """A command whose result is true for exit code 0, and false for exit code 1."""
 
     def _action_for_exit(self, delivery: Delivery, child: ChildProcess, code: int) -> Action:
-        delivery.raise_if_stopped()  # The exit code of a terminated command is not a decision.
         # Python and Node.js also exit with 1 when they crash.
         if code == 0 or (code == 1 and not has_stack_trace(child.error_text)):
             return Ack(code == 0)

@@ -73,7 +73,7 @@ from restante_agent.worker.settle import Action
     "lease_seconds",
     type=click.IntRange(1, 43_200),
     default=60,
-    help="Lease duration in seconds. The lease is renewed while the command runs.",
+    help="Lease duration in seconds. It is renewed while the command runs, and resumed after a sleep.",
 )
 @projects_option
 @click.option(

@@ -1,4 +1,4 @@
-"""Parsing, starting and stopping an --exec command on Unix and on Windows."""
+"""Parsing, starting and signaling an --exec command on Unix and on Windows."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from importlib import import_module
-from typing import Any
+from typing import Any, Literal
 
 from restante_agent.errors import ConfigurationError
 
@@ -59,21 +59,22 @@ def start_command(argv: Sequence[str], **options: Any) -> subprocess.Popen[bytes
     return subprocess.Popen(argv, **options)  # noqa: S603 - the user's own command
 
 
-def stop_process_group(process: subprocess.Popen[bytes], *, force: bool) -> None:
-    """Send SIGTERM, or SIGKILL with `force`, to a command and its children. On Windows, kill them."""
-    if process.poll() is not None:
-        return
+def signal_process_group(
+    process: subprocess.Popen[bytes], name: Literal["SIGTERM", "SIGKILL", "SIGSTOP", "SIGCONT"]
+) -> None:
+    """Send a signal to a command and its children. On Windows, SIGTERM kills them at once."""
     if hasattr(os, "killpg") and hasattr(signal, "SIGKILL"):
         with suppress(ProcessLookupError, PermissionError):
-            os.killpg(process.pid, signal.SIGKILL if force else signal.SIGTERM)
-        return
-    import psutil  # noqa: PLC0415 - installed only on Windows
+            os.killpg(process.pid, getattr(signal, name))
+    elif process.poll() is None:
+        import psutil  # noqa: PLC0415 - installed only on Windows
 
-    with suppress(psutil.Error):
-        leader = psutil.Process(process.pid)
-        for member in (leader, *leader.children(recursive=True)):
-            with suppress(psutil.Error):
-                member.terminate()
+        method = {"SIGSTOP": "suspend", "SIGCONT": "resume"}.get(name, "terminate")
+        with suppress(psutil.Error):
+            leader = psutil.Process(process.pid)
+            for member in (leader, *leader.children(recursive=True)):
+                with suppress(psutil.Error):
+                    getattr(member, method)()
 
 
 @contextmanager
@@ -85,6 +86,7 @@ def prevent_orphans() -> Iterator[Callable[[], None] | None]:
     If this process dies inside the block, Linux sends SIGTERM to the whole group. It does so
     because closing one end of a pipe signals the owner of the other end (see O_ASYNC in fcntl(2)).
     Either end may close first, so the group owns both. PR_SET_PDEATHSIG reaches only one process.
+    A second pipe sends SIGCONT, because a paused process would not act on SIGTERM.
     """
     if fcntl is None:
         yield None
@@ -92,12 +94,14 @@ def prevent_orphans() -> Iterator[Callable[[], None] | None]:
     if not hasattr(fcntl, "F_SETSIG"):
         yield from _watch_from_shell()
         return
-    ends = os.pipe()
+    ends = {
+        end: number for number in (signal.SIGTERM, signal.Signals["SIGCONT"]) for end in os.pipe()
+    }
 
     def signal_group_on_close() -> None:
-        for end in ends:
+        for end, number in ends.items():
             fcntl.fcntl(end, fcntl.F_SETOWN, -os.getpid())
-            fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGTERM)
+            fcntl.fcntl(end, fcntl.F_SETSIG, number)
             fcntl.fcntl(end, fcntl.F_SETFL, fcntl.FASYNC)
 
     try:
@@ -111,7 +115,7 @@ def prevent_orphans() -> Iterator[Callable[[], None] | None]:
 
 def _watch_from_shell() -> Iterator[Callable[[], None]]:
     """Prevent orphans on macOS, with a shell that signals the group when its input ends."""
-    script = 'read group && { read _; kill -s TERM -- "-$group"; }'
+    script = 'read group && { read _; kill -s TERM -- "-$group"; kill -s CONT -- "-$group"; }'
     reader, writer = os.pipe()
 
     def name_group() -> None:

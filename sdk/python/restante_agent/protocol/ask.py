@@ -14,6 +14,7 @@ from typing import Any, NoReturn, TypeVar
 from restante_agent.api_types.assignments import Assignment
 from restante_agent.api_types.inbox import EventStatus
 from restante_agent.api_types.publishing import Publication, Receipt
+from restante_agent.clock import count_steps
 from restante_agent.errors import (
     TRANSIENT_ERRORS,
     AskFailed,
@@ -39,6 +40,8 @@ MAX_WAIT_SECONDS = 30
 MAX_PAUSE_SECONDS = 2.0
 MIN_READ_SECONDS = 5.0
 """A response may take this long even if the deadline is nearer."""
+WAKE_SECONDS = 30.0
+"""If the deadline passes during a sleep, the network gets this long to come back."""
 _RETRIED_ERRORS = (*TRANSIENT_ERRORS, IdempotencyInFlight)
 _FAILED_STATUSES = (EventStatus.QUARANTINED, EventStatus.CANCELLED, EventStatus.EXPIRED)
 
@@ -186,10 +189,24 @@ class _Waiter:
             raise ConfigurationError(f"timeout must be at least 0 seconds, but it is {timeout}.")
         self._session, self._deadline = session, session.monotonic() + self._timeout
         self._pauses, self._require_person = 0, require_person
+        self._clock_steps, self._woke_at = count_steps(), -math.inf
 
     @property
     def _remaining(self) -> float:
         return max(0.0, self._deadline - self._session.monotonic())
+
+    @property
+    def _retry_until(self) -> float:
+        return max(self._deadline, self._woke_at + WAKE_SECONDS)
+
+    def _is_over(self, *, has_failed: bool) -> bool:
+        """Return whether to give up. What was read before a sleep is no reason to."""
+        now = self._session.monotonic()
+        # A process that `listen` has paused sees no step of the clock, but is far too late.
+        if self._clock_steps != count_steps() or now > self._retry_until + WAKE_SECONDS:
+            self._clock_steps, self._woke_at = count_steps(), now
+            return False
+        return now >= (self._retry_until if has_failed else self._deadline)
 
     def send(self, call: Call[T]) -> Exchange[T]:
         """Send a call with the same idempotency key until it succeeds, or raise its last error."""
@@ -197,7 +214,7 @@ class _Waiter:
             try:
                 return (yield from self._send_once(call))
             except _RETRIED_ERRORS as error:
-                if not self._remaining:
+                if self._is_over(has_failed=True):
                     raise
                 yield self._make_pause(error)
 
@@ -205,7 +222,7 @@ class _Waiter:
         """Wait until an event or an assignment ends. `latest` is its last known state."""
         calls, error, has_asked = Calls(self._session), None, False
         while _is_open(latest):
-            if has_asked and not self._remaining:
+            if has_asked and self._is_over(has_failed=error is not None):
                 raise self._make_timeout_error(latest, error) from error
             seconds = math.ceil(min(MAX_WAIT_SECONDS, self._remaining))
             call: Call[Any] = (
@@ -255,7 +272,8 @@ class _Waiter:
             log.warning("A request failed and will be retried until the timeout: %s", error)
         self._pauses += 1
         seconds = get_retry_after(error) or min(MAX_PAUSE_SECONDS, 0.1 * self._pauses**2)
-        return Pause(min(self._remaining, seconds * self._session.random.uniform(1.0, 1.25)))
+        left = max(0.0, self._retry_until - self._session.monotonic()) if error else self._remaining
+        return Pause(min(left, seconds * self._session.random.uniform(1.0, 1.25)))
 
     def _make_timeout_error(
         self, latest: Assignment | Receipt, error: RestanteError | None
@@ -273,7 +291,7 @@ class _Waiter:
 def _is_open(latest: Assignment | Receipt) -> bool:
     if isinstance(latest, Assignment):
         return latest.state == "assigned"
-    return latest.status != EventStatus.COMPLETED and latest.status not in _FAILED_STATUSES
+    return latest.resumable or latest.status not in (EventStatus.COMPLETED, *_FAILED_STATUSES)
 
 
 def _fail_event(receipt: Receipt) -> NoReturn:

@@ -17,6 +17,7 @@ import httpx2
 
 from restante_agent.api_types.stream import Frame, parse_frame
 from restante_agent.auth.signing import signature_headers
+from restante_agent.clock import count_steps
 from restante_agent.errors import TimedOut, UnexpectedResponse, Unreachable
 from restante_agent.messages import (
     Exchange,
@@ -51,21 +52,38 @@ _NEVER_SENT = (
 class _Pools(Generic[Http]):
     """Two connection pools, so that waiting handlers cannot starve the renewal of their leases.
 
-    The pool for long polls has no limit and is opened on first use.
+    The pool for long polls has no limit and is opened on first use. A sleep replaces both, because
+    each of their connections would now hang until its timeout. Requests may still use the old pools,
+    so those are closed after the next sleep.
     """
 
-    def __init__(self, open_pool: Callable[[httpx2.Limits], Http]) -> None:
+    def __init__(self, open_pool: Callable[[httpx2.Limits], Http], *, is_network: bool) -> None:
         self._open_pool: Callable[[httpx2.Limits], Http] = open_pool
-        self._lock = Lock()
-        self.opened: list[Http] = [open_pool(LIMITS)]
+        self._lock, self._is_network, self._clock_steps = Lock(), is_network, count_steps()
+        self._current: list[Http] = [open_pool(LIMITS)]
+        self._replaced: list[Http] = []
+
+    @property
+    def opened(self) -> list[Http]:
+        return self._current + self._replaced
+
+    def replace_after_sleep(self) -> list[Http]:
+        """Open new pools if the machine has slept, and return the pools to close."""
+        with self._lock:
+            has_slept, self._clock_steps = self._clock_steps != count_steps(), count_steps()
+            if not (has_slept and self._is_network) or self._current[0].is_closed:
+                return []
+            unused, self._replaced = self._replaced, self._current
+            self._current = [self._open_pool(LIMITS)]
+        return unused
 
     def get(self, step: Send) -> Http:
         if not step.is_long_poll:
-            return self.opened[0]
+            return self._current[0]
         with self._lock:
-            if len(self.opened) == 1 and not self.opened[0].is_closed:
-                self.opened.append(self._open_pool(LONG_POLL_LIMITS))
-        return self.opened[-1]
+            if len(self._current) == 1 and not self._current[0].is_closed:
+                self._current.append(self._open_pool(LONG_POLL_LIMITS))
+            return self._current[-1]
 
 
 class Transport:
@@ -79,7 +97,7 @@ class Transport:
         route: Route | None = None,
     ) -> None:
         self._route = route or find_route("")
-        self._pools = _Pools(partial(open_http, self._route, transport))
+        self._pools = _Pools(partial(open_http, self._route, transport), is_network=not transport)
         self._monotonic = monotonic
 
     def send(
@@ -117,6 +135,8 @@ class Transport:
             http.close()
 
     def _send(self, step: Send, streams: list[httpx2.Response] | None) -> Response | NoResponse:
+        for unused in self._pools.replace_after_sleep():
+            unused.close()
         http = self._pools.get(step)
         request, sent_at, content = _build_request(http, step), self._monotonic(), b""
         try:
@@ -143,7 +163,7 @@ class AsyncTransport:
         route: Route,
     ) -> None:
         self._route = route
-        self._pools = _Pools(partial(_open_async_http, route, transport))
+        self._pools = _Pools(partial(_open_async_http, route, transport), is_network=not transport)
         self._monotonic = monotonic
 
     async def send(
@@ -163,6 +183,8 @@ class AsyncTransport:
     async def _send(
         self, step: Send, streams: list[httpx2.Response] | None
     ) -> Response | NoResponse:
+        for unused in self._pools.replace_after_sleep():
+            await unused.aclose()
         http = self._pools.get(step)
         request, sent_at, content = _build_request(http, step), self._monotonic(), b""
         try:

@@ -152,8 +152,8 @@ class Agent(_BaseAgent):
         max_waiting: How many handlers may wait in `Client.ask` without counting towards
             `concurrency`, from 0 to 1,000. Other events start meanwhile, so a handler that asks
             must be thread-safe. With 0, two agents that ask each other wait until a timeout.
-        lease_seconds: The lease length, from 1 to 43,200. Leases are renewed in the background,
-            so it has to cover server downtime, not the handler's running time.
+        lease_seconds: The lease length, from 1 to 43,200. Leases are renewed in the background
+            and resumed after a sleep, so it has to cover only server downtime.
         projects: Claim only events of these projects.
         consumer: The name that holds the leases. The default is unique among running workers.
         state_dir: Where to keep the journal of completed events. The default is the user's state

@@ -10,6 +10,7 @@ from random import Random
 
 from restante_agent.api_types.leases import Claim
 from restante_agent.api_types.stream import Reconnect
+from restante_agent.clock import count_steps
 from restante_agent.errors import (
     ApiError,
     CursorGone,
@@ -50,6 +51,7 @@ class PollSchedule:
         self._woken = False
         self._retry_at = -math.inf
         self._failures, self._failing_since = 0, now
+        self._clock_steps = count_steps()
 
     def due_at(self) -> float:
         """Return the time of the next claim. It may be in the past."""
@@ -94,6 +96,8 @@ class PollSchedule:
 
     def claim_failed(self, error: RestanteError, *, now: float) -> None:
         """Schedule a retry after `Retry-After`, or with exponential backoff."""
+        if self._clock_steps != count_steps():  # The server was not tried during the sleep.
+            self._clock_steps, self._failures = count_steps(), 0
         if (retry_after := get_retry_after(error)) is not None:
             delay = self._add_jitter(retry_after)
         else:

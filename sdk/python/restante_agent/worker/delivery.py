@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from enum import StrEnum
 from threading import Event, Lock
@@ -14,13 +15,15 @@ from restante_agent.errors import RestanteError
 from restante_agent.storage import CompletedEvent
 
 PROGRESS_LIMIT_BYTES = 4 * 1024
+_CONFIRM_POLL_SECONDS = 0.25
 
 
 class StopReason(StrEnum):
     """Why a handler should stop."""
 
-    LEASE_LOST = "lease_lost"  # The server rejected a renewal or settlement.
-    LEASE_EXPIRED = "lease_expired"  # No renewal succeeded in time.
+    LEASE_LOST = "lease_lost"  # The event has ended, or another worker has claimed it.
+    LEASE_EXPIRED = "lease_expired"  # The lease has run out, and the server is unreachable.
+    ACCESS_DENIED = "access_denied"  # The agent was disabled, or its credentials were revoked.
     CANCEL_REQUESTED = "cancel_requested"  # The producer cancelled. An ack still succeeds.
     SHUTDOWN = "shutdown"  # The worker is stopping.
 
@@ -91,9 +94,17 @@ class Delivery:
     """
 
     def __init__(
-        self, event: ClaimedEvent, *, monotonic: Callable[[], float] = elapsed_seconds
+        self,
+        event: ClaimedEvent,
+        *,
+        claim_id: str = "",
+        monotonic: Callable[[], float] = elapsed_seconds,
     ) -> None:
         self.event = event
+        self.claim_id = claim_id  # Never save this, or an event that kills its worker could resume.
+        self.renewed_at = -math.inf  # When the last successful renewal was sent.
+        self.wants_renewal = self._is_paused = False
+        self._pause_listener: Callable[[bool], None] | None = None
         self.traceparent = event.traceparent
         self.progress: Mapping[str, Any] | None = event.progress
         self.unsent_progress: Mapping[str, Any] | None = None
@@ -108,7 +119,7 @@ class Delivery:
 
     @property
     def generation(self) -> int:
-        """The fencing token of the event. It increases with every claim of the event."""
+        """The fencing token of the event. It increases with every claim and resumption."""
         return self.event.claim_generation
 
     @property
@@ -128,9 +139,9 @@ class Delivery:
         return self.stop_reason is not None
 
     @property
-    def must_stop(self) -> bool:
-        """Whether the worker should stop retrying the settlement. A cancel request does not count."""
-        return self.stop_reason not in (None, StopReason.CANCEL_REQUESTED)
+    def can_pause(self) -> bool:
+        """Whether the handler has called `on_pause`."""
+        return self._pause_listener is not None
 
     def wait_stopped(self, timeout_seconds: float | None = None) -> bool:
         """Block until the handler should stop. Return False if the timeout passes first."""
@@ -176,11 +187,37 @@ class Delivery:
             reason = self.stop_reason
         listener(reason)
 
-    def stop(self, reason: StopReason) -> None:
-        """Tell the handler to stop. Only a lost or expired lease replaces an earlier reason."""
+    def on_pause(self, listener: Callable[[bool], None]) -> None:
+        """Call `listener` with True when the lease runs out, and with False when it is resumed.
+
+        The handler is then not stopped while the server is unreachable. The listener replaces any
+        earlier one, and must not block.
+        """
         with self._lock:
-            first = self.stop_reason is None
-            if not first and reason not in (StopReason.LEASE_LOST, StopReason.LEASE_EXPIRED):
+            self._pause_listener = listener
+            if self._is_paused:
+                listener(self._is_paused)
+
+    def set_paused(self, is_paused: bool) -> None:  # noqa: FBT001 - a setter
+        """Pause or continue a handler that is not stopped. The worker calls this."""
+        with self._lock:
+            if is_paused != self._is_paused and self.stop_reason is None:
+                self._is_paused = is_paused
+                if self._pause_listener is not None:
+                    self._pause_listener(is_paused)
+
+    def confirm_lease(self) -> bool:
+        """Block until the server has renewed the lease. Return False if the handler should stop."""
+        asked_at = self._monotonic()
+        while not (self.stopped or (self.renewed_at >= asked_at and self.lease_remaining_ms)):
+            self.wants_renewal = True
+            self.wait_stopped(_CONFIRM_POLL_SECONDS)
+        return not self.stopped
+
+    def stop(self, reason: StopReason) -> None:
+        """Tell the handler to stop. Only a lost lease replaces an earlier reason."""
+        with self._lock:
+            if self.stop_reason is not None and reason is not StopReason.LEASE_LOST:
                 return
             self.stop_reason = reason
             listeners, self._listeners = self._listeners, []

@@ -1,20 +1,19 @@
-"""A worker's leases: which are due for renewal, and when they count as expired."""
+"""A worker's leases: which are due for renewal, and which have run out."""
 
 from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from operator import attrgetter
 from random import Random
 
 from restante_agent.worker.delivery import Delivery, StopReason
 
 # Renewal starts after about a third of the lease, so that retries fit in before half has passed.
 RENEW_MIN_FRACTION, RENEW_MAX_FRACTION = 0.28, 0.36
+MAX_RENEW_SECONDS = 20.0
+"""The longest time between renewals. A worker learns of a cancellation only when it renews."""
 RETRY_FRACTION = 0.08
-MIN_RETRY_SECONDS = 0.2
-CONFIRM_SECONDS = 1.5
-"""After a clock step, how long a renewal may take to show that a lease is still held."""
+MIN_RETRY_SECONDS, MAX_RETRY_SECONDS = 0.2, 5.0
 
 
 @dataclass(slots=True)
@@ -26,12 +25,14 @@ class _Lease:
 
 
 class LeaseTable:
-    """The leases that a worker holds. Times are monotonic seconds. The caller does the locking."""
+    """The leases that a worker holds. Times are monotonic seconds. The caller does the locking.
+
+    A lease that has run out stays here until the server resumes it or says that it is lost.
+    """
 
     def __init__(self, *, random: Random) -> None:
         self._random = random
         self._leases: dict[Delivery, _Lease] = {}
-        self._confirm_by = -math.inf
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -45,9 +46,8 @@ class LeaseTable:
     def add(self, delivery: Delivery, *, since: float, remaining_seconds: float) -> None:
         """Track a lease that had `remaining_seconds` left at the time `since`."""
         expires_at = since + remaining_seconds
-        renew_at = since + remaining_seconds * self._random.uniform(
-            RENEW_MIN_FRACTION, RENEW_MAX_FRACTION
-        )
+        wait = remaining_seconds * self._random.uniform(RENEW_MIN_FRACTION, RENEW_MAX_FRACTION)
+        renew_at = since + min(wait, MAX_RENEW_SECONDS)
         self._leases[delivery] = _Lease(delivery, remaining_seconds, expires_at, renew_at)
         delivery.extend(expires_at)
 
@@ -59,38 +59,29 @@ class LeaseTable:
     def remove(self, delivery: Delivery) -> None:
         self._leases.pop(delivery, None)
 
-    def confirm_all(self, now: float) -> None:
-        """Make every lease due for renewal after a suspend or a step of the wall clock.
-
-        Only the server can tell the two apart, so no lease expires for `CONFIRM_SECONDS`.
-        """
-        if now > self._confirm_by + CONFIRM_SECONDS:  # Repeated steps must not postpone expiry.
-            self._confirm_by = now + CONFIRM_SECONDS
-        for lease in self._leases.values():
-            lease.renew_at = min(lease.renew_at, now)
+    def make_due(self, delivery: Delivery, now: float) -> None:
+        """Renew a lease at once. If it has run out, also restart its backoff."""
+        if lease := self._leases.get(delivery):
+            lease.renew_at, lease.expires_at = now, max(lease.expires_at, now)
 
     def take_due(self, now: float) -> list[Delivery]:
-        """Return the leases to renew now, and schedule a retry in case the renewal fails."""
+        """Return the leases to renew or resume now, and schedule a retry in case that fails."""
         due = [lease for lease in self._get_active() if lease.renew_at <= now]
         for lease in due:
-            delay = 0.0 if now < self._confirm_by else lease.length * RETRY_FRACTION
+            delay = min(lease.length * RETRY_FRACTION, MAX_RETRY_SECONDS)
+            if lease.expires_at <= now:  # A laptop may be awake for only a few seconds.
+                delay = min((now - lease.expires_at) / 4, MAX_RENEW_SECONDS)
             lease.renew_at = now + max(MIN_RETRY_SECONDS, delay)
         return [lease.delivery for lease in due]
 
     def find_expired(self, now: float) -> list[Delivery]:
-        """Return the deliveries whose lease has run out and whose handler has not been told."""
-        return [lease.delivery for lease in self._get_active() if self._get_expiry(lease) <= now]
+        """Return the deliveries whose lease has run out and may still be resumed."""
+        return [lease.delivery for lease in self._get_active() if lease.expires_at <= now]
 
     def next_deadline(self) -> float:
-        """Return when the next lease is due or expires, or infinity if there is none."""
-        if not (active := self._get_active()):
-            return math.inf
-        first_to_expire = min(active, key=attrgetter("expires_at"))
-        return min(self._get_expiry(first_to_expire), *[lease.renew_at for lease in active])
-
-    def _get_expiry(self, lease: _Lease) -> float:
-        return max(lease.expires_at, self._confirm_by)
+        """Return when the next lease is due, or infinity if there is none."""
+        return min([lease.renew_at for lease in self._get_active()], default=math.inf)
 
     def _get_active(self) -> list[_Lease]:
-        ended = (StopReason.LEASE_LOST, StopReason.LEASE_EXPIRED)
-        return [lease for lease in self._leases.values() if lease.delivery.stop_reason not in ended]
+        lost = StopReason.LEASE_LOST
+        return [lease for lease in self._leases.values() if lease.delivery.stop_reason is not lost]

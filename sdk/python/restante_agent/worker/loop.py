@@ -21,7 +21,7 @@ import sqlite3
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
 from typing import Any, NoReturn, Protocol
@@ -182,7 +182,13 @@ class Worker:
     ) -> None:
         self._client, self._handler, self._runtime = client, handler, runtime
         self._state, self._journal, self._consumer, self._config = state, journal, consumer, config
-        self._renewer = LeaseRenewer(client, state, lease_seconds=config.lease_seconds)
+        self._renewer = LeaseRenewer(
+            client,
+            state,
+            consumer=consumer,
+            lease_seconds=config.lease_seconds,
+            give_up_seconds=config.give_up_seconds,
+        )
         self._settler = Settler(client, state, journal, self._renewer, runtime.run_io)
         self._fetcher = Fetcher(
             client, state, journal, self._settler, consumer=consumer, config=config
@@ -251,17 +257,19 @@ class Worker:
             limit = max(limit, free)  # A retry may return the events of the claim that failed.
             with state.changed:
                 prefetch, was_idle = self._prefetcher.count_extra(limit), not len(state.leases)
-                probe = outage.is_active
+                probe, state.is_claiming = outage.is_active, True
             fetch = self._fetcher.fetch
             claim = await (fetch(1, probe=True) if probe else fetch(limit, prefetch))
-            if claim is None:
-                continue
             with state.changed:
+                state.is_claiming = False
+                if claim is None:
+                    continue
+                new = self._return_to_handlers(claim)
                 self._prefetcher.record_claim(len(claim.events), state.clock.monotonic())
                 # After a claim with settlements, `claimable` is only a lower bound.
                 if claim.events and claim.results:
                     state.schedule.wake()
-            self._start_handlers(self._keep_probe(self._accept(claim)), limit)
+            self._start_handlers(self._keep_probe(self._accept(new)), limit)
             limit = 0
             # Only a claim made while no event was held proves that the inbox is empty, because
             # settling an event can make the next event of its ordering key claimable.
@@ -284,6 +292,8 @@ class Worker:
                 if claim_when_idle and not len(state.leases):
                     state.schedule.wake()
                 free = self._count_free_slots() - self._settler.backlog
+                if state.leases.find_expired(now):  # A claim could take what is about to resume.
+                    free = 0
                 if self._config.give_up_seconds is not None and not len(state.leases):
                     state.outage.limit_wait(self._config.give_up_seconds)
                 delay = max(state.schedule.due_at(), self._get_probe_time()) - now
@@ -351,9 +361,30 @@ class Worker:
                 del self._waits[delivery]
             current_handler.reset(token)
 
+    def _return_to_handlers(self, claim: Claim) -> Claim:
+        """Give running handlers their own events, and return the claim without them.
+
+        A claim that began before a sleep can take an event whose lease ran out during that sleep.
+        """
+        running = {
+            (d.event.event_id, d.generation + 1): d for d in self._waits if not d.stop_reason
+        }
+        if not running:
+            return claim
+        others = []
+        for event in claim.events:
+            delivery = running.get((event.event_id, event.claim_generation))
+            if delivery is None or delivery.lease_remaining_ms:
+                others.append(event)
+            else:
+                self._state.lapsed_claims.add(delivery.claim_id)
+                self._state.resume_lease(delivery, event, claim)
+                self._state.changed.notify_all()
+        return replace(claim, events=tuple(others))
+
     def _accept(self, claim: Claim) -> list[Delivery]:
         """Return a claim's deliveries, with their journal entries, and track their leases."""
-        deliveries = self._state.add_leases(claim.events, since=claim.sent_at)
+        deliveries = self._state.add_leases(claim)
         try:
             completed = self._journal.find_all([event.event_id for event in claim.events])
         except (sqlite3.Error, OSError) as error:
@@ -461,11 +492,13 @@ class Worker:
         if not state.stopping:
             state.stop()
         with state.changed:
+            state.is_claiming = False
             self._release_overdue(state.clock.monotonic())
         drain_seconds = self._config.drain_seconds if state.fatal_error is None else 0.0
         if not await self._wait_until_idle(lambda: state.stopped_at + drain_seconds):
             with state.changed:
-                running = state.leases.deliveries()
+                running, self._settler.is_giving_up = state.leases.deliveries(), True
+                state.changed.notify_all()
             for delivery in running:
                 delivery.stop(StopReason.SHUTDOWN)
             deadline = state.clock.monotonic() + STOP_GRACE_SECONDS
@@ -473,6 +506,7 @@ class Worker:
         if len(state.leases) or self._fetcher.may_hold_leases:
             client = self._client.with_options(retry=SHUTDOWN_RETRY, read_seconds=5.0)
             try:
+                await self._fetcher.recover_attempts(client)
                 await client.release_all(consumer=self._consumer)
                 log.info("Released all leases consumer=%s", self._consumer)
             except RestanteError as error:
@@ -515,6 +549,7 @@ class Fetcher:
         self._cursor_error: CursorGone | None = None
         self._cursor_errors_in_a_row = 0
         self._pending_claim_id: str | None = None  # Set until the claim's response arrives.
+        self._pending_since = 0.0
         self._long_poll_until = -math.inf
         self._inherited_leases_settled = False
         self._logged_throttle: datetime | None = None
@@ -525,7 +560,7 @@ class Fetcher:
     @property
     def may_hold_leases(self) -> bool:
         """Whether the server may have leases for this consumer that no handler is working on."""
-        return self._pending_claim_id is not None or bool(self._state.presumed_lost)
+        return self._pending_claim_id is not None or bool(self._state.lapsed_claims)
 
     async def fetch(self, limit: int, prefetch: int = 0, *, probe: bool = False) -> Claim | None:
         """Claim events. After a recoverable error, schedule a retry and return None."""
@@ -535,7 +570,7 @@ class Fetcher:
             if not self._inherited_leases_settled:
                 await self._settle_inherited_leases()
                 self._inherited_leases_settled = True
-            await self._release_presumed_lost()
+            await self.recover_attempts(self._client)
             if self._cursor_error is not None:
                 await self._recover_position(self._cursor_error)
             await self._refresh_head()
@@ -553,7 +588,8 @@ class Fetcher:
     async def _claim(self, limit: int, prefetch: int, *, probe: bool) -> Claim | None:
         """Claim events, and settle a batch of finished events in the same request."""
         state = self._state
-        self._pending_claim_id = self._pending_claim_id or generate_key()
+        if self._pending_claim_id is None:
+            self._pending_claim_id, self._pending_since = generate_key(), state.clock.monotonic()
         head, position = state.head, self._position
         batch = self._settler.take_batch()
         try:
@@ -565,6 +601,7 @@ class Fetcher:
                 lease_seconds=self._config.lease_seconds,
                 consumer=self._consumer,
                 claim_id=self._pending_claim_id,
+                resumable=True,
                 projects=self._get_allowed_projects() or self._config.projects,
                 after_cursor=position.cursor if position else None,
                 epoch=position.epoch if position else None,
@@ -580,6 +617,8 @@ class Fetcher:
         state.downtime.record_success()
         self._settler.on_results(batch, claim.results)
         self._pending_claim_id, self._cursor_errors_in_a_row = None, 0
+        if claim.spent:
+            state.lapsed_claims.add(claim.claim_id)
         if not self._denied_until:
             self._access.granted()
         with state.changed:
@@ -639,22 +678,17 @@ class Fetcher:
                 event_id,
                 bool(completed),
             )
+        # This tells the server that the killed process will not resume its expired leases.
+        await self._client.release_all(consumer=self._consumer)
 
-    async def _release_presumed_lost(self) -> None:
-        """Release the leases that expired only by the local clock, without counting an attempt."""
-        with self._state.changed:
-            deliveries = list(self._state.presumed_lost)
-        for delivery in deliveries:
-            event_id = delivery.event.event_id
-            try:
-                delay = make_untried_release(delivery.event).delay_seconds
-                await self._client.release(event_id, delivery.generation, delay_seconds=delay)
-            except TRANSIENT_ERRORS:
-                raise
-            except RestanteError as error:  # Usually 409, because the lease did expire.
-                log.info("Could not release an expired lease event_id=%s error=%s", event_id, error)
-            with self._state.changed:
-                self._state.presumed_lost.remove(delivery)
+    async def recover_attempts(self, client: AsyncApi) -> None:
+        """Get back the attempts of leases that ran out without a handler, as after a lost response."""
+        claim_ids, now = self._state.lapsed_claims, self._state.clock.monotonic()
+        if self._pending_claim_id and now >= self._pending_since + self._config.lease_seconds:
+            claim_ids.add(self._pending_claim_id)
+        for claim_id in list(claim_ids):
+            await client.resume(claim_id, consumer=self._consumer)
+            claim_ids.remove(claim_id)
 
     async def _recover_position(self, error: CursorGone) -> None:
         """Fetch the state, call the recovery hook, and continue from the server's position."""

@@ -1,8 +1,15 @@
-"""Renew leases as they become due, and stop the handlers whose lease is lost."""
+"""Renew leases as they become due, and resume those that ran out during a sleep or an outage.
+
+Only the server decides that a lease is lost. While a lease has run out, the worker claims nothing
+new and pauses the handler. A handler that cannot be paused is stopped once a request has failed.
+"""
 
 from __future__ import annotations
 
 import logging
+import math
+from collections.abc import Mapping
+from typing import Any
 
 from restante_agent.api_types.leases import Renew, Settlement
 from restante_agent.client import AsyncApi
@@ -10,6 +17,7 @@ from restante_agent.clock import count_steps
 from restante_agent.errors import (
     ACCESS_ERRORS,
     CONTENT_ERRORS,
+    TRANSIENT_ERRORS,
     ApiError,
     NotFound,
     RestanteError,
@@ -28,15 +36,25 @@ MAX_BATCH_SIZE = 100
 
 
 class LeaseRenewer:
-    """Renews a worker's leases, and stops the handlers whose lease is lost or has expired."""
+    """Keeps a worker's leases, and pauses or stops the handlers that have none."""
 
-    def __init__(self, client: AsyncApi, state: WorkerState, *, lease_seconds: int) -> None:
+    def __init__(
+        self,
+        client: AsyncApi,
+        state: WorkerState,
+        *,
+        consumer: str,
+        lease_seconds: int,
+        give_up_seconds: float | None = None,
+    ) -> None:
         # No retries and a short timeout: a request that hangs must leave time for the next one.
         read_seconds = max(1.0, min(10.0, lease_seconds / 10))
         self.client = client.with_options(retry=NO_RETRY, read_seconds=read_seconds)
         self._state, self._lease_seconds = state, lease_seconds
         self._access = AccessLog("renewing leases")
-        self._clock_steps = count_steps()
+        self._consumer, self._give_up_seconds = consumer, give_up_seconds
+        self._clock_steps, self._woke_at = count_steps(), -math.inf
+        self._failing_since: float | None = None
 
     async def run(self) -> None:
         """Renew leases as they become due, until the worker is closed."""
@@ -52,56 +70,119 @@ class LeaseRenewer:
     async def watch_expiry(self) -> None:
         """Check for expired leases in a separate loop, which a hanging renewal cannot delay."""
         while not self._state.closed:
-            self.stop_expired()
+            self.check_leases()
             await self._state.pause(WATCH_SECONDS)
 
     async def renew_due(self) -> None:
-        """Renew all leases that are due, in batches."""
+        """Resume or renew all leases that are due, in batches."""
         with self._state.changed:
-            due = self._state.leases.take_due(self._state.clock.monotonic())
-        if len(due) == 1:
-            await self.renew(due[0])
+            now = self._state.clock.monotonic()
+            due, expired = (
+                self._state.leases.take_due(now),
+                set(self._state.leases.find_expired(now)),
+            )
+        live = [delivery for delivery in due if delivery not in expired]
+        if len(live) == 1:
+            await self.renew(live[0])
         else:
-            for start in range(0, len(due), MAX_BATCH_SIZE):
-                await self._renew_batch(due[start : start + MAX_BATCH_SIZE])
-        self.stop_expired()
+            for start in range(0, len(live), MAX_BATCH_SIZE):
+                await self._renew_batch(live[start : start + MAX_BATCH_SIZE])
+        for claim_id in {delivery.claim_id for delivery in expired.intersection(due)}:
+            await self._resume(claim_id)
+        self.check_leases()
 
     async def renew(self, delivery: Delivery, client: AsyncApi | None = None) -> None:
         """Renew one lease with its unsent progress. Failures are logged, not raised."""
         event_id, progress = delivery.event.event_id, delivery.unsent_progress
+        sent_at = self._state.clock.monotonic()
         try:
             renewed = await (client or self.client).renew(
                 event_id, delivery.generation, lease_seconds=self._lease_seconds, progress=progress
             )
-        except (StaleClaim, NotFound) as error:
-            self._on_lost(delivery, error)
+        except (StaleClaim, NotFound):
+            self.plan_resumption(delivery)
         except CONTENT_ERRORS as error:
             log.warning(
                 "The server rejected the progress report event_id=%s error=%s", event_id, error
             )
             delivery.unsent_progress = None
         except RestanteError as error:
-            self._on_failure(error, f"event_id={event_id}")
+            self._on_failure(error, [delivery], sent_at)
         else:
             if delivery.unsent_progress is progress:
                 delivery.unsent_progress = None
-            self._on_renewed(delivery, renewed.sent_at, renewed.lease_remaining_ms)
-            if renewed.cancel_requested:
-                delivery.stop(StopReason.CANCEL_REQUESTED)
+            self._on_renewed(delivery, renewed.sent_at, renewed.raw)
 
-    def stop_expired(self) -> None:
-        """Stop the handlers whose lease has expired, and wake all loops after a clock step."""
+    def plan_resumption(self, delivery: Delivery) -> None:
+        """Treat a lease as run out, because the server has refused its generation."""
+        state = self._state
+        with state.changed:
+            self._failing_since = None
+            state.leases.extend(delivery, since=state.clock.monotonic(), remaining_seconds=0)
+            state.changed.notify_all()
+
+    def check_leases(self) -> None:
+        """Pause, continue or stop each handler according to its lease."""
+        state = self._state
+        with state.changed:
+            now = self._read_clock()
+            expired = set(state.leases.find_expired(now))
+            for delivery in state.leases.deliveries():
+                delivery.set_paused(delivery in expired)
+                if delivery.wants_renewal and delivery not in expired:
+                    delivery.wants_renewal = False
+                    state.leases.make_due(delivery, now)
+                    state.changed.notify_all()
+            is_failing = self._failing_since is not None
+        for delivery in expired:
+            if is_failing and not delivery.can_pause:
+                delivery.stop(StopReason.LEASE_EXPIRED)
+
+    def _read_clock(self) -> float:
+        """Return the time. After a sleep, forget earlier failures and confirm all leases."""
         state = self._state
         with state.changed:
             now = state.clock.monotonic()
             if (steps := count_steps()) != self._clock_steps:
                 log.info("The machine was suspended or its clock was set. Confirming all leases.")
-                self._clock_steps = steps
-                state.leases.confirm_all(state.clock.monotonic())
+                now = self._woke_at = state.clock.monotonic()
+                self._clock_steps, self._failing_since = steps, None
+                for delivery in state.leases.deliveries():
+                    state.leases.make_due(delivery, now)
                 state.changed.notify_all()
-            expired = state.leases.find_expired(now)
-        for delivery in expired:
-            delivery.stop(StopReason.LEASE_EXPIRED)
+        return now
+
+    async def _resume(self, claim_id: str) -> None:
+        """Get back the leases of one claim, and stop the handlers that get none."""
+        state = self._state
+        with state.changed:
+            sent_at = self._read_clock()
+            held = [item for item in state.leases.deliveries() if item.claim_id == claim_id]
+        try:
+            claim = await self.client.resume(
+                claim_id,
+                {delivery.event.event_id: delivery.generation for delivery in held},
+                consumer=self._consumer,
+                lease_seconds=self._lease_seconds,
+            )
+        except RestanteError as error:
+            self._on_failure(error, held, sent_at)
+            return
+        self._on_success()
+        events, lost = {event.event_id: event for event in claim.events}, []
+        with state.changed:
+            for delivery in held:
+                if delivery not in state.leases or delivery.claim_id != claim_id:
+                    continue
+                if event := events.get(delivery.event.event_id):
+                    state.resume_lease(delivery, event, claim)
+                elif not state.is_claiming:  # Otherwise this worker's own claim may have taken it.
+                    lost.append(delivery)
+        for delivery in lost:
+            log.warning("Lease lost event_id=%s", delivery.event.event_id)
+            delivery.stop(StopReason.LEASE_LOST)
+        with state.changed:
+            state.changed.notify_all()
 
     async def _renew_batch(self, batch: list[Delivery]) -> None:
         sent_at, seconds = self._state.clock.monotonic(), self._lease_seconds
@@ -115,33 +196,47 @@ class LeaseRenewer:
             for delivery in batch:
                 await self.renew(delivery)
         except RestanteError as error:
-            self._on_failure(error, f"count={len(batch)}")
+            self._on_failure(error, batch, sent_at)
         else:
             for delivery in batch:
                 if (result := results.get(delivery.event.event_id)) is None:
                     continue
-                if result.error is not None:
-                    self._on_lost(delivery, result.error)
-                    continue
-                # The API guarantees only `status` in a batch result.
-                remaining_ms = result.raw.get("lease_remaining_ms", seconds * 1000)
-                self._on_renewed(delivery, sent_at, float(remaining_ms))
-                if result.raw.get("cancel_requested"):
-                    delivery.stop(StopReason.CANCEL_REQUESTED)
+                if result.error is None:
+                    self._on_renewed(delivery, sent_at, result.raw)
+                else:
+                    self.plan_resumption(delivery)
 
-    def _on_failure(self, error: RestanteError, log_fields: str) -> None:
+    def _on_failure(self, error: RestanteError, batch: list[Delivery], sent_at: float) -> None:
+        state, now = self._state, self._read_clock()
+        if sent_at < self._woke_at:  # A request that a sleep has interrupted proves nothing.
+            return
+        since = self._failing_since = self._failing_since or sent_at
         if isinstance(error, ACCESS_ERRORS):
             self._access.denied(error)
-        elif not self._state.downtime.record_failure(error):
-            log.warning("Renewal failed %s error=%s", log_fields, error)
+            if not (isinstance(error, ApiError) and error.slug.startswith("signature-")):
+                for delivery in batch:
+                    delivery.stop(StopReason.ACCESS_DENIED)
+            gives_up = not state.should_wait_for_access(error)
+        else:
+            if not state.downtime.record_failure(error):
+                log.warning("Renewal failed count=%d error=%s", len(batch), error)
+            limit = self._give_up_seconds if isinstance(error, TRANSIENT_ERRORS) else 0
+            gives_up = limit is not None and now - since >= limit
+        if gives_up and not any(delivery.lease_remaining_ms for delivery in batch):
+            state.fail(error)
 
-    def _on_renewed(self, delivery: Delivery, since: float, remaining_ms: float) -> None:
+    def _on_success(self) -> None:
+        self._failing_since = None
         self._access.granted()
         self._state.downtime.record_success()
-        with self._state.changed:
-            self._state.leases.extend(delivery, since=since, remaining_seconds=remaining_ms / 1000)
 
-    def _on_lost(self, delivery: Delivery, error: ApiError) -> None:
-        reason = error.reason if isinstance(error, StaleClaim) else error.slug
-        log.warning("Lease lost event_id=%s reason=%s", delivery.event.event_id, reason)
-        delivery.stop(StopReason.LEASE_LOST)
+    def _on_renewed(self, delivery: Delivery, since: float, result: Mapping[str, Any]) -> None:
+        self._on_success()
+        # The API guarantees only `status` in a batch result.
+        seconds = result.get("lease_remaining_ms", self._lease_seconds * 1000) / 1000
+        with self._state.changed:
+            self._state.leases.extend(delivery, since=since, remaining_seconds=seconds)
+            self._state.changed.notify_all()
+        if result.get("cancel_requested"):
+            delivery.stop(StopReason.CANCEL_REQUESTED)
+        delivery.renewed_at = since

@@ -43,6 +43,7 @@ from restante_agent.protocol.calls.publishing import fill_in_cause, fill_in_proj
 from restante_agent.worker.delivery import AttemptFailed, Delivery, Outage, Stopped, StopReason
 from restante_agent.worker.error_text import TRUNCATED, remove_colors, shorten_error, shorten_trace
 from restante_agent.worker.outage import MAX_WAIT_SECONDS, MIN_WAIT_SECONDS
+from restante_agent.worker.prefetch import RELEASE_DELAY_SECONDS
 from restante_agent.worker.state import Outcome
 
 log = logging.getLogger("restante_agent")
@@ -242,6 +243,8 @@ def reject_for_loop(error: BaseException) -> Reject | None:
 
 def action_for_stop(delivery: Delivery) -> Action | None:
     """Return the action for a handler that stopped when told: release the event if it is held."""
+    if delivery.stop_reason in (StopReason.LEASE_EXPIRED, StopReason.ACCESS_DENIED):
+        return Release(RELEASE_DELAY_SECONDS)  # Many sleeps in a row are not a release loop.
     is_held = delivery.stop_reason in (StopReason.CANCEL_REQUESTED, StopReason.SHUTDOWN)
     return Release() if is_held else None
 

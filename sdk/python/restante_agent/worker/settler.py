@@ -68,6 +68,8 @@ class Finished:
         alone: It needs a request of its own.
         known: Its result comes from the journal, and the handler did not run.
         failures: The number of requests for it that failed.
+        sent_generation: The claim generation of its last request.
+        stale_generation: The last generation that the server has refused.
 
     """
 
@@ -78,10 +80,12 @@ class Finished:
     alone: bool
     known: bool = False
     failures: int = 0
+    sent_generation: int = 0
+    stale_generation: int = 0
 
 
 class Settler:
-    """Holds and settles a worker's finished events. It retries for as long as their leases last."""
+    """Holds and settles a worker's finished events. It retries until their leases are lost."""
 
     def __init__(
         self,
@@ -96,6 +100,7 @@ class Settler:
         self._ready: list[Finished] = []  # The next claim may carry these. Oldest first.
         self._retries: list[Finished] = []
         self._sending = 0
+        self.is_giving_up = False  # Set at the end of a shutdown.
 
     @property
     def backlog(self) -> int:
@@ -147,7 +152,7 @@ class Settler:
         while not state.closed:
             with state.changed:
                 if not (batch := self._take_due()):
-                    times = [item.send_at for item in self._ready[:1] + self._retries]
+                    times = [item.send_at for item in self._ready[:1] + self._list_retries()]
                     delay = min(times, default=math.inf) - state.clock.monotonic()
                     await state.wait(min(delay, SLICE_SECONDS) if times else None)
                     continue
@@ -168,8 +173,10 @@ class Settler:
         """Sync the journal to disk if the batch has acks, and return the settlements to send."""
         if any(isinstance(item.action, Ack) for item in batch):
             await self._write_journal(self._journal.sync)
+        for item in batch:
+            item.sent_generation = item.delivery.generation
         return [
-            Settlement(item.delivery.event.event_id, item.delivery.generation, item.action)
+            Settlement(item.delivery.event.event_id, item.sent_generation, item.action)
             for item in batch
             if not isinstance(item.action, Turn)
         ]
@@ -185,7 +192,7 @@ class Settler:
                         log_quarantine(item.delivery.event)
                     self._finish(item, get_outcome(item.action))
                 elif result is not None and isinstance(result.error, StaleClaim | NotFound):
-                    self._finish_stale(item, result.error)
+                    self._on_stale(item, result.error)
                 else:
                     self._retry([item], delay=0.0, alone=True)
 
@@ -209,14 +216,21 @@ class Settler:
         now = state.clock.monotonic()
         if self._ready and (state.stopping or self._ready[0].send_at <= now):
             return self.take_batch()
-        for item in [item for item in self._retries if item.failures and item.delivery.must_stop]:
+        for item in [item for item in self._retries if item.failures and self.is_giving_up]:
             self._retries.remove(item)
             self._finish(item, Outcome.UNSETTLED)
             state.changed.notify_all()
-        due = [item for item in self._retries if item.send_at <= now]
+        due = [item for item in self._list_retries() if item.send_at <= now]
         batch = _fill_batch([item for item in due if not item.alone]) or due[:1]
         self._retries = [item for item in self._retries if item not in batch]
         return batch
+
+    def _list_retries(self) -> list[Finished]:
+        """Return the settlements to send again, except those that wait for a resumption."""
+        if not self._retries:
+            return []
+        expired = set(self._state.leases.find_expired(self._state.clock.monotonic()))
+        return [item for item in self._retries if item.delivery not in expired]
 
     async def _send(self, batch: list[Finished]) -> None:
         settlements = await self.prepare(batch)
@@ -240,7 +254,7 @@ class Settler:
             outcome = await settle_once(self._client, delivery, item.action)
         except (StaleClaim, NotFound, TurnConflict) as error:
             with changed:
-                self._finish_stale(item, error)
+                self._on_stale(item, error)
             return
         except RETRIED_ERRORS as error:
             with changed:
@@ -272,14 +286,24 @@ class Settler:
         send_at = self._state.clock.monotonic() + delay
         for item in batch:
             item.send_at, item.alone = send_at, alone
-        self._retries += batch
+            if item.failures and item.delivery.stop_reason is StopReason.LEASE_LOST:
+                self._finish(item, Outcome.UNSETTLED)
+            else:
+                self._retries.append(item)
         self._state.changed.notify_all()
 
     def _finish(self, item: Finished, outcome: Outcome) -> None:
         is_known = item.known and outcome is Outcome.ACKED
         self._state.finish(item.delivery, Outcome.KNOWN if is_known else outcome)
 
-    def _finish_stale(self, item: Finished, error: ApiError) -> None:
+    def _on_stale(self, item: Finished, error: ApiError) -> None:
+        """Send a refused settlement again after a resumption, or finish it if that has failed."""
+        is_lost = item.delivery.stop_reason is StopReason.LEASE_LOST
+        if not is_lost and item.stale_generation != item.sent_generation:
+            item.stale_generation = item.sent_generation
+            self._renewer.plan_resumption(item.delivery)
+            self._retry([item], delay=0.0, alone=item.alone)
+            return
         # After a lost response, the lease may have ended because the first request succeeded.
         reason = error.reason if item.failures and isinstance(error, StaleClaim) else None
         if (type(item.action), reason) in ((Release, "released"), (Reject, "quarantined")):

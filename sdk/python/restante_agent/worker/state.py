@@ -5,20 +5,21 @@ from __future__ import annotations
 import logging
 import math
 from collections import Counter
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, replace
 from enum import StrEnum
+from functools import partial
 from random import Random
 from threading import Condition
 
 import anyio
 
-from restante_agent.api_types.leases import ClaimedEvent
+from restante_agent.api_types.leases import Claim, ClaimedEvent
 from restante_agent.clock import SLICE_SECONDS, Clock
 from restante_agent.errors import ACCESS_ERRORS, InsufficientScope, RestanteError
 from restante_agent.storage import Position
 from restante_agent.worker.backoff import DowntimeLog, PollSchedule
-from restante_agent.worker.delivery import Delivery, StopReason
+from restante_agent.worker.delivery import Delivery
 from restante_agent.worker.leases import LeaseTable
 from restante_agent.worker.outage import OutageWait
 
@@ -36,8 +37,8 @@ class Summary:
         released: Released without an error, by the handler, in an outage or before it started.
         failed: Released as a failed attempt.
         rejected: Moved to quarantine.
-        stale: The lease had ended before the event was settled.
-        stopped: The handler stopped because the lease was lost or had expired.
+        stale: The lease was lost before the event was settled.
+        stopped: The handler stopped because the lease was lost.
         unsettled: No settle request succeeded, so the lease will expire.
 
     """
@@ -104,7 +105,8 @@ class WorkerState:
         self.downtime = DowntimeLog(clock.monotonic)
         self.outage = OutageWait(clock.monotonic)
         self.leases = LeaseTable(random=random)
-        self.presumed_lost: list[Delivery] = []  # Expired locally, but perhaps not on the server.
+        self.lapsed_claims: set[str] = set()  # They may have attempts to get back, and no handler.
+        self.is_claiming = False
         self.counts: Counter[str] = Counter()
         self.head: Position | None = None  # The latest known head of the inbox.
         self.has_authenticated = self.has_claimed = False
@@ -113,18 +115,15 @@ class WorkerState:
         self.fatal_error: RestanteError | None = None
         self._waits_for_access = waits_for_access
 
-    def add_lease(self, event: ClaimedEvent, *, since: float) -> Delivery:
-        """Start tracking an event that was claimed at the time `since`, and return its delivery."""
-        return self.add_leases([event], since=since)[0]
-
-    def add_leases(self, events: Sequence[ClaimedEvent], *, since: float) -> list[Delivery]:
-        """Track the events of one claim like `add_lease`."""
-        deliveries = [Delivery(event, monotonic=self.clock.monotonic) for event in events]
+    def add_leases(self, claim: Claim) -> list[Delivery]:
+        """Start tracking the events of a claim, and return their deliveries."""
+        create = partial(Delivery, claim_id=claim.claim_id, monotonic=self.clock.monotonic)
+        deliveries = [create(event) for event in claim.events]
         with self.changed:
             for delivery in deliveries:
                 event = delivery.event
                 seconds = event.lease_remaining_ms / 1000
-                self.leases.add(delivery, since=since, remaining_seconds=seconds)
+                self.leases.add(delivery, since=claim.sent_at, remaining_seconds=seconds)
                 self._log_event(
                     "Claimed event_id=%s generation=%d", event.event_id, delivery.generation
                 )
@@ -132,15 +131,20 @@ class WorkerState:
             self.changed.notify_all()
         return deliveries
 
+    def resume_lease(self, delivery: Delivery, event: ClaimedEvent, claim: Claim) -> None:
+        """Let a delivery go on under the lease that `claim` has for `event`. Hold `changed`."""
+        generation, seconds = event.claim_generation, event.lease_remaining_ms / 1000
+        if generation != delivery.generation:
+            log.info("Resumed event_id=%s generation=%d", event.event_id, generation)
+        delivery.claim_id = claim.claim_id
+        delivery.event = replace(delivery.event, claim_generation=generation, fence=event.fence)
+        self.leases.extend(delivery, since=claim.sent_at, remaining_seconds=seconds)
+
     def finish(self, delivery: Delivery, outcome: Outcome) -> None:
         """Stop tracking an event and count its outcome. The caller holds `changed` and notifies."""
         self._log_event("Finished event_id=%s outcome=%s", delivery.event.event_id, outcome)
         self.leases.remove(delivery)
         self.counts[outcome] += 1
-        expired = delivery.stop_reason is StopReason.LEASE_EXPIRED
-        if expired and outcome in (Outcome.STOPPED, Outcome.UNSETTLED):
-            self.presumed_lost.append(delivery)
-            self.schedule.wake()  # The next fetch releases it.
         if delivery.event.ordering_key is not None or outcome is Outcome.RELEASED:
             self.schedule.wake()  # The event, or the next one of its key, may be claimable now.
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 import logging
-import math
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from threading import Thread
+from typing import TypeVar
 
 from restante_agent.api_types.leases import ClaimedEvent
 from restante_agent.api_types.publishing import DirectoryEntry, Publication
@@ -20,11 +21,12 @@ from restante_agent.cli.harness.store import hash_json
 from restante_agent.client import Client
 from restante_agent.errors import (
     CONTENT_ERRORS,
+    TRANSIENT_ERRORS,
     AskFailed,
-    AskTimedOut,
     ConfigurationError,
     EventFinal,
     Forbidden,
+    IdempotencyInFlight,
     InboxFull,
     InvalidScope,
     NotFound,
@@ -32,15 +34,18 @@ from restante_agent.errors import (
     QuotaExceeded,
     RecipientRefused,
     RestanteError,
-    StaleClaim,
 )
 from restante_agent.handler_context import get_handler_context
+from restante_agent.protocol.calls.requests import generate_key
 from restante_agent.untrusted import describe_sender
 from restante_agent.worker.delivery import Delivery, Outage, StopReason
 
 log = logging.getLogger("restante_agent")
 
+T = TypeVar("T")
+
 CHECK_SECONDS = 0.5
+RETRY_SECONDS = 2.0
 REUSE_SECONDS = 24 * 60 * 60
 """How long a retry may take over the question of an interrupted run."""
 NO_ROOM_SECONDS = 300
@@ -119,7 +124,7 @@ class EventApprovals:
         with get_handler_context().waiting():
             while not answer.done() and not is_abandoned():
                 wait([answer], CHECK_SECONDS)
-        if not is_abandoned() and self._confirm_lease():
+        if not is_abandoned() and self._delivery.confirm_lease():
             log.info("The question has ended decision=%s %s", answer.result()["decision"], ids)
             self._apply(question_id, answer.result(), request)
 
@@ -144,21 +149,16 @@ class EventApprovals:
         except RestanteError as error:  # The network is often still down after a suspend.
             return not isinstance(error, NotFound)
 
-    def _confirm_lease(self) -> bool:
-        """Ask the server whether the run may continue, and stop the run if not.
-
-        The worker would learn of a cancellation or a lost lease only at its next renewal.
-        """
-        event, delivery = self._event, self._delivery
-        seconds = math.ceil(max(1, event.lease_remaining_ms, delivery.lease_remaining_ms) / 1000)
-        try:
-            lease = self._client.renew(event.event_id, delivery.generation, lease_seconds=seconds)
-        except (StaleClaim, NotFound):
-            delivery.stop(StopReason.LEASE_LOST)
-        else:
-            if lease.cancel_requested:
-                delivery.stop(StopReason.CANCEL_REQUESTED)
-        return not delivery.stopped
+    def _retry(self, send: Callable[[], T]) -> T:
+        """Repeat a request until the server answers, so that a sleep does not end the run."""
+        while True:
+            try:
+                return send()
+            except (*TRANSIENT_ERRORS, IdempotencyInFlight) as error:
+                if isinstance(error, InboxFull | QuotaExceeded):
+                    raise
+                self._delivery.wait_stopped(RETRY_SECONDS)
+                self._delivery.raise_if_stopped()
 
     def _ask(self, request: PermissionRequest) -> str:
         """Return the ID of a question about exactly this call."""
@@ -167,7 +167,9 @@ class EventApprovals:
         call, earlier = hash_json([self._inbox_id, payload]), self._store.get(self._key)
         if earlier.get("call") == call and time.time() - earlier["asked_at"] < REUSE_SECONDS:
             with suppress(NotFound):
-                receipt = self._client.receipt(earlier["question_id"], project=self._project)
+                receipt = self._retry(
+                    partial(self._client.receipt, earlier["question_id"], project=self._project)
+                )
                 if receipt.status in ("pending", "completed"):
                     return receipt.event_id
         question = Publication(
@@ -177,9 +179,10 @@ class EventApprovals:
             payload=payload,
             correlation_id=event.event_id,
             expires_in_seconds=self._timeout_seconds,
+            idempotency_key=generate_key(),
             supersedes_key=self._key,  # Cancels the question that a killed listener left open.
         )
-        question_id = self._client.publish(question).events[0].event_id
+        question_id = self._retry(partial(self._client.publish, question)).events[0].event_id
         record = {"call": call, "question_id": question_id, "asked_at": time.time()}
         self._store.put(self._key, record)
         return question_id
@@ -188,12 +191,10 @@ class EventApprovals:
         try:
             result = self._client.wait_for_result(
                 question_id,
-                timeout=self._timeout_seconds,
+                timeout=None,  # Only the server ends a question.
                 project=self._project,
                 require_person=True,
             )
-        except AskTimedOut:
-            result = {"decision": "expired"}
         except AskFailed as error:
             result = {"decision": error.status}
         except Exception as error:  # noqa: BLE001 - raised again in the handler's thread

@@ -121,7 +121,7 @@ class HarnessHandler:
         process = self.harness.start(message, conversation_id, variables)
         is_in_time = False
         try:
-            delivery.on_stop(lambda _: process.terminate())
+            process.follow_lease(delivery)
             is_in_time = self._follow(delivery, approvals, process, run)
         finally:
             if not is_in_time:
@@ -158,14 +158,14 @@ class HarnessHandler:
         def is_abandoned() -> bool:
             return delivery.stopped or process.has_exited
 
-        deadline, saved_id = time.monotonic() + self.timeout_seconds, None
+        deadline, saved_id = self.timeout_seconds, None
         while not run.has_ended and (record := process.read_record()) is not None:
             request = self.harness.read(record, run, process)
             if run.conversation_id != saved_id:
                 saved_id = run.conversation_id
                 store, key = self.harness.store, self._get_key(delivery.event)
                 store.put(key, store.get(key) | {"id": saved_id})
-            remaining = deadline - time.monotonic()
+            remaining = deadline - process.running_time.read()
             if remaining <= 0:
                 return run.has_ended
             if request is not None and not is_abandoned():
@@ -173,5 +173,5 @@ class HarnessHandler:
                     request.deny("Nobody is available to approve this call.")
                 else:
                     approvals.decide(request, is_abandoned)
-                deadline = time.monotonic() + remaining
+                deadline = process.running_time.read() + remaining
         return True

@@ -22,10 +22,6 @@ class HarnessProcess(ChildProcess):
         self._records: SimpleQueue[Record | None] = SimpleQueue()
         super().__init__(argv, environ, stdin=iter(self._input.get, b""), cwd=folder)
 
-    @property
-    def has_exited(self) -> bool:
-        return self._process.poll() is not None
-
     def write_line(self, text: str) -> None:
         self._input.put(f"{text}\n".encode(errors="replace"))
 
@@ -43,6 +39,6 @@ class HarnessProcess(ChildProcess):
     def _read_stdout(self, pipe: IO[bytes]) -> None:
         while line := pipe.readline(MAX_STDOUT_BYTES):
             with suppress(ValueError, RecursionError):
-                if isinstance(record := json.loads(line), dict):
+                if isinstance(record := json.loads(line), dict) and not self.was_terminated:
                     self._records.put(record)
         self._records.put(None)

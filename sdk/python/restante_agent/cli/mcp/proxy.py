@@ -18,6 +18,7 @@ from restante_agent.cli.mcp.failures import RetryIfNoEffect, build_tool_error
 from restante_agent.cli.mcp.leases import LeaseKeeper
 from restante_agent.cli.mcp.offline import HANDSHAKE_VERSIONS, SavedCatalog
 from restante_agent.client import AsyncClient
+from restante_agent.clock import elapsed_seconds
 from restante_agent.errors import TRANSIENT_ERRORS, RestanteError
 from restante_agent.messages import NO_RETRY, Request
 from restante_agent.protocol.calls.base import Call
@@ -120,14 +121,10 @@ class Proxy:
         if not scope.cancel_called:
             await self._write(response)
         elif message.tool == "claim":
-            await self._leases.release(_get_lease_report(json.loads(response)).get("held", ()))
+            self._leases.release(_get_lease_report(json.loads(response)).get("held", ()))
 
     async def _forward(self, message: Message) -> bytes:
-        if message.tool is not None:
-            await self._leases.recover()
-        async with self._leases.claiming() if message.tool == "claim" else nullcontext():
-            text, response = await self._post(message)
-            self._leases.update(message.tool, _get_lease_report(response))
+        text, response = await (self._post if message.tool is None else self._call_tool)(message)
         result = _as_object(response.get("result"))
         if result.get("isError"):  # A scope may be missing, and be granted before the next call.
             self._client.forget_tokens()
@@ -138,12 +135,41 @@ class Proxy:
         # A payload keeps its sender's line breaks. In JSON, they are only white space.
         return text.replace(b"\n", b" ").replace(b"\r", b" ")
 
-    async def _post(self, message: Message) -> tuple[bytes, dict[str, Any]]:
+    async def _call_tool(self, message: Message) -> tuple[bytes, dict[str, Any]]:
+        """Forward a tool call, and keep track of the leases that it takes, uses or ends."""
+        leases = self._leases
+        await leases.recover()
+        await leases.resume_expired()
+        if message.tool == "claim":
+            async with leases.claiming() as claim_id:
+                sent_at = elapsed_seconds()
+                text, response = await self._post(message, [("claim_id", claim_id)])
+                leases.add(_get_lease_report(response).get("held", ()), claim_id, sent_at)
+            return text, response
+        if message.tool == "held":  # Listing a lease does not count as using it.
+            await leases.add_unanswered()
+            return await self._post(message)
+        while True:
+            resumed = leases.list_resumed(message.text)
+            text, response = await self._post(message, [("resumed", item) for item in resumed])
+            report = _get_lease_report(response)
+            if not (report.get("ended") and _as_object(response.get("result")).get("isError")):
+                break
+            # The machine may have slept during the call. A refused call has changed nothing.
+            await leases.resume_expired(refused=report["ended"])
+            if set(leases.list_resumed(message.text)) <= set(resumed):
+                break
+        leases.update(report)
+        return text, response
+
+    async def _post(
+        self, message: Message, query: Sequence[tuple[str, str]] = ()
+    ) -> tuple[bytes, dict[str, Any]]:
         is_tool = message.tool is not None
         request = Request(
             method="POST",
             path="/mcp",
-            query=self._query,
+            query=(*self._query, *query),
             rpc_message=message.text,
             headers=self._build_headers(message),
             hold_seconds=MAX_WAIT_SECONDS if is_tool else 0.0,

@@ -62,6 +62,7 @@ class LeaseCalls(CallBuilder):
         lease_seconds: int | None = None,
         consumer: str | None = None,
         claim_id: str | None = None,
+        resumable: bool = False,
         projects: Sequence[str] | None = None,
         wait_seconds: int | None = None,
         after_cursor: int | None = None,
@@ -77,6 +78,8 @@ class LeaseCalls(CallBuilder):
             lease_seconds: The length of the leases (visibility timeout), from 1 to 43,200.
             consumer: The name that holds the leases, for `claims` and `release_all`.
             claim_id: An idempotency key. Pass one only to repeat a claim whose response was lost.
+            resumable: Promise to call `resume` if a lease expires, so that the sender is not told
+                of a quarantine that may not last.
             projects: Claim only events of these projects.
             wait_seconds: Wait up to this long (at most 30) for an event.
             after_cursor: A cursor to validate. It does not filter events.
@@ -94,6 +97,7 @@ class LeaseCalls(CallBuilder):
             lease_seconds=lease_seconds,
             consumer=consumer,
             claim_id=claim_id or generate_key(),
+            resumable=resumable or None,
             projects=None if projects is None else list(projects),
             wait_seconds=wait_seconds,
             after_cursor=after_cursor,
@@ -115,6 +119,37 @@ class LeaseCalls(CallBuilder):
             return replace(claim, results=decode_results(claim.raw.get("results") or []))
 
         return Call(request, parse)
+
+    def resume(
+        self,
+        claim_id: str,
+        held: Mapping[str, int] | None = None,
+        *,
+        consumer: str | None = None,
+        lease_seconds: int | None = None,
+    ) -> Call[Claim]:
+        """Get back the attempts and the leases of a claim whose leases have expired.
+
+        Repeating the call is safe. It claims no new events.
+
+        Args:
+            claim_id: The ID of the earlier claim.
+            held: The generation of each event that you still work on, by event ID.
+            consumer: The consumer of the earlier claim.
+            lease_seconds: The length of the new leases.
+
+        Returns:
+            The claim's live leases, with their new generations. Stop working on any other event.
+
+        """
+        events = [{"event_id": id_, "claim_generation": n} for id_, n in (held or {}).items()]
+        request = build_post(
+            self._path("inbox/claim"),
+            resume={"claim_id": claim_id, "events": events},
+            consumer=consumer,
+            lease_seconds=lease_seconds,
+        )
+        return Call(request, build_parser(Claim, sent_at=_get_sent_at))
 
     def claims(self, *, consumer: str | None = None) -> Call[ActiveClaims]:
         """Return all active leases with their payloads, or only those of `consumer`."""

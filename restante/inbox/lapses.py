@@ -1,0 +1,119 @@
+"""Keep a record of each lapsed (expired) lease, so that its holder can get the attempt back.
+
+When a lease lapses, the server cannot tell a worker that sleeps from one that has died. It can
+afterwards, because only a living process still knows the claim's ID (see `leasing.resume`).
+
+A lapse on the last attempt quarantines the event. If the claim was `resumable`, the sender learns
+of that only once the quarantine has lasted: after `REPORT_DELAY`, or when it is known that the
+worker will not resume.
+
+Lock an event before you change its lapses.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from datetime import datetime, timedelta
+from typing import NamedTuple
+
+from sqlalchemy import delete, insert, select, update
+
+from restante.context import MAX_CLAIM_SECONDS
+from restante.inbox.timeline import TimelineKind
+from restante.lifecycle import LockedEvent
+from restante.session import Session
+from restante.storage.tables.inbox import lease_lapse
+from restante.storage.tables.quarantine import event_history
+from restante.storage.types import not_null
+
+REPORT_DELAY = timedelta(days=1)
+BATCH_SIZE = 200
+
+
+class Lapse(NamedTuple):
+    """A row of `lease_lapse`, which describes the fields."""
+
+    event_id: bytes
+    generation: int
+    recipient_id: bytes
+    claim_ref: bytes
+    expired_at: datetime
+    recorded_at: datetime
+    report_at: datetime | None
+
+
+def can_resume(row: LockedEvent) -> bool:
+    """Return whether a claimed event's holder may undo its lapse. A claim that hangs must end."""
+    leased = not_null(row.due_at) - not_null(row.claimed_at)
+    return row.claim_ref is not None and leased.total_seconds() < MAX_CLAIM_SECONDS
+
+
+def add_lapses(session: Session, events: Iterable[tuple[LockedEvent, bool]], now: datetime) -> None:
+    """Record the lapses of claimed events, each with whether its quarantine is reported later."""
+    values = [
+        Lapse(
+            row.event_id,
+            row.claim_generation,
+            row.recipient_id,
+            not_null(row.claim_ref),
+            expired_at=not_null(row.due_at),
+            recorded_at=now,
+            report_at=now + REPORT_DELAY if is_reported_later else None,
+        )._asdict()
+        for row, is_reported_later in events
+        if can_resume(row)
+    ]
+    if values:
+        session.execute(insert(lease_lapse), values)
+
+
+def list_lapses(session: Session, recipient_id: bytes, claim_ref: bytes) -> list[Lapse]:
+    """Return the lapses of one claim whose attempts have not been returned."""
+    query = select(lease_lapse).filter_by(recipient_id=recipient_id, claim_ref=claim_ref)
+    return sorted(Lapse(*row) for row in session.execute(query))
+
+
+def delete_lapse(session: Session, lapse: Lapse) -> None:
+    """Delete one lapse, whose attempt has been returned."""
+    session.execute(
+        delete(lease_lapse).filter_by(event_id=lapse.event_id, generation=lapse.generation)
+    )
+
+
+def delete_lapses(session: Session, event_ids: Collection[bytes]) -> None:
+    """Delete all lapses of these events."""
+    if event_ids:
+        session.execute(delete(lease_lapse).where(lease_lapse.c.event_id.in_(sorted(event_ids))))
+
+
+def is_unreported(session: Session, event_id: bytes) -> bool:
+    """Return whether an event is in a quarantine that its sender has not been told about."""
+    return session.execute(_UNREPORTED.filter_by(event_id=event_id)).first() is not None
+
+
+def mark_reported(session: Session, event_id: bytes) -> bool:
+    """Record that an event's quarantine is being reported. Return False if it already was."""
+    statement = update(lease_lapse).filter_by(event_id=event_id).where(_IS_UNREPORTED)
+    return bool(session.execute(statement.values(report_at=None)).rowcount)
+
+
+def find_overdue(session: Session, now: datetime) -> Sequence[bytes]:
+    """Return the ids of one batch of events whose quarantine has lasted for `REPORT_DELAY`."""
+    query = _UNREPORTED.where(lease_lapse.c.report_at <= now).order_by(lease_lapse.c.report_at)
+    return session.scalars(query).all()
+
+
+def find_unreported(session: Session, recipient_id: bytes, consumer: str) -> Sequence[bytes]:
+    """Return the ids of one batch of events in an unreported quarantine that a consumer had held."""
+    entry = select(event_history).filter_by(
+        event_id=lease_lapse.c.event_id,
+        generation=lease_lapse.c.generation,
+        kind=TimelineKind.LEASE_EXPIRED,
+        consumer=consumer,
+    )
+    query = _UNREPORTED.filter_by(recipient_id=recipient_id).where(entry.exists())
+    return session.scalars(query).all()
+
+
+_IS_UNREPORTED = lease_lapse.c.report_at.is_not(None)
+_UNREPORTED = select(lease_lapse.c.event_id).where(_IS_UNREPORTED).limit(BATCH_SIZE)

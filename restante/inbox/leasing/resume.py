@@ -1,0 +1,197 @@
+"""Let a worker that was asleep or offline undo the lapse of its leases.
+
+Start with `resume_claim`. The fence does not change: a resumed lease has a new generation, like
+any other claim. It keeps its claim ID, so the request is safe to repeat at any time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime, timedelta
+
+import orjson
+from sqlalchemy import select
+
+from restante.context import MAX_CLAIM_SECONDS
+from restante.inbox import failures, indexes, lapses, locks, ordering, reports, rows, transitions
+from restante.inbox.cancel import cancel_waiting
+from restante.inbox.lapses import Lapse
+from restante.inbox.leasing.claim import Claim, ClaimOptions, ClaimResult
+from restante.inbox.leasing.claim_id import load_live_events
+from restante.inbox.locks import LockedEvents
+from restante.inbox.summary import SummaryQuery, refresh_summaries
+from restante.inbox.timeline import TimelineEntry, TimelineKind, add_entries
+from restante.inbox.transitions import Change, NewLease
+from restante.lifecycle import LockedEvent, State, Trigger, has_passed
+from restante.permissions.principal import AnsweredByPeople, Principal
+from restante.session import Session
+from restante.storage.clock import database_now
+from restante.storage.tables.inbox import agent_inbox, event_copy, lease_entry
+from restante.storage.types import not_null
+
+
+def resume_claim(
+    session: Session, agent: Principal, request: ClaimOptions, held: Mapping[bytes, int]
+) -> ClaimResult:
+    """Return the attempts of a claim's lapsed leases, and lease again what nobody else has claimed.
+
+    A paused or throttled agent may resume, because that starts no new work.
+
+    Args:
+        session: The open transaction.
+        agent: The owner of the inbox.
+        request: The `claim_id` and `consumer` of the earlier claim, and the new `lease_seconds`.
+        held: The last generation that the worker knows of each event that it holds, by event id.
+            The claim's other lapsed events become claimable.
+
+    Returns:
+        The claim's live leases, including those that had not lapsed.
+
+    Raises:
+        AnsweredByPeople: People answer the inbox.
+    """
+    if agent.answered_by_people:
+        raise AnsweredByPeople
+    claim = Claim(agent, request)
+    query = SummaryQuery(agent.id, request.projects, count_in_flight=True)
+    summary = refresh_summaries(session, [query])[agent.id]
+    locked = _lock_claim(session, claim)
+    _end_due_leases(session, claim, locked)
+    free = summary.max_in_flight - not_null(summary.in_flight)
+    for lapse in lapses.list_lapses(session, *claim.key):
+        if lapse.event_id in locked.rows:
+            # The worker's generation is lower if the response to a resumption was lost.
+            is_held = 0 < held.get(lapse.event_id, 0) <= lapse.generation
+            free -= _undo_lapse(session, claim, lapse, locked.now, may_lease=is_held and free > 0)
+    events = load_live_events(
+        session, agent.id, request.projects, locked.now, claim_ref=claim.id.ref
+    )
+    return ClaimResult(events=events, claim_id=claim.id.text, spent=not events)
+
+
+def report_overdue_quarantines(session: Session) -> None:
+    """Report one batch of the quarantines that no worker has resumed for `lapses.REPORT_DELAY`."""
+    report_lasting_quarantines(session, lapses.find_overdue(session, database_now(session)))
+
+
+def report_lasting_quarantines(session: Session, event_ids: Sequence[bytes]) -> None:
+    """Tell the senders that these events are in quarantine, unless they have just been resumed."""
+    if event_ids:
+        locked = locks.lock_by_id(session, event_ids)
+        transitions.report_quarantines(session, locked.rows.values(), locked.now)
+
+
+def _lock_claim(session: Session, claim: Claim) -> LockedEvents:
+    """Lock the events that a claim holds or has let lapse, in the request's projects."""
+    leased = indexes.select_events(lease_entry, agent_inbox.c.event_id).where(
+        lease_entry.c.recipient_id == claim.agent.id, agent_inbox.c.claim_ref == claim.id.ref
+    )
+    # In this order, a lease that a timer ends meanwhile is found among the lapses.
+    event_ids = set(session.scalars(leased))
+    event_ids.update(lapse.event_id for lapse in lapses.list_lapses(session, *claim.key))
+    project_ids = {project.id for project in claim.request.projects}
+    found = locks.locate_events(session, event_ids)
+    return locks.lock_events(session, [row for row in found if row.project_id in project_ids])
+
+
+def _end_due_leases(session: Session, claim: Claim, locked: LockedEvents) -> None:
+    """Record the claim's lapses that no timer has seen, because timers skip locked events."""
+    changes = [
+        not_null(
+            transitions.decide(row, Trigger.LEASE_END, locked.now, failure=failures.LEASE_EXPIRED)
+        )
+        for row in locked.rows.values()
+        if (row.state, row.claim_ref) == (State.CLAIMED, claim.id.ref)
+        and has_passed(row.due_at, locked.now)
+    ]
+    transitions.change_states(session, changes, locked.keys, locked.now)
+    transitions.inform_followers(session)
+
+
+def _undo_lapse(
+    session: Session, claim: Claim, lapse: Lapse, now: datetime, *, may_lease: bool
+) -> bool:
+    """Return one lapse's attempt and resume its event. Return whether the event has a new lease."""
+    # Read the event again, because ending a lease or undoing another lapse may have changed it.
+    locked = locks.lock_events(session, locks.locate_events(session, [lapse.event_id]))
+    row = locked.rows[lapse.event_id]
+    session.execute(_RETURN_ATTEMPT, rows.primary_key(row))
+    row = row._replace(attempts=row.attempts - 1)
+    change = None
+    if _is_untouched(session, row, lapse, locked.keys):
+        change = transitions.decide(row, Trigger.RESUME, now)
+    elif lapse.report_at is not None:
+        transitions.report_quarantines(session, [row], now)
+    lapses.delete_lapse(session, lapse)
+    if change is not None:
+        if change.state is State.CLAIMED:
+            unleased = change._replace(state=State.CLAIMABLE)
+            change = _add_lease(change, claim, lapse, now) if may_lease else unleased
+        if row.state == State.QUARANTINED and lapse.report_at is None:
+            _withdraw_reports(session, lapse)
+        transitions.change_states(session, [change], locked.keys, now)
+    failures.delete_lapse_failure(session, row.event_id, lapse.recorded_at)
+    _write_timeline(session, claim, lapse, change, now)
+    return change is not None and change.lease is not None
+
+
+def _is_untouched(
+    session: Session, row: LockedEvent, lapse: Lapse, keys: ordering.LockedKeys
+) -> bool:
+    """Return whether nobody has taken over the event's work or its ordering key since the lapse."""
+    if row.claim_generation != lapse.generation:
+        return False
+    if row.state != State.QUARANTINED:
+        return True
+    has_failed_task = row.has_task and lapse.report_at is None
+    if has_failed_task or failures.get_superseded_by(session, row.event_id):
+        return False
+    if row.key_hash is None:
+        return True
+    # Every claim of an event with this key raises the key's latest fence.
+    key = keys[ordering.key_id(row)]
+    head = locks.lock_head(session, key)
+    return _get_fence(row) == (_get_fence(head) if head else key.fence)
+
+
+def _get_fence(row: LockedEvent) -> int:
+    return not_null(row.fence_base) + row.claim_generation
+
+
+def _add_lease(change: Change, claim: Claim, lapse: Lapse, now: datetime) -> Change:
+    """Add the new lease. The limit on a claim's length counts only the time under lease."""
+    claimed_at = not_null(change.row.claimed_at) + (now - lapse.expired_at)
+    end = min(claim.lease_end(now), claimed_at + timedelta(seconds=MAX_CLAIM_SECONDS))
+    lease = NewLease(claim.request.consumer or "", claim.id.ref, claimed_at, end, resumable=True)
+    return change._replace(due_at=end, lease=lease)
+
+
+def _withdraw_reports(session: Session, lapse: Lapse) -> None:
+    """Cancel the reports of the event's quarantine that its sender has not claimed yet."""
+    reports.write_follow_ups(session)
+    copies = session.scalars(select(event_copy.c.event_id).filter_by(original_id=lapse.event_id))
+    report_ids = [
+        copy.event_id
+        for copy in rows.iter_envelopes(session, copies.all())
+        if orjson.loads(copy.envelope)["type"] == reports.EVENT_TYPE
+    ]
+    if report_ids:
+        cancel_waiting(session, report_ids, actor="restante", reason="event_resumed")
+
+
+def _write_timeline(
+    session: Session, claim: Claim, lapse: Lapse, change: Change | None, now: datetime
+) -> None:
+    entry = TimelineEntry(
+        lapse.event_id, TimelineKind.ATTEMPT_RETURNED, lapse.generation, claim.request.consumer
+    )
+    if change and change.lease:
+        entry = entry._replace(kind=TimelineKind.RESUMED, generation=lapse.generation + 1)
+    elif change and change.state is State.CANCELLED:
+        entry = entry._replace(kind=TimelineKind.CANCELLED, reason=change.reason)
+    add_entries(session, [entry], now)
+
+
+_RETURN_ATTEMPT = (
+    rows.update_by_pk().where(*rows.WHERE_PK).values(attempts=agent_inbox.c.attempts - 1)
+)

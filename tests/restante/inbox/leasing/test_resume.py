@@ -1,0 +1,215 @@
+"""A worker that comes back gets its attempt back, and its lease if nobody else has claimed it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from restante.errors import StaleClaim
+from restante.inbox.leasing.settle import release_consumer
+from restante.inbox.publishing.receipts import get_receipt, watch_receipt
+from restante.inbox.waiting import NoOutcome
+from restante.lifecycle import State
+from testkit.factories import AgentInbox, Event, Tenant, make_tenant, pass_time
+from tests.restante.snapshot import unchanged
+from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
+
+FIRST, SECOND, HOUR = "first-claim", "second-claim", 3600
+
+
+def sleep(inbox: AgentInbox, seconds: int = HOUR) -> None:
+    pass_time(inbox.database, seconds)
+    inbox.run_due()
+
+
+def claim_and_sleep(inbox: AgentInbox, claim_id: str = FIRST, **fields: Any) -> Event:
+    event = inbox.take_one(claim_id=claim_id, **{"resumable": True} | fields)
+    sleep(inbox)
+    return event
+
+
+def take_reports(sender: AgentInbox) -> list[str]:
+    return [event.told["payload"]["status"] for event in sender.take(lease_seconds=43_200)]
+
+
+@pytest.fixture
+def sender(tenant: Tenant, inbox: AgentInbox) -> AgentInbox:
+    """An agent that has published an event with one attempt, and wants reports."""
+    agent = tenant.agent()
+    inbox.publish(producer=agent.agent, max_attempts=1, report=("completed", "quarantined"))
+    return agent
+
+
+@pytest.mark.parametrize("seconds", [61, HOUR])
+def test_resumed_lease_has_a_new_generation_and_no_error(inbox: AgentInbox, seconds: int) -> None:
+    inbox.publish(ordering_key="k")
+    old = inbox.take_one(claim_id=FIRST)
+    pass_time(inbox.database, seconds)
+    (new,) = inbox.resume(FIRST, old)
+    assert (new.generation, new.told["attempts"], new.told["fence"]) == (
+        2,
+        1,
+        old.told["fence"] + 1,
+    )
+    with pytest.raises(StaleClaim):
+        inbox.ack(old)
+    inbox.ack(new)
+    event = inbox.read(old.id)
+    assert event["last_error"] is None
+    assert [entry["kind"] for entry in event["timeline"]] == ["lease_expired", "resumed"]
+
+
+def test_resumption_is_safe_to_repeat_at_any_time(inbox: AgentInbox) -> None:
+    inbox.publish()
+    old = claim_and_sleep(inbox)
+    inbox.resume(FIRST, old)
+    with unchanged(inbox.database):
+        assert [event.generation for event in inbox.resume(FIRST, old)] == [2]
+    sleep(inbox, 100 * HOUR)
+    (new,) = inbox.resume(FIRST, old)
+    assert (new.generation, new.told["attempts"]) == (3, 1)
+
+
+def test_event_that_was_claimed_again_returns_only_the_attempt_once(inbox: AgentInbox) -> None:
+    inbox.publish()
+    first, second = claim_and_sleep(inbox), claim_and_sleep(inbox, SECOND)
+    assert inbox.resume(FIRST, first) == inbox.resume(FIRST, second) == []
+    assert inbox.row(first.id).attempts == 1
+    assert [event.told["attempts"] for event in inbox.resume(SECOND, second)] == [1]
+
+
+def test_only_the_holder_can_resume(tenant: Tenant, inbox: AgentInbox) -> None:
+    inbox.publish()
+    event, other = claim_and_sleep(inbox), tenant.agent()
+    with unchanged(inbox.database):
+        assert inbox.resume(SECOND, event) == []
+        assert inbox.resume(FIRST, event, consumer="another") == []
+        assert inbox.only("q").resume(FIRST, event) == []
+        assert other.resume(FIRST, event) == []
+
+
+def test_failed_attempt_is_not_returned_and_keeps_its_error(inbox: AgentInbox) -> None:
+    inbox.publish()
+    inbox.fail(failed := inbox.take_one(claim_id=FIRST))
+    assert inbox.resume(FIRST, failed) == []
+    inbox.resume(SECOND, claim_and_sleep(inbox, SECOND))
+    event = inbox.read(failed.id)
+    assert (event["attempts"], event["last_error"]["code"]) == (2, "boom")
+
+
+def test_event_that_the_worker_never_received_becomes_claimable(inbox: AgentInbox) -> None:
+    inbox.publish(max_attempts=1)
+    claim_and_sleep(inbox)
+    assert inbox.resume(FIRST) == []
+    assert inbox.take_one().told["attempts"] == 1
+
+
+@pytest.mark.parametrize("max_attempts", [1, 5])
+@pytest.mark.parametrize("ending", ["cancelled", "superseded", "expired"])
+def test_ended_event_gets_no_lease(inbox: AgentInbox, ending: str, max_attempts: int) -> None:
+    inbox.publish(max_attempts=max_attempts, supersedes_key="s", expires_in_seconds=2 * HOUR)
+    event = claim_and_sleep(inbox)
+    if ending == "cancelled":
+        inbox.cancel(event.id)
+    elif ending == "superseded":
+        inbox.publish(supersedes_key="s")
+    else:
+        pass_time(inbox.database, 2 * HOUR)
+    assert inbox.resume(FIRST, event) == []
+    assert inbox.state(event.id) is (State.EXPIRED if ending == "expired" else State.CANCELLED)
+
+
+@pytest.mark.parametrize("on_quarantine", ["skip", "hold"])
+def test_event_leaves_quarantine_and_stays_first_in_its_key(
+    database: TestDatabase, on_quarantine: str
+) -> None:
+    inbox = make_tenant(database, on_quarantine=on_quarantine).agent()
+    inbox.publish_many([inbox.publication(ordering_key="k", max_attempts=1)] * 2)
+    event = claim_and_sleep(inbox)
+    assert inbox.state(event.id) is State.QUARANTINED
+    (resumed,) = inbox.resume(FIRST, event)
+    assert inbox.take() == []
+    inbox.ack(resumed)
+    assert inbox.take_one().told["fence"] > resumed.told["fence"] > event.told["fence"]
+
+
+@pytest.mark.parametrize("settle", ["renew", "release", "ack"])
+def test_event_stays_in_quarantine_if_its_key_has_moved_on(inbox: AgentInbox, settle: str) -> None:
+    inbox.publish_many([inbox.publication(ordering_key="k", max_attempts=1)] * 2)
+    event = claim_and_sleep(inbox)
+    getattr(inbox, settle)(inbox.take_one())
+    assert inbox.resume(FIRST, event) == []
+    assert inbox.state(event.id) is State.QUARANTINED
+    assert inbox.read(event.id)["last_error"]["code"] == "lease_expired"
+
+
+def test_redrive_leaves_no_attempt_to_return(inbox: AgentInbox) -> None:
+    inbox.publish(max_attempts=1)
+    inbox.redrive((event := claim_and_sleep(inbox)).id)
+    assert inbox.resume(FIRST, event) == []
+    assert inbox.take_one().told["attempts"] == 1
+
+
+def test_pause_allows_a_resumption_and_max_in_flight_does_not(inbox: AgentInbox) -> None:
+    inbox.publish_many([inbox.publication()] * 2)
+    events = inbox.take(claim_id=FIRST)
+    sleep(inbox)
+    inbox.set_limits(paused=True, max_in_flight=1)
+    assert [event.id for event in inbox.resume(FIRST, *events)] == [events[0].id]
+    assert inbox.row(events[1].id).attempts == 0
+
+
+def test_claim_ends_after_a_day_under_lease_over_all_resumptions(inbox: AgentInbox) -> None:
+    inbox.publish()
+    event = inbox.take_one(claim_id=FIRST, lease_seconds=10 * HOUR)
+    for hours in (10, 4):
+        sleep(inbox, 48 * HOUR)
+        (event,) = inbox.resume(FIRST, event, lease_seconds=10 * HOUR)
+        assert event.told["lease_remaining_ms"] == hours * HOUR * 1000
+    sleep(inbox, 48 * HOUR)
+    assert inbox.resume(FIRST, event) == []
+    assert inbox.row(event.id).attempts == 1
+
+
+def test_sender_keeps_waiting_during_a_quarantine_that_does_not_last(
+    inbox: AgentInbox, sender: AgentInbox
+) -> None:
+    event = claim_and_sleep(inbox)
+    assert take_reports(sender) == []
+    assert inbox.run(lambda s: get_receipt(s, sender.agent, event.id))["resumable"]
+    assert isinstance(inbox.run(lambda s: watch_receipt(s, sender.agent, event.id)), NoOutcome)
+    inbox.ack(*inbox.resume(FIRST, event))
+    assert take_reports(sender) == ["completed"]
+
+
+def test_resumption_withdraws_a_report_that_was_already_sent(
+    inbox: AgentInbox, sender: AgentInbox
+) -> None:
+    event = claim_and_sleep(inbox, resumable=False)
+    assert sender.inbox_row().head == 1
+    inbox.ack(*inbox.resume(FIRST, event))
+    assert take_reports(sender) == ["completed"]
+
+
+@pytest.mark.parametrize("proof", ["day", "restart", "discard"])
+def test_quarantine_that_lasts_is_reported_once(
+    inbox: AgentInbox, sender: AgentInbox, proof: str
+) -> None:
+    event, cleanup = claim_and_sleep(inbox, consumer="laptop"), make_job("pruner", inbox.database)
+    cleanup.run_once()
+    inbox.run(lambda s: release_consumer(s, inbox.agent, "another"))
+    assert take_reports(sender) == []
+    if proof == "day":
+        sleep(inbox, 24 * HOUR)
+        cleanup.run_once()
+    elif proof == "restart":
+        inbox.run(lambda s: release_consumer(s, inbox.agent, "laptop"))
+    else:
+        inbox.discard(event.id)
+    assert take_reports(sender) == ["quarantined"]
+    assert "resumable" not in inbox.run(lambda s: get_receipt(s, sender.agent, event.id))
+    sleep(inbox, 24 * HOUR)
+    cleanup.run_once()
+    assert sender.inbox_row().head == 1
