@@ -51,8 +51,7 @@ class CreateSigningKeyResponse(ResponseModel):
     )
     secret: OptionalText = Field(
         default=None,
-        description="The shared secret, which is returned only once. Use its UTF-8 bytes as the "
-        "HMAC key.",
+        description="The shared secret. Use its UTF-8 bytes as the HMAC key.",
     )
 
 
@@ -100,6 +99,8 @@ _REGISTERED_EXAMPLE = {"key_id": schemas.KEY_ID, "algorithm": "ed25519", "expire
     "public key is valid until you revoke it. A shared secret expires after 24 hours, so create "
     "the next one before then. Revoking a credential also revokes the keys that were created "
     "with its tokens.\n\n"
+    "You can safely retry this request. A credential gets the same shared secret for 12 hours, "
+    "and the same ID for a public key that it has already registered.\n\n"
     "The access token must be at most 60 seconds old. This request does not need a signature. It "
     "does not accept an `Idempotency-Key`, because the response can contain a secret.",
     body_optional=True,

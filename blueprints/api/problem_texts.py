@@ -116,10 +116,10 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
     ),
     "too-many-keys": ProblemText(
         "An agent or service has reached its limit of credentials or memory keys. The limits are "
-        "100 active A2A push tokens, 4 active signing keys, 2 client secrets, 4 public keys, and "
+        "100 active A2A push tokens, 4 public signing keys, 2 client secrets, 4 public keys, and "
         "10,000 memory keys per project. `detail` says which limit was reached.",
-        "Revoke a credential or delete a memory key, then retry. Expired A2A push tokens and "
-        "signing keys do not count toward the limit. One push token can serve many tasks, so reuse "
+        "Revoke a credential or delete a memory key, then retry. Expired A2A push tokens "
+        "do not count toward the limit. One push token can serve many tasks, so reuse "
         "your tokens or request a shorter `expires_in_seconds`. Revoke a push token with `POST "
         "/oauth/revoke`.",
     ),

@@ -6,12 +6,13 @@ and leave the checks and writes to `restante.auth`. `authorization_code` adds th
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
 from authlib.oauth2 import OAuth2Error
-from authlib.oauth2.rfc6749 import AccessDeniedError, InvalidGrantError
+from authlib.oauth2.rfc6749 import AccessDeniedError, InvalidGrantError, InvalidRequestError
 from authlib.oauth2.rfc6749.grants import ClientCredentialsGrant, RefreshTokenGrant
 from authlib.oauth2.rfc8628 import (
     AuthorizationPendingError,
@@ -156,6 +157,17 @@ class _ClientCredentialsGrant(
         return self.granted.get_scope()
 
 
+def _read_retry_key() -> str | None:
+    """Return the random value with which a client can repeat this request at any later time."""
+    key = request.form.get("retry_key") or None
+    if key is not None and not re.fullmatch(r"[A-Za-z0-9_-]{22,128}", key):
+        raise InvalidRequestError(
+            "The retry_key parameter must have 22 to 128 letters, digits, hyphens or underscores. "
+            "Send at least 16 random bytes in base64url."
+        )
+    return key
+
+
 class _RefreshGrant(IssueTokenMixin, RefreshTokenGrant[clients.OAuthClient, _TokenGrant, Any]):
     TOKEN_ENDPOINT_AUTH_METHODS = clients.ALL_AUTH_METHODS
     INCLUDE_NEW_REFRESH_TOKEN = True
@@ -167,6 +179,7 @@ class _RefreshGrant(IssueTokenMixin, RefreshTokenGrant[clients.OAuthClient, _Tok
             client=self.request.client.name,
             requested_scope=self.request.payload.scope,
             requested_audience=server.read_resource(),
+            retry_key=_read_retry_key(),
             tokens=app_state().refresh_tokens,
             audit=self.request.client.audit_context(clients.build_attempt(request)),
         )
@@ -191,9 +204,11 @@ class _DeviceCodeGrant(IssueTokenMixin, DeviceCodeGrant[clients.OAuthClient, _To
         # The approval fixed the scopes, but a malformed parameter is still an error.
         token_scopes.split_scopes(self.request.payload.scope)
         check_login_audience(server.read_resource(), Audience.API)
+        key, tokens = _read_retry_key(), app_state().refresh_tokens
         result = poll_device_login(
             server.current_session(),
             device_code,
+            derived_tokens=tokens.derive_children(device_code, key) if key else (),
             client=self.request.client.name,
             audit=self.request.client.audit_context(clients.build_attempt(request)),
         )

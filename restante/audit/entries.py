@@ -44,6 +44,7 @@ class Action(StrEnum):
     SCOPE_TEMPLATE_CREATE = "scope_template.create"
     SCOPE_TEMPLATE_REMOVE = "scope_template.remove"
     CREDENTIAL_CREATE = "credential.create"
+    CREDENTIAL_EXTEND = "credential.extend"
     CREDENTIAL_REVOKE = "credential.revoke"
     SIGNING_KEY_CREATE = "signing_key.create"
     SIGNING_KEY_REVOKE = "signing_key.revoke"

@@ -21,6 +21,7 @@ from restante.accounts.grants import get_grants
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
 from restante.auth.oauth.assertions import PUBLIC_JWK
+from restante.auth.oauth.refresh_tokens import extend_family
 from restante.auth.signatures.jwk import (
     InvalidPublicKey,
     canonical_jwk,
@@ -220,6 +221,20 @@ def add_key(
         raise _limit_error(client, MAX_PUBLIC_KEYS, "public keys")
     raw_id = add_client_key(session, client.id, public_jwk)
     return _audit_and_load(session, admin, client, raw_id, PUBLIC_JWK)
+
+
+def extend_login(session: Session, admin: Administrator, agent_id: str, credential_id: str) -> bool:
+    """Make a login last for 90 days from now. Return False if the credential is not a live login.
+
+    The required permissions are those of `add_key`. Raises NotFound.
+    """
+    client = _lock_for_new_credential(session, admin, PrincipalKind.AGENT, agent_id)
+    login = _CREDENTIALS.one(session, _select_by_id(client, decode_id(Prefix.KEY, credential_id)))
+    if not extend_family(session, login.id):
+        return False
+    reason = f"{login.kind} {login.public_id}"
+    admin.record(session, Action.CREDENTIAL_EXTEND, client.public_id, reason=reason)
+    return True
 
 
 def revoke_credential(

@@ -10,11 +10,10 @@ from sqlalchemy import or_, select
 from restante.accounts.clients import ClientStatus
 from restante.accounts.operators import Administrator
 from restante.auth.audiences import Audience
-from restante.auth.oauth.refresh_tokens import IDLE_LIFETIME
 from restante.permissions.roles import Permission
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix
+from restante.storage.ids import Prefix, encode_id
 from restante.storage.loading import RowLoader, as_public_id
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import refresh_family
@@ -31,13 +30,12 @@ class EndingLogin:
     agent_name: str
     host: str | None
     audience: Audience
-    refreshed_at: datetime
     expires_at: datetime
 
     @property
-    def ends_at(self) -> datetime:
-        """When the login ends. If that is before `expires_at`, using the login postpones it."""
-        return min(self.expires_at, self.refreshed_at + IDLE_LIFETIME)
+    def public_id(self) -> str:
+        """The public id of the login's credential, `key_…`."""
+        return encode_id(Prefix.KEY, self.id)
 
 
 _LOGINS = RowLoader(
@@ -72,8 +70,7 @@ def list_ending_logins(
         .where(
             login.tenant_id == administrator.tenant_id,
             login.expires_at > now,
-            login.refreshed_at > now - IDLE_LIFETIME,
-            or_(login.expires_at <= soon, login.refreshed_at <= soon - IDLE_LIFETIME),
+            login.expires_at <= soon,
             or_(login.audience == Audience.API.value, login.refreshed_at > now - LOGIN_WARNING),
             credential.c.revoked_at.is_(None),
             principal.c.status == ClientStatus.ACTIVE.value,
@@ -83,4 +80,4 @@ def list_ending_logins(
         .limit(limit)
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
     )
-    return sorted(_LOGINS.all(session, query), key=lambda item: item.ends_at)
+    return _LOGINS.all(session, query)

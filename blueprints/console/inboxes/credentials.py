@@ -1,4 +1,4 @@
-"""An agent's client secrets and public keys."""
+"""An agent's client secrets, public keys and logins."""
 
 from __future__ import annotations
 
@@ -77,6 +77,18 @@ def create_key(session: Session, agent_id: str) -> Response:
     except TooManyKeys as exc:
         return _render_list(session, agent_id, FormError(exc.detail, status=409))
     return redirect(url_for(".index", agent_id=agent_id, created=credential.public_id))
+
+
+@blueprint.post("/inboxes/<agent_id>/credentials/<credential_id>/extend")
+@permission_required(
+    Permission.CREDENTIALS_WRITE, sudo_label="Extend login", changes=Affects.AGENTS
+)
+def extend(session: Session, agent_id: str, credential_id: str) -> Response:
+    """Make a login last for 90 days from now."""
+    if not credentials.extend_login(session, current_user.admin, agent_id, credential_id):
+        error = "Only a login that has not ended can be extended. Log in again on the device."
+        return _render_list(session, agent_id, FormError(error, status=409))
+    return redirect(url_for(".index", agent_id=agent_id, created=credential_id))
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/<credential_id>/revoke")

@@ -6,6 +6,7 @@ the login. The operator's side is in `device_approval`.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import StrEnum
@@ -18,7 +19,12 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.auth.denials import record_token_denial
 from restante.auth.oauth.device_approval import get_user_codes
-from restante.auth.oauth.refresh_tokens import ApprovedDevice, LoginGrant, create_family
+from restante.auth.oauth.refresh_tokens import (
+    ApprovedDevice,
+    LoginGrant,
+    create_family,
+    recover_new_login,
+)
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, Scope, parse_scope, parse_scopes
 from restante.permissions.token_scopes import MAX_SCOPES, InvalidScope, split_scopes
@@ -123,15 +129,26 @@ def start_device_login(
 
 
 def poll_device_login(
-    session: Session, device_code: str, *, client: str, audit: AuditContext
+    session: Session,
+    device_code: str,
+    *,
+    client: str,
+    audit: AuditContext,
+    derived_tokens: Sequence[str] = (),
 ) -> LoginGrant | DevicePollError:
-    """Return the device's login, exactly once, or the reason why there is none.
+    """Return the device's login, or the reason why there is none.
+
+    A code starts one login. If the request has a retry key, `derived_tokens` are the code's
+    successors. The same request then returns that login again until its refresh token is used.
 
     The caller must commit in either case, because the time of the poll is recorded.
     """
     is_this_device = device.c.device_code_hash == hash_secret(device_code)
     row = session.execute(select(device).where(is_this_device).with_for_update()).one_or_none()
     now = database_now(session)
+    may_be_spent = row.status == "spent" if row else device_code.startswith(_PREFIX)  # Or pruned.
+    if may_be_spent and (repeated := recover_new_login(session, derived_tokens, client)):
+        return repeated
     if row is None:
         return _refuse_code(session, client, "unknown", audit)
     if row.client != client or row.status == "spent":
@@ -171,7 +188,7 @@ def poll_device_login(
         address=row.address,
     )
     record(session, row.tenant_id, audit, Action.TOKEN_ISSUE, agent, reason="device")
-    return create_family(session, login, now=now)
+    return create_family(session, login, now=now, first_token=next(iter(derived_tokens), None))
 
 
 def _refuse_code(session: Session, client: str, why: str, audit: AuditContext) -> DevicePollError:

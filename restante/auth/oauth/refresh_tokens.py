@@ -4,8 +4,9 @@ A device login or browser login starts a family of refresh tokens. The family is
 Revoking it ends its refresh tokens and all access tokens that they obtained.
 
 Each refresh token works once, and reusing one revokes the family (RFC 9700, section 4.14.2). There
-is one exception, because a response can be lost and two processes can refresh at once. For a
-grace period, a used token returns the same successor again, provided that the successor is unused.
+is one exception, because a response can be lost: a repeated request returns the same successor while
+that is unused. A request with a retry key can be repeated at any time, because an earlier copy of the
+login lacks the key. A request without one can be repeated only for a grace period.
 """
 
 from __future__ import annotations
@@ -37,9 +38,7 @@ from restante.storage.tables.auth import refresh_family, refresh_token, signing_
 from restante.tokens import encode_base64url, hash_secret, new_secret
 
 FAMILY_LIFETIME = timedelta(days=90)
-"""The lifetime of a device login. Refreshing does not extend it."""
-IDLE_LIFETIME = timedelta(days=30)
-"""The lifetime of an unused refresh token."""
+"""The lifetime of a login. An admin can extend it, but refreshing does not."""
 _PREFIX = "rstr_"
 
 
@@ -81,21 +80,15 @@ class RefreshTokens:
     def __init__(self, secret_keys: Sequence[str]) -> None:
         self._keys = [derive_key(key, "refresh-tokens") for key in secret_keys]
 
-    def derive_child(self, parent: str) -> str:
-        """Return the successor of a refresh token."""
-        return _derive_child(self._keys[0], parent)
-
-    def recover_child(self, parent: str, child_hash: bytes) -> str | None:
-        """Derive an issued successor again. Return None if its secret key has been removed."""
-        for key in self._keys:
-            candidate = _derive_child(key, parent)
-            if hmac.compare_digest(hash_secret(candidate), child_hash):
-                return candidate
-        return None
+    def derive_children(self, parent: str, retry_key: str | None) -> list[str]:
+        """Return the successor of a token or device code under each secret key, newest first."""
+        return [_derive_child(key, parent, retry_key) for key in self._keys]
 
 
-def create_family(session: Session, login: ApprovedDevice, *, now: datetime) -> LoginGrant:
-    """Create a token family, and return it with its first refresh token."""
+def create_family(
+    session: Session, login: ApprovedDevice, *, now: datetime, first_token: str | None = None
+) -> LoginGrant:
+    """Create a token family, and return it with its first refresh token, by default a random one."""
     family_id = new_id()
     session.execute(
         insert(credential).values(
@@ -123,13 +116,13 @@ def create_family(session: Session, login: ApprovedDevice, *, now: datetime) -> 
             expires_at=now + FAMILY_LIFETIME,
         )
     )
-    first_token = new_secret(_PREFIX)
+    first_token = first_token or new_secret(_PREFIX)
     session.execute(
         insert(refresh_token).values(
             token_hash=hash_secret(first_token),
             family_id=family_id,
             created_at=now,
-            expires_at=now + IDLE_LIFETIME,
+            expires_at=now + FAMILY_LIFETIME,
         )
     )
     scopes = frozenset(login.scopes)
@@ -138,7 +131,46 @@ def create_family(session: Session, login: ApprovedDevice, *, now: datetime) -> 
     )
 
 
-def _derive_child(key: bytes, parent: str) -> str:
+def recover_new_login(
+    session: Session, candidates: Sequence[str], client: str
+) -> LoginGrant | None:
+    """Return the client's live login whose unused refresh token is one of `candidates`, or None."""
+    if (token := _find_unused(session, candidates)) is None:
+        return None
+    family = _lock_family(session, hash_secret(token))
+    if family is None or _has_ended(family, database_now(session)):
+        return None
+    scopes = _resolve_scopes(session, family, None)
+    if family.client != client or family.status != "active" or not scopes:
+        return None
+    audience = Audience(family.audience)
+    return LoginGrant(
+        family.principal_id, family.tenant_id, family.family_id, scopes, token, audience
+    )
+
+
+def extend_family(session: Session, family_id: bytes) -> bool:
+    """Make a login last for 90 days from now. Return False if it is unknown or has ended."""
+    family, now = _lock_family_by_id(session, family_id), database_now(session)
+    if family is None or _has_ended(family, now):
+        return False
+    expiry, used_at = {"expires_at": now + FAMILY_LIFETIME}, refresh_token.c.used_at
+    session.execute(update(refresh_family).filter_by(family_id=family_id).values(expiry))
+    # Used tokens are kept to detect a copy, but must not pile up over many extensions.
+    is_recent = used_at.is_(None) | (used_at > family.refreshed_at - FAMILY_LIFETIME)
+    session.execute(
+        update(refresh_token).filter_by(family_id=family_id).where(is_recent).values(expiry)
+    )
+    return True
+
+
+def _has_ended(family: Any, now: datetime) -> bool:
+    return family.revoked_at is not None or family.expires_at <= now
+
+
+def _derive_child(key: bytes, parent: str, retry_key: str | None) -> str:
+    if retry_key:
+        key = hmac.digest(key, hash_secret(retry_key), "sha256")
     digest = hmac.digest(key, parent.encode("utf-8", "surrogatepass"), "sha256")
     return _PREFIX + encode_base64url(digest)
 
@@ -157,10 +189,11 @@ def rotate_refresh_token(
     tokens: RefreshTokens,
     audit: AuditContext,
     requested_audience: Audience | None = None,
+    retry_key: str | None = None,
 ) -> LoginGrant | None:
     """Exchange a refresh token for its successor. Return None if the token is invalid.
 
-    The caller must commit in either case. A token that is reused outside the grace period, or
+    The caller must commit in either case. A token that is reused by a different request, or
     presented by another client, revokes the family and is audited as `refresh.reuse`. Other invalid
     tokens are audited as `token.refuse`.
 
@@ -180,14 +213,18 @@ def rotate_refresh_token(
     ).one()
     now = database_now(session)
     target = encode_id(Prefix.AGENT, family.principal_id)
-    if family.revoked_at is not None or family.expires_at <= now:
+    if _has_ended(family, now):
         record_token_denial(
             session, target, "the refresh token's login has expired or was revoked", audit=audit
         )
         return None
-    if family.client != client or (
-        token.used_at is not None and not _is_within_grace(session, family, token, now)
-    ):
+    children = tokens.derive_children(presented, retry_key)
+    child: str | None = children[0]
+    if token.used_at is not None:
+        grace = REUSE_GRACE if family.audience == Audience.API else BROWSER_REUSE_GRACE
+        may_repeat = retry_key or now - token.used_at <= grace
+        child = _find_unused(session, children) if may_repeat else None
+    if family.client != client or child is None:
         mark_revoked(session, credential.c.credential_id == family.family_id, now)
         reason = (
             "the refresh token was issued to another client"
@@ -197,9 +234,6 @@ def rotate_refresh_token(
         record_refusal(
             session, family.tenant_id, audit, Action.REFRESH_REUSE, target, reason=reason
         )
-        return None
-    if token.expires_at <= now:
-        record_token_denial(session, target, "the refresh token has expired", audit=audit)
         return None
     audience = Audience(family.audience)
     check_login_audience(requested_audience, audience)
@@ -223,11 +257,7 @@ def rotate_refresh_token(
         if family.status == "disabled":
             raise AgentDisabled
         return None
-    if token.used_at is None:
-        child = _replace_token(session, token, presented, tokens, family=family, now=now)
-    else:
-        child = tokens.recover_child(presented, token.child_hash)
-    if child is None:
+    if token.used_at is None and not _replace_token(session, token, child, family=family, now=now):
         return None
     return LoginGrant(
         family.principal_id, family.tenant_id, family.family_id, scopes, child, audience
@@ -239,8 +269,10 @@ def _lock_family(session: Session, token_hash: bytes) -> Any:
     family_id = session.execute(
         select(refresh_token.c.family_id).where(refresh_token.c.token_hash == token_hash)
     ).scalar()
-    if family_id is None:
-        return None
+    return None if family_id is None else _lock_family_by_id(session, family_id)
+
+
+def _lock_family_by_id(session: Session, family_id: bytes) -> Any:
     revoked = session.execute(
         select(credential.c.revoked_at)
         .where(credential.c.credential_id == family_id)
@@ -260,17 +292,14 @@ def find_family(session: Session, family_id: bytes) -> Any:
     return session.execute(query).one_or_none()
 
 
-def _is_within_grace(session: Session, family: Any, token: Any, now: datetime) -> bool:
-    """Return whether the token was used within the grace period and its successor is unused."""
-    grace = REUSE_GRACE if family.audience == Audience.API else BROWSER_REUSE_GRACE
-    if token.child_hash is None or now - token.used_at > grace:
-        return False
-    child = session.execute(
-        select(refresh_token.c.token_hash).where(
-            refresh_token.c.token_hash == token.child_hash, refresh_token.c.used_at.is_(None)
-        )
+def _find_unused(session: Session, candidates: Sequence[str]) -> str | None:
+    """Return the candidate that was issued as a refresh token and is still unused, or None."""
+    by_hash, stored = {hash_secret(token): token for token in candidates}, refresh_token.c
+    query = select(stored.token_hash).where(
+        stored.token_hash.in_(by_hash), stored.used_at.is_(None)
     )
-    return child.one_or_none() is not None
+    found = session.scalar(query)
+    return None if found is None else by_hash[found]
 
 
 def _resolve_scopes(session: Session, family: Any, requested_scope: str | None) -> frozenset[Scope]:
@@ -287,30 +316,21 @@ def _resolve_scopes(session: Session, family: Any, requested_scope: str | None) 
     return filter_granted(session, family.tenant_id, family.principal_id, requested)
 
 
-def _replace_token(
-    session: Session,
-    token: Any,
-    presented: str,
-    tokens: RefreshTokens,
-    *,
-    family: Any,
-    now: datetime,
-) -> str | None:
-    child = tokens.derive_child(presented)
+def _replace_token(session: Session, token: Any, child: str, *, family: Any, now: datetime) -> bool:
     result = session.execute(
         update(refresh_token)
         .where(refresh_token.c.token_hash == token.token_hash, refresh_token.c.used_at.is_(None))
         .values(used_at=now, child_hash=hash_secret(child))
     )
     if not result.rowcount:
-        return None
+        return False
     session.execute(
         insert(refresh_token).values(
             token_hash=hash_secret(child),
             family_id=family.family_id,
             parent_hash=token.token_hash,
             created_at=now,
-            expires_at=min(now + IDLE_LIFETIME, family.expires_at),
+            expires_at=family.expires_at,
         )
     )
     session.execute(
@@ -318,7 +338,7 @@ def _replace_token(
         .where(refresh_family.c.family_id == family.family_id)
         .values(refreshed_at=now)
     )
-    return child
+    return True
 
 
 FAMILY_RETENTION = timedelta(days=7)

@@ -52,7 +52,6 @@ class StoredRefreshToken:
 
     family: Any
     created_at: datetime
-    expires_at: datetime
     used: bool
 
 
@@ -93,7 +92,7 @@ def _find_refresh_token(session: Session, token: str) -> StoredRefreshToken | No
     family = None if row is None else find_family(session, row.family_id)
     if row is None or family is None:
         return None
-    return StoredRefreshToken(family, row.created_at, row.expires_at, row.used_at is not None)
+    return StoredRefreshToken(family, row.created_at, row.used_at is not None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +137,7 @@ def introspect(
 
 def _introspect_refresh_token(session: Session, stored: StoredRefreshToken) -> ActiveToken | None:
     family, now = stored.family, database_now(session)
-    until = min(stored.expires_at, family.expires_at)
+    until = family.expires_at
     if stored.used or family.revoked_at is not None or until <= now:
         return None
     approved = parse_scopes(family.scopes.split())

@@ -1,14 +1,15 @@
 """Manage the keys that agents sign their requests with.
 
 A key is either a shared secret that the server generates, or a public key that the agent registers.
-It is revoked together with the credential whose token created it. An agent has at most four live
-keys.
+It is revoked together with the credential whose token created it. A credential has one current
+shared secret, and an agent has at most four public keys. Asking for either is safe to repeat.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
@@ -24,14 +25,14 @@ from restante.errors import NotFound, TooManyKeys, ValidationFailed
 from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
 from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.loading import RowLoader, as_public_id
+from restante.storage.loading import RowLoader, as_public_id, count_rows
 from restante.storage.lookups import lock_principal
 from restante.storage.tables.accounts import credential
 from restante.storage.tables.auth import signing_key
 from restante.storage.tables.stats import incarnation
 from restante.tokens import new_secret
 
-MAX_LIVE_KEYS = 4
+MAX_PUBLIC_KEYS = 4
 LIFETIME = timedelta(days=1)
 SIGNING_KEY_ENCRYPTION_PURPOSE = "signing-keys"
 _SECRET_PREFIX = "rstk_"
@@ -46,7 +47,7 @@ class SigningKey:
     created_at: datetime
     expires_at: datetime | None
     public_jwk: dict[str, str] | None = None
-    # Set only on a shared secret that has just been created.
+    # Set only on a shared secret that `mint` returns.
     secret: str | None = field(default=None, repr=False)
 
 
@@ -67,7 +68,17 @@ class SigningKeys:
         credential_id: bytes,
         audit: AuditContext = IN_PROCESS,
     ) -> SigningKey:
-        """Create a shared secret that is valid for one day. Raises TooManyKeys."""
+        """Return the credential's shared secret, or a new one if half of its day has passed."""
+        lock_principal(session, principal_id)
+        now = database_now(session)
+        current = _select_live(principal_id, now).where(
+            signing_key.c.credential_id == credential_id,
+            signing_key.c.expires_at > now + LIFETIME / 2,
+        )
+        for row in session.execute(current.add_columns(signing_key.c.secret_encrypted)).all():
+            with suppress(DecryptionFailed):  # The server's secret key was replaced.
+                secret = self._encryptor.decrypt(row.secret_encrypted, row.key_id).decode()
+                return _KEYS.build(row, secret=secret)
         secret, raw_id = new_secret(_SECRET_PREFIX), new_id()
         key = _insert_key(
             session,
@@ -92,12 +103,26 @@ class SigningKeys:
         public_jwk: Mapping[str, Any],
         audit: AuditContext = IN_PROCESS,
     ) -> SigningKey:
-        """Register a public key. Raises TooManyKeys, or ValidationFailed for an unsafe key."""
+        """Register a public key, or return it if the credential has already registered it.
+
+        Raises TooManyKeys, or ValidationFailed for an unsafe key.
+        """
         try:
             algorithm, _ = jwk.validate_public_key(public_jwk)
         except jwk.InvalidPublicKey as error:
             raise ValidationFailed.at("/public_jwk", str(error)) from None
         stored = jwk.canonical_jwk(public_jwk)
+        lock_principal(session, principal_id)
+        live = _select_live(principal_id, database_now(session))
+        public = live.where(signing_key.c.public_jwk.is_not(None))
+        for own in _KEYS.all(session, public.where(signing_key.c.credential_id == credential_id)):
+            if own.public_jwk == stored:
+                return own
+        if count_rows(session, public) >= MAX_PUBLIC_KEYS:
+            raise TooManyKeys(
+                f"The agent already has the maximum of {MAX_PUBLIC_KEYS} public signing keys. "
+                "Revoke one, or omit public_jwk to get a shared secret."
+            )
         key = _insert_key(
             session,
             new_id(),
@@ -181,7 +206,7 @@ def _insert_key(
     **material: bytes | str,
 ) -> SigningKey:
     key_id = encode_id(Prefix.KEY, raw_id)
-    now = _lock_and_check_limit(session, principal_id)
+    now = database_now(session)
     expires_at = None if lifetime is None else now + lifetime
     tenant_id = find_client_tenant_id(session, principal_id)
     record(session, tenant_id, audit, Action.SIGNING_KEY_CREATE, key_id)
@@ -197,15 +222,6 @@ def _insert_key(
         )
     )
     return SigningKey(key_id, algorithm, now, expires_at)
-
-
-def _lock_and_check_limit(session: Session, principal_id: bytes) -> datetime:
-    """Lock the agent, raise TooManyKeys if it is at its limit, and return the current time."""
-    lock_principal(session, principal_id)
-    now = database_now(session)
-    if len(session.execute(_select_live(principal_id, now)).all()) >= MAX_LIVE_KEYS:
-        raise TooManyKeys
-    return now
 
 
 def _select_live(principal_id: bytes, now: datetime) -> Select[Any]:

@@ -32,7 +32,7 @@ refresh_family = Table(
     Column("address", types.ascii_text(45), nullable=True),
     Column("created_at", types.Instant, nullable=False),
     Column("refreshed_at", types.Instant, nullable=False),
-    # Refreshing does not extend this time.
+    # An admin can extend this time, but refreshing does not.
     Column("expires_at", types.Instant, nullable=False),
     # Lists an agent's logins.
     Index(None, "principal_id"),
@@ -56,6 +56,7 @@ refresh_token = Table(
     Column("created_at", types.Instant, nullable=False),
     # Set by an update with the condition "used_at IS NULL", so that only one request wins.
     Column("used_at", types.Instant, nullable=True),
+    # A copy of the login's expiry, by which the row is pruned.
     Column("expires_at", types.Instant, nullable=False),
     CheckConstraint("child_hash IS NULL OR used_at IS NOT NULL", name="parent_is_used"),
     # Finds the tokens of a login.

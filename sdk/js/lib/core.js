@@ -17,6 +17,8 @@ import { LazyState } from "./state.js";
 import { DEFAULT_RETRY, NO_RETRY, requestRetryDelay, systemClock } from "./timing.js";
 
 const MAX_SIGNATURE_RETRIES = 3;
+/** After this long, an attempt's token or signature may have expired while the machine slept. */
+const STALE_ATTEMPT_SECONDS = 60;
 /** A 413 for a body of at most this size is never attributed to its size. */
 const SMALL_BODY_BYTES = 1024;
 /** The levels of a request body around a payload, as in {"events": [{"payload": …}]}. */
@@ -131,7 +133,9 @@ export class ClientCore {
     let rejectedToken = null;
     let signatureRetries = 0;
     let probePassed = false;
+    let wasReplayed = false;
     for (;;) {
+      const startedAt = this.clock.now();
       const token = await this.tokens.get(this, scope, { rejected: rejectedToken });
       const signature = await this.signer.sign(this, request);
       const headers = { ...request.headers, authorization: `Bearer ${token}`, ...signature?.headers };
@@ -141,6 +145,8 @@ export class ClientCore {
 
       const error = networkError ?? errorFromResponse(response);
       if (error instanceof errors.Unauthenticated) {
+        wasReplayed ||= error.slug === "signature-nonce-replayed";
+        if (this.isStale(startedAt)) continue;
         if (rejectedToken === null && !error.slug.startsWith("signature-")) {
           rejectedToken = token;
           continue;
@@ -155,8 +161,13 @@ export class ClientCore {
       const size = isProxy413 ? jsonSize(options.body) : 0;
       if (size > SMALL_BODY_BYTES && probePassed) throw proxyLimitError(size);
       probePassed = size > SMALL_BODY_BYTES && (await this.#probeServer());
-      if (!probePassed) await backOff(error);
+      if (!probePassed) await backOff(error, wasReplayed);
     }
+  }
+
+  /** Return whether an attempt is so old that its rejection says nothing about the next one. */
+  isStale(startedAt) {
+    return this.clock.now() - startedAt > STALE_ATTEMPT_SECONDS;
   }
 
   /** Request a token or a signing key: with retries, but without adding a token or a signature. */
@@ -187,11 +198,11 @@ export class ClientCore {
     let attempt = 0;
     let waitedSeconds = 0;
     let mayHaveSucceeded = false;
-    return async (error) => {
+    return async (error, wasReplayed = false) => {
       attempt += 1;
       const delay = requestRetryDelay(this.retry, attempt, error, { waitedSeconds, random: this.random });
       if (delay === null) {
-        if (error instanceof errors.ApiError) error.retried = mayHaveSucceeded;
+        if (error instanceof errors.ApiError) error.retried = mayHaveSucceeded || wasReplayed;
         throw error;
       }
       mayHaveSucceeded ||= mayHaveTakenEffect(error);

@@ -1,6 +1,6 @@
 /** Request signatures (RFC 9421, with body digests from RFC 9530) and the keys for them. */
 import { base64, base64url, contentDigest, randomBytes, utf8 } from "./encoding.js";
-import { UnexpectedResponse } from "./errors.js";
+import { ApiError, isTransientError, Unauthenticated, UnexpectedResponse } from "./errors.js";
 import { parseBody, serverTime } from "./http.js";
 import { platform } from "./platform.js";
 
@@ -9,6 +9,7 @@ const VALIDITY_SECONDS = 120;
 /** How long before its expiry a shared secret is replaced. */
 const SECRET_OVERLAP_SECONDS = 6 * 3600;
 const DEFAULT_SECRET_LIFETIME_SECONDS = 86_400;
+const MAX_KEY_REJECTIONS = 3;
 
 /** WebCrypto parameters by RFC 9421 algorithm name. */
 const ALGORITHMS = {
@@ -79,6 +80,8 @@ export class RequestSigner {
   #fixedKey;
   #current = null;
   #loading = null;
+  /** The key pair of an unfinished registration. Sending it again uses no second place of the agent's four. */
+  #pendingPair = null;
   #hasStoredKey = null;
   #rejectedKeyId = null;
   /** The server's clock minus the local clock, in seconds. */
@@ -90,13 +93,13 @@ export class RequestSigner {
     this.#enabled = this.#fixedKey ? true : sign;
   }
 
-  /** Return {headers, keyId, created} for a request, or null if this client does not sign. */
+  /** Return {headers, keyId, signedAt} for a request, or null if this client does not sign. */
   async sign(core, { method, url, body = "" }) {
     if (this.#enabled === null && (await (this.#hasStoredKey ??= core.store.hasKey()))) this.#enabled = true;
     if (!this.#enabled) return null;
-    const now = core.clock.wall();
-    const key = this.#fixedKey ?? (await this.#getKey(core, now));
-    const created = Math.floor(now + this.#clockOffset);
+    const key = this.#fixedKey ?? (await this.#getKey(core, core.clock.wall()));
+    const signedAt = core.clock.wall();
+    const created = Math.floor(signedAt + this.#clockOffset);
     const { host, pathname, search } = new URL(url);
     const headers = await signatureHeaders(key, {
       method,
@@ -107,17 +110,19 @@ export class RequestSigner {
       expires: created + VALIDITY_SECONDS,
       nonce: base64url(randomBytes(18)),
     });
-    return { headers, keyId: key.keyId, created };
+    return { headers, keyId: key.keyId, signedAt };
   }
 
   /** Adapt to a 401 response, and return whether a retry can succeed. `signature` is what sign() returned. */
   recover(slug, headers, signature) {
     if (signature === null) return slug === "signature-missing" && (this.#enabled ??= true);
     if (slug === "signature-expired" || slug === "signature-not-yet-valid") {
-      const skew = serverTime(headers) - signature.created;
-      if (Number.isFinite(skew)) this.#clockOffset += skew;
+      const skew = serverTime(headers) - signature.signedAt;
+      if (Number.isFinite(skew)) this.#clockOffset = skew;
       return Number.isFinite(skew);
     }
+    // A browser or a proxy lost the response and sent the request again.
+    if (slug === "signature-nonce-replayed") return true;
     if (slug !== "signature-unknown-key" || this.#fixedKey) return false;
     this.#rejectedKeyId = signature.keyId;
     return true;
@@ -140,14 +145,26 @@ export class RequestSigner {
       this.#current = { key: signingKey(stored.key_id, stored.algorithm, key), renewAt };
     } else {
       // A key pair stays registered until it is deleted, so a process that cannot store one uses an expiring secret.
-      this.#current = await (state.persistent ? registerKeyPair(core, state) : requestSharedSecret(core));
+      this.#current = await (state.persistent ? this.#register(core, state) : requestSharedSecret(core));
     }
     return this.#current.key;
   }
+
+  /** Register a key pair. If the agent has no room for another, use a shared secret. */
+  async #register(core, state) {
+    this.#pendingPair ??= await generateKeyPair(state.extractable);
+    try {
+      const registered = await registerKeyPair(core, state, this.#pendingPair);
+      this.#pendingPair = null;
+      return registered;
+    } catch (error) {
+      if (error.slug !== "too-many-keys") throw error;
+      return requestSharedSecret(core);
+    }
+  }
 }
 
-async function registerKeyPair(core, state) {
-  const { algorithm, privateKey, publicJwk } = await generateKeyPair(state.extractable);
+async function registerKeyPair(core, state, { algorithm, privateKey, publicJwk }) {
   const { key_id: keyId } = parseBody(await postSigningKey(core, { public_jwk: publicJwk }));
   if (typeof keyId !== "string") throw new UnexpectedResponse("The signing key response has no key_id.");
   const key = state.extractable ? await platform.crypto.subtle.exportKey("jwk", privateKey) : privateKey;
@@ -156,6 +173,7 @@ async function registerKeyPair(core, state) {
 }
 
 async function requestSharedSecret(core) {
+  const requestedAt = core.clock.wall();
   const response = await postSigningKey(core, {});
   const { key_id: keyId, secret, expires_at: expiresAt } = parseBody(response);
   if (typeof secret !== "string") throw new UnexpectedResponse("The signing key response has no secret.");
@@ -163,14 +181,24 @@ async function requestSharedSecret(core) {
   const lifetime = Number.isFinite(remaining) ? remaining : DEFAULT_SECRET_LIFETIME_SECONDS;
   return {
     key: signingKey(keyId, "hmac-sha256", await importKey("hmac-sha256", secret)),
-    renewAt: core.clock.wall() + Math.max(lifetime - SECRET_OVERLAP_SECONDS, lifetime / 2),
+    renewAt: requestedAt + Math.max(lifetime - SECRET_OVERLAP_SECONDS, lifetime / 2),
   };
 }
 
+/** Request a key. As for a token, a refusal is an access error. */
 async function postSigningKey(core, body) {
-  // The server creates keys only for a recently issued token.
-  const token = await core.tokens.get(core, null, { fresh: true });
-  const headers = { accept: "application/json", "content-type": "application/json", authorization: `Bearer ${token}` };
   const url = `${core.baseUrl}${core.agentPath}/signing-keys`;
-  return core.requestCredential({ url, headers, body: JSON.stringify(body) }, "key_id");
+  for (let rejections = 0; ; ) {
+    const startedAt = core.clock.now();
+    // The server returns a key only for a recently issued token.
+    const authorization = `Bearer ${await core.tokens.get(core, null, { fresh: true })}`;
+    const headers = { accept: "application/json", "content-type": "application/json", authorization };
+    try {
+      return await core.requestCredential({ url, headers, body: JSON.stringify(body) }, "key_id");
+    } catch (error) {
+      if (isTransientError(error) || !(error instanceof ApiError)) throw error;
+      if (!core.isStale(startedAt)) rejections += 1;
+      if (rejections >= MAX_KEY_REJECTIONS || error.slug === "too-many-keys") throw new Unauthenticated(error.problem);
+    }
+  }
 }

@@ -25,7 +25,7 @@ import httpx2
 
 from restante_agent import clock
 from restante_agent.api_types.stream import Frame
-from restante_agent.auth.login import REFRESH_TIMEOUT_SECONDS, LoginCredentials
+from restante_agent.auth.login import LoginCredentials
 from restante_agent.auth.signing import SigningKeyFile, SigningState
 from restante_agent.auth.store import SavedLogin, find_login
 from restante_agent.auth.tokens import ClientCredentials
@@ -313,13 +313,7 @@ class Client(_BaseClient):
 
     def close(self) -> None:
         """Close this process's connections."""
-        resources = self._resources.get()
-        # Let another thread save a login's new refresh token first, or the login would be lost.
-        is_login = isinstance(self.session.credentials, LoginCredentials)
-        locked = is_login and resources.token_lock.acquire(timeout=2 * REFRESH_TIMEOUT_SECONDS)
-        resources.transport.close()
-        if locked:
-            resources.token_lock.release()
+        self._resources.get().transport.close()
 
     def __enter__(self) -> Self:
         return self

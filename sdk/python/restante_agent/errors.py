@@ -249,7 +249,7 @@ class IdempotencyKeyReused(ValidationFailed):
 
 
 class Unauthenticated(ApiError):
-    """401: The server rejected even a new access token, or the request's signature."""
+    """401: The server rejected even a new access token or the signature, or refused a signing key."""
 
 
 class Forbidden(ApiError):

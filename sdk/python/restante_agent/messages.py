@@ -122,18 +122,18 @@ class SigningKey:
 
 @dataclass(frozen=True, slots=True)
 class Signer:
-    """The key for one request, and the server's current Unix time."""
+    """The key for one request, and the server's current Unix time, which includes `clock_offset`."""
 
     key: SigningKey
     now: int
+    clock_offset: float = 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Send:
     """A step that sends an HTTP request. The reply is `Response` or `NoResponse`.
 
-    Neither Ctrl-C nor task cancellation can come between the request and `on_response`. Use it to
-    save data that the server sends only once. A `read_seconds` of None disables the read timeout.
+    A `read_seconds` of None disables the read timeout.
     """
 
     method: str
@@ -144,7 +144,6 @@ class Send:
     stream: bool = False
     is_long_poll: bool = False
     signer: Signer | None = None
-    on_response: Callable[[Response], None] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,7 +26,7 @@ def status_and_problem(response: Any) -> tuple[int, str]:
     return response.status_code, response.json["type"].rpartition("/")[2]
 
 
-def test_generated_key_lasts_a_day_and_its_secret_is_shown_once(alice: Caller) -> None:
+def test_generated_key_lasts_a_day_and_its_secret_is_not_listed(alice: Caller) -> None:
     created = alice.post("A/signing-keys")
     assert created.status_code == 201, created.text
     assert created.json.keys() == {"key_id", "algorithm", "secret", "expires_at"}
@@ -71,22 +71,31 @@ def test_token_older_than_a_minute_cannot_create_a_key(world: World, alice: Call
     assert status_and_problem(refused) == (403, "token-too-old")
 
 
-def test_fifth_live_key_returns_409(world: World, alice: Caller, bob: Caller) -> None:
-    created = [alice.post("A/signing-keys", {}).json["key_id"] for _ in range(4)]
-    assert status_and_problem(alice.post("A/signing-keys", {})) == (409, "too-many-keys")
-    jwk = public_jwk(KEYS["ed25519"]())
-    assert status_and_problem(alice.post("A/signing-keys", {"public_jwk": jwk})) == (
-        409,
-        "too-many-keys",
-    )
-    assert bob.post("A/signing-keys", {}).status_code == 201
-    assert alice.call("DELETE", f"A/signing-keys/{created[0]}").status_code == 200
+def test_credential_gets_the_same_shared_key_for_half_a_day(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    def ask_after(hours: int) -> Any:
+        world.pass_time(hours * 3600)
+        return world.narrowed(alice, verbs("main")).post("A/signing-keys", {}).json
+
+    first = ask_after(0)
+    assert bob.post("A/signing-keys", {}).json["secret"] != first["secret"]
+    assert [ask_after(2) for _ in range(5)] == [first] * 5
+    second = ask_after(3)
+    assert ask_after(0) == second != first
+    world.narrowed(alice, verbs("main")).call("DELETE", f"A/signing-keys/{second['key_id']}")
+    assert ask_after(0)["secret"] not in (first["secret"], second["secret"])
+
+
+def test_only_a_fifth_public_key_returns_409(alice: Caller, bob: Caller) -> None:
+    *bodies, fifth = ({"public_jwk": public_jwk(KEYS["ed25519"]())} for _ in range(5))
+    created = [alice.post("A/signing-keys", body).json["key_id"] for body in bodies]
+    assert [alice.post("A/signing-keys", body).json["key_id"] for body in bodies] == created
+    assert status_and_problem(alice.post("A/signing-keys", fifth)) == (409, "too-many-keys")
     assert alice.post("A/signing-keys", {}).status_code == 201
-    # Expired keys do not count towards the limit.
-    world.pass_time(86_401)
-    fresh = world.narrowed(alice, verbs("main"))
-    assert fresh.post("A/signing-keys", {}).status_code == 201
-    assert len(fresh.get("A/signing-keys").json["keys"]) == 1
+    assert bob.post("A/signing-keys", fifth).status_code == 201
+    assert alice.call("DELETE", f"A/signing-keys/{created[0]}").status_code == 200
+    assert alice.post("A/signing-keys", fifth).status_code == 201
 
 
 def test_key_creation_rejects_an_idempotency_key(alice: Caller) -> None:

@@ -111,6 +111,7 @@ def test_nonce_is_single_use_per_key(alice: Caller, bob: Caller, signer: Signer)
     assert signed(alice, signer, "GET", "A/inbox/stats", nonce=nonce).status_code == 200
     again = signed(alice, signer, "POST", "A/inbox/claim", CLAIM, nonce=nonce)
     assert status_and_slug(again) == (401, "signature-nonce-replayed")
+    assert signed(alice, signer, "DELETE", f"A/signing-keys/{signer.key_id}").status_code == 200
     assert (
         signed(alice, create_signer(alice), "GET", "A/inbox/stats", nonce=nonce).status_code == 200
     )

@@ -10,13 +10,15 @@ from sqlalchemy import update
 from restante.accounts.revocation import mark_revoked
 from restante.auth.audiences import Audience
 from restante.auth.oauth.refresh_tokens import ApprovedDevice, create_family
+from restante.permissions.roles import Role
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id
+from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import refresh_family
 from restante.storage.types import not_null
-from tests.blueprints.console.test_outages import list_alerts, visit
+from tests.blueprints.console.support.browser import signed_in
+from tests.blueprints.console.test_outages import list_alerts
 from tests.blueprints.console.test_overview import alert_titles
 from tests.blueprints.support.world import Caller, World, verbs
 
@@ -45,30 +47,26 @@ def add_login(
     return world.state.database.run(work)
 
 
-@pytest.mark.parametrize(
-    ("audience", "age_days", "idle_days", "remedy"),
-    [
-        (Audience.API, 84, 0, "Run restante-agent login on that device."),
-        (Audience.API, 40, 24, "Start the agent to keep this unused login"),
-        (Audience.MCP, 84, 6, "Log in again from the MCP client."),
-    ],
-)
-def test_alert_names_the_device_and_the_remedy(
-    world: World, alice: Caller, audience: Audience, age_days: int, idle_days: int, remedy: str
+@pytest.mark.parametrize(("audience", "idle_days"), [(Audience.API, 60), (Audience.MCP, 6)])
+def test_admin_extends_a_login_from_its_alert(
+    world: World, alice: Caller, audience: Audience, idle_days: int
 ) -> None:
-    add_login(world, alice, age_days, idle_days, audience=audience)
-    browser = visit(world, "/overview")
+    login_id = encode_id(Prefix.KEY, add_login(world, alice, 84, idle_days, audience=audience))
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
+    browser.get("/overview")
     assert alert_titles(browser) == [ALERT]
     assert "on <b>laptop" in browser.page.text
-    assert remedy in browser.page.text
+    browser.submit(f"/inboxes/{alice.id}/credentials/{login_id}/extend")
+    assert list_alerts(world) == []
+    world.pass_time(84 * 86_400)
+    assert list_alerts(world) == ([ALERT] if audience is Audience.API else [])
 
 
 def test_distant_ended_abandoned_and_foreign_logins_have_no_alert(
     world: World, alice: Caller
 ) -> None:
-    add_login(world, alice, 82, 22, host="distant")
+    add_login(world, alice, 82, 60, host="distant")
     add_login(world, alice, 91, 2, host="ended")
-    add_login(world, alice, 84, 31, host="ended unused")
     add_login(world, alice, 84, 8, audience=Audience.MCP)
     world.tenant("globex", "main")
     add_login(world, world.agent("globex", "other", verbs("main", "read")), 84, 0, tenant="globex")

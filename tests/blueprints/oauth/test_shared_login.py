@@ -131,19 +131,17 @@ def test_simultaneous_refreshes_keep_the_login_for_an_hour(shared: SharedLogin, 
         assert shared.spent() == 2 * (HOUR_SECONDS // STEP_SECONDS + 1)
 
 
-def test_login_survives_a_week_of_sleep(shared: SharedLogin) -> None:
+def test_login_survives_89_days_of_sleep(shared: SharedLogin) -> None:
     process = shared.start("share")
     assert shared.ask(process) == ["200"]
-    shared.pass_time(7 * 24 * HOUR_SECONDS)
+    shared.pass_time(89 * 24 * HOUR_SECONDS)
     assert shared.ask(process) == ["200"]
     assert shared.spent() == 2
 
 
-def test_token_reuse_after_the_grace_period_ends_the_login(shared: SharedLogin) -> None:
+def test_token_reuse_ends_the_login(shared: SharedLogin) -> None:
     process = shared.start("share")
     stolen = shared.tokens().refresh_token
-    assert shared.ask(process) == ["200"]
-    shared.pass_time(11)
     assert shared.ask(process) == ["200"]
     assert shared.login.refresh(stolen) is None
     assert shared.login.audited("refresh.reuse") == 1
@@ -153,21 +151,15 @@ def test_token_reuse_after_the_grace_period_ends_the_login(shared: SharedLogin) 
     assert shared.kept.read() is None
 
 
-@pytest.mark.parametrize(
-    ("away_seconds", "answers"), [(5, ["200", "200"]), (11, ["LoginExpired", "LoginExpired"])]
-)
-def test_login_survives_a_crash_before_store_only_within_the_grace(
-    shared: SharedLogin, away_seconds: int, answers: list[str]
-) -> None:
-    """Other processes can reuse the consumed refresh token during the grace period."""
+def test_login_survives_a_crash_before_the_new_token_is_stored(shared: SharedLogin) -> None:
     killed, *both = (shared.start(how) for how in ("killed", "share", "share"))
     assert shared.ask(killed) == [""]
     assert killed.wait(30) == -9
     assert shared.spent() == 1
-    shared.pass_time(away_seconds)
-    assert [response.partition(":")[0] for response in shared.ask(*both)] == answers
+    shared.pass_time(8 * HOUR_SECONDS)
+    assert shared.ask(*both) == ["200", "200"]
     shared.pass_time(600)
-    assert [response.partition(":")[0] for response in shared.ask(*both)] == answers
+    assert shared.ask(*both) == ["200", "200"]
 
 
 def test_login_works_again_after_the_agent_is_enabled(shared: SharedLogin) -> None:

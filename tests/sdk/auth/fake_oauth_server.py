@@ -23,7 +23,6 @@ from tests.sdk.fake_responses import AGENT
 
 BASE = "http://localhost:8000"
 DEVICE = "urn:ietf:params:oauth:grant-type:device_code"
-GRACE_SECONDS = 10
 LIFE_SECONDS = 600
 
 
@@ -43,7 +42,7 @@ class FakeOAuthServer:
     requests: list[dict[str, str]] = field(default_factory=list)
     polled_at: list[float] = field(default_factory=list)
     revoked: list[str] = field(default_factory=list)
-    used: dict[str, tuple[str, float]] = field(default_factory=dict)
+    used: dict[str, tuple[str, str]] = field(default_factory=dict)
     valid: set[str] = field(default_factory=set)
     issued: int = 0
 
@@ -99,10 +98,10 @@ class FakeOAuthServer:
         if presented in self.valid:
             self.valid.remove(presented)
             successor = self.new_refresh_token()
-            self.used[presented] = (successor, self.now())
+            self.used[presented] = (successor, form["retry_key"])
             return self._issue(successor)
-        successor, used_at = self.used.get(presented, ("", 0.0))
-        if successor in self.valid and self.now() - used_at <= GRACE_SECONDS:
+        successor, retry_key = self.used.get(presented, ("", ""))
+        if successor in self.valid and retry_key == form["retry_key"]:
             return self._issue(successor)
         self.valid.clear()
         return _reply(400, error="invalid_grant")

@@ -35,7 +35,7 @@ GENERIC_BODY: dict[str, Any] = {
 
 
 class FakeSigningServer:
-    """Issues at most four keys, and counts requests by outcome in `seen`. `now` is its Unix time."""
+    """Issues keys, and counts requests by outcome in `seen`. `now` is its Unix time."""
 
     def __init__(self, now: float = 1_900_000_000.0) -> None:
         self.now = now
@@ -44,6 +44,8 @@ class FakeSigningServer:
         self.seen: Counter[str] = Counter()
         self.signers: list[str] = []
         self.overloads = 0
+        self.token_issued_at = now
+        self.refuses_keys = False
 
     def transport(self) -> httpx2.MockTransport:
         return httpx2.MockTransport(self.answer)
@@ -52,6 +54,7 @@ class FakeSigningServer:
         path = request.url.path
         if path == "/oauth/token":
             self.seen["token"] += 1
+            self.token_issued_at = self.now
             number = self.seen["token"]
             return self._reply(200, access_token=f"t{number}", token_type="Bearer", expires_in=600)
         if path.endswith("/signing-keys"):
@@ -67,9 +70,10 @@ class FakeSigningServer:
 
     def _issue_key(self, request: httpx2.Request) -> httpx2.Response:
         self.seen["mint"] += 1
-        if request.headers["authorization"] != f"Bearer t{self.seen['token']}":
+        is_newest = request.headers["authorization"] == f"Bearer t{self.seen['token']}"
+        if not is_newest or self.now - self.token_issued_at > 60:
             return self._problem("token-too-old", 403)
-        if len(self.keys) >= 4:
+        if self.refuses_keys:
             return self._problem("too-many-keys", 409)
         key_id, secret = f"key_{self.seen['mint']}", "s" * 43
         self.keys[key_id] = VerifyingKey.from_material(

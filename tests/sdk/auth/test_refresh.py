@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from concurrent.futures import Future
 from pathlib import Path
-from typing import Any
 
 import anyio
 import httpx2
@@ -89,12 +87,35 @@ def test_rejected_token_is_not_reused_from_the_store(
     assert shared.refreshes == 2
 
 
-def test_lost_refresh_response_is_retried_within_the_grace_period(shared: SharedLogin) -> None:
-    shared.server.next_faults = [reset_connection, reset_connection]
-    assert shared.client(retry=NO_RETRY).perform(ECHO_TOKEN)
-    assert [form["refresh_token"] for form in shared.server.requests] == ["rstr_1"] * 3
-    assert sum(shared.clock.slept) < 2
-    assert shared.tokens.refresh_token == "rstr_2"
+def test_another_process_repeats_a_lost_refresh_a_night_later(shared: SharedLogin) -> None:
+    shared.server.next_faults = [reset_connection]
+    with pytest.raises(Unreachable):
+        shared.client(retry=NO_RETRY).perform(ECHO_TOKEN)
+    shared.clock.now += 8 * 3600
+    assert shared.client().perform(ECHO_TOKEN)
+    assert (shared.tokens.refresh_token, shared.tokens.retry_key) == ("rstr_2", "")
+
+
+def test_copy_of_a_login_ends_it(shared: SharedLogin) -> None:
+    shared.client().perform(ECHO_TOKEN)
+    copy = shared.tokens
+    shared.clock.now += 600
+    shared.client().perform(ECHO_TOKEN)
+    shared.open_store().write(copy)
+    with pytest.raises(LoginExpired):
+        shared.client().perform(ECHO_TOKEN)
+
+
+def test_sleep_does_not_end_the_wait_for_the_lock(shared: SharedLogin) -> None:
+    holder, start = shared.open_store(), shared.clock.now
+    assert holder.try_lock()
+
+    def sleep(_: float) -> None:
+        if shared.clock.now > start:
+            holder.unlock()
+        shared.clock.now += 8 * 3600
+
+    assert shared.client(sleep=sleep).perform(ECHO_TOKEN)
 
 
 def test_lock_is_released_during_backoff(shared: SharedLogin) -> None:
@@ -222,7 +243,7 @@ def test_errors_and_logs_contain_no_tokens(
     shared: SharedLogin, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
-    shared.server.next_faults = [reset_connection] * 3
+    shared.server.next_faults = [reset_connection]
     client = shared.client(retry=NO_RETRY)
     with pytest.raises(Unreachable) as lost:
         client.perform(ECHO_TOKEN)
@@ -279,14 +300,14 @@ def test_async_client_shares_the_login(shared: SharedLogin) -> None:
     assert shared.client().perform(ECHO_TOKEN) == seen[1]
 
 
-def test_cancelled_task_still_saves_the_new_tokens(shared: SharedLogin) -> None:
+def test_cancelled_refresh_keeps_the_login(shared: SharedLogin) -> None:
     scopes: list[anyio.CancelScope] = []
 
     async def slow(request: httpx2.Request) -> httpx2.Response:
-        if request.url.path == "/oauth/token":
-            scopes[0].cancel()
+        response = shared.server.answer(request)
+        scopes[0].cancel()
         await anyio.lowlevel.checkpoint()
-        return shared.server.answer(request)
+        return response
 
     async def main() -> None:
         options = shared.options(transport=httpx2.MockTransport(slow))
@@ -297,24 +318,5 @@ def test_cancelled_task_still_saves_the_new_tokens(shared: SharedLogin) -> None:
 
     anyio.run(main)
     assert scopes[0].cancelled_caught
+    assert shared.client().perform(ECHO_TOKEN)
     assert shared.tokens.refresh_token == "rstr_2"
-    store = shared.open_store()
-    assert store.try_lock()
-    store.unlock()
-
-
-def test_keyboard_interrupt_still_saves_the_new_tokens(
-    shared: SharedLogin, monkeypatch: pytest.MonkeyPatch
-) -> None:
-
-    def interrupted(future: Future[Any], timeout: float | None = None) -> Any:
-        raise KeyboardInterrupt
-
-    client = shared.client()
-    with monkeypatch.context() as patch:
-        patch.setattr(Future, "result", interrupted)
-        with pytest.raises(KeyboardInterrupt):
-            client.perform(ECHO_TOKEN)
-    assert shared.tokens.refresh_token == "rstr_2"
-    assert client.perform(ECHO_TOKEN)
-    assert shared.refreshes == 1

@@ -9,6 +9,7 @@ from random import Random
 from typing import Any
 
 import anyio
+import httpx2
 import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding
@@ -16,7 +17,7 @@ from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 
 from restante.auth.signatures.base import read_signature, signature_base
 from restante.auth.signatures.jwk import Algorithm, VerifyingKey
-from restante_agent import AsyncClient, Client, Conflict, SigningKey, Unauthenticated
+from restante_agent import AsyncClient, Client, SigningKey, Unauthenticated
 from restante_agent.auth.signing import signature_headers
 from restante_agent.messages import Signer
 from tests.sdk.auth.fake_signing_server import AGENT, DAY, ORIGIN, FakeSigningServer
@@ -118,11 +119,10 @@ def open_client(server: FakeSigningServer, tmp_path: Path) -> Callable[..., Clie
             "state_dir": tmp_path,
             "wall": WallClock(server.now),
             "sleep": lambda _: None,
+            "transport": server.transport(),
             **options,
         }
-        return Client(
-            ORIGIN, client_id, "secret", transport=server.transport(), random=Random(1), **arguments
-        )
+        return Client(ORIGIN, client_id, "secret", random=Random(1), **arguments)
 
     return make
 
@@ -248,17 +248,58 @@ def test_processes_share_a_key_through_a_private_file(
     assert json.loads(file.read_text())["key_id"] == "key_3"
 
 
-def test_key_limit_raises_conflict_without_a_shared_key(
-    server: FakeSigningServer, open_client: Callable[..., Client], tmp_path: Path
+def test_refused_key_is_an_access_error(
+    server: FakeSigningServer, open_client: Callable[..., Client]
 ) -> None:
-    client = open_client()
-    client.stats()
-    late = open_client(state_dir=tmp_path / "elsewhere", sign=True)
-    server.keys.update(dict.fromkeys(("a", "b", "c"), server.keys["key_1"]))
-    with pytest.raises(Conflict) as raised:
-        late.stats()
-    assert raised.value.slug == "too-many-keys"
+    client, server.refuses_keys = open_client(), True
+    with pytest.raises(Unauthenticated):
+        client.stats()
+    server.refuses_keys = False
     assert client.stats().head == 7
+
+
+@pytest.mark.parametrize("path", ["/signing-keys", "/stats"])
+def test_call_survives_a_sleep_before_each_of_many_attempts(
+    server: FakeSigningServer, open_client: Callable[..., Client], path: str
+) -> None:
+    clock, sleeps = WallClock(server.now), [1800] * 16
+
+    def sleep_first(request: httpx2.Request) -> httpx2.Response:
+        if sleeps and request.url.path.endswith(path):
+            clock.now = server.now = server.now + sleeps.pop()
+        return server.answer(request)
+
+    transport = httpx2.MockTransport(sleep_first)
+    assert (
+        open_client(sign=True, wall=clock, monotonic=clock, transport=transport).stats().head == 7
+    )
+    assert not sleeps
+    assert server.seen["signature-not-yet-valid"] == 0
+
+
+def test_request_that_a_proxy_repeats_is_signed_again(
+    server: FakeSigningServer, open_client: Callable[..., Client]
+) -> None:
+    def repeat_once(request: httpx2.Request) -> httpx2.Response:
+        if "signature" in request.headers and not server.spent:
+            server.answer(request)
+        return server.answer(request)
+
+    assert open_client(transport=httpx2.MockTransport(repeat_once)).stats().head == 7
+
+
+def test_overlapping_requests_correct_the_clock_once(
+    server: FakeSigningServer, open_client: Callable[..., Client]
+) -> None:
+    def overlap(request: httpx2.Request) -> httpx2.Response:
+        response = server.answer(request)
+        if server.seen["signature-expired"] == 1:
+            client.stats()
+        return response
+
+    client = open_client(wall=WallClock(server.now - 7200), transport=httpx2.MockTransport(overlap))
+    client.stats()
+    assert server.seen["signature-not-yet-valid"] == 0
 
 
 def test_own_key_is_used_and_never_replaced(

@@ -123,7 +123,7 @@ def test_refresh_and_logout_keep_the_stored_login(
     monkeypatch.setattr(device.server, "transport", lambda: refusing)
     with pytest.raises(IntermediaryError):
         device.log_out()
-    assert family.tokens == before
+    assert family.tokens.refresh_token == before.refresh_token
     assert family.client().perform(ECHO_TOKEN)
 
 

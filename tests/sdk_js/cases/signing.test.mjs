@@ -247,3 +247,65 @@ test("a client with sign: false and a service never sign", async () => {
     assert.equal(server.keysCreated, 0);
   }
 });
+
+/** Pass the requests whose URL ends with `path` to `handle`, with a function that sends them. */
+function intercept({ client: { core } }, path, handle) {
+  const { fetch } = core;
+  core.fetch = async (url, options) =>
+    url.endsWith(path) ? handle(() => fetch(url, options), options) : fetch(url, options);
+}
+
+const refuse = (status, slug) => Response.json({ type: `/problems/${slug}`, status }, { status });
+
+for (const path of ["/signing-keys", "/stats"]) {
+  test(`a call survives a sleep before each of many requests to ${path}`, async () => {
+    const fixture = createFixture({ sign: true });
+    const server = requireSignatures(fixture);
+    let sleeps = 16;
+    intercept(fixture, path, (send) => {
+      if (sleeps-- <= 0) return send();
+      fixture.clock.seconds += 1800;
+      return path === "/stats" ? send() : refuse(403, "token-too-old");
+    });
+    await fixture.client.stats();
+    assert.ok(sleeps < 0 && !server.errors.includes("signature-not-yet-valid"));
+  });
+}
+
+test("concurrent requests correct the clock once", async () => {
+  const fixture = createFixture({ sign: true });
+  const server = requireSignatures(fixture, { offset: 7200 });
+  await Promise.all([1, 2, 3, 4].map(() => fixture.client.stats()));
+  assert.deepEqual(new Set(server.errors), new Set(["signature-expired"]));
+});
+
+test("a request that the browser repeated is signed again", async () => {
+  const fixture = createFixture({ sign: true });
+  requireSignatures(fixture);
+  const responses = [refuse(401, "signature-nonce-replayed")];
+  intercept(fixture, "/stats", (send) => responses.pop() ?? send());
+  await fixture.client.stats();
+});
+
+test("a refused key is an access error, and the next call registers the same key", async () => {
+  const fixture = createFixture({ state: await openFileState(), sign: true });
+  requireSignatures(fixture);
+  const bodies = new Set();
+  let isRefused = true;
+  intercept(fixture, "/signing-keys", (send, { body }) => {
+    bodies.add(body);
+    return isRefused ? refuse(403, "token-too-old") : send();
+  });
+  await assert.rejects(fixture.client.stats(), (error) => error instanceof Unauthenticated && error.status === 403);
+  isRefused = false;
+  await fixture.client.stats();
+  assert.equal(bodies.size, 1);
+});
+
+test("a client signs with a shared secret if its agent has four public keys", async () => {
+  const fixture = createFixture({ state: await openFileState(), sign: true });
+  const server = requireSignatures(fixture);
+  intercept(fixture, "/signing-keys", (send, { body }) => (body === "{}" ? send() : refuse(409, "too-many-keys")));
+  await fixture.client.stats();
+  assert.deepEqual(server.algorithms, ["hmac-sha256"]);
+});

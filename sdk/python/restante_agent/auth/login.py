@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import base64
 import logging
+import secrets
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Any
 from urllib.parse import urlsplit
@@ -50,17 +51,13 @@ from restante_agent.messages import (
 
 log = logging.getLogger("restante_agent")
 
-# The server accepts a used refresh token again for only 10 seconds, and after that the login is lost.
-# So a refresh has a short timeout and is retried quickly, whatever the retry policy says.
-REFRESH_TIMEOUT_SECONDS = 4.0
-_QUICK_RETRIES = 2
 LOCK_TIMEOUT_SECONDS = 30.0
 _TIMEOUT_SECONDS = 15.0
 _MAX_POLL_SECONDS = 60.0
 _DEVICE_ERRORS = {
     "access_denied": "The login was denied, or its approval was cancelled.",
-    "expired_token": "The code expired before a tenant admin approved it. Log in again.",
-    "invalid_grant": "The code is no longer valid, or the server's response was lost. Log in again.",
+    "expired_token": "The code expired before the login was complete. Log in again.",
+    "invalid_grant": "The code is no longer valid. Log in again.",
 }
 
 
@@ -145,8 +142,14 @@ def log_in(
     finally:
         store.unlock()
     if previous is not None:
-        with suppress(OAuthError, *TRANSIENT_ERRORS):  # An unused refresh token expires anyway.
+        try:
             yield from _revoke(endpoints, previous)
+        except (OAuthError, *TRANSIENT_ERRORS) as error:
+            log.warning(
+                "The previous login may still be valid. Revoke it on the agent's Credentials tab in"
+                " the console. Cause: %s",
+                error,
+            )
     return NewLogin(store, tokens, key_location)
 
 
@@ -227,6 +230,7 @@ def _poll_for_tokens(
     fields = {
         "grant_type": "urn:ietf:params:oauth:grant-type:device_code",
         "device_code": codes.device_code,
+        "retry_key": secrets.token_urlsafe(),
         "client_id": client_id,
     }
     pause = interval = max(codes.interval_seconds, 1.0)
@@ -332,9 +336,7 @@ def refresh_login(
         if result is None:
             continue
         attempt += 1
-        wait = _quick_retry_delay(result, random) if attempt <= _QUICK_RETRIES else None
-        if wait is None:
-            wait = retry.wait_before(attempt, result, waited_seconds=waited, random=random)
+        wait = retry.wait_before(attempt, result, waited_seconds=waited, random=random)
         if wait is None:
             raise result
         waited += wait
@@ -350,22 +352,20 @@ def _try_refresh(
         raise LoginExpired("invalid_grant", store.describe_end())
     if not fresh and (token := login.reuse_token(stored, rejected)):
         return token
-    store.write(stored)  # Do not use up the refresh token if its successor cannot be saved.
-
-    def save(response: Response) -> None:
-        if response.is_json_success:
-            store.write(_parse_tokens(response, stored, now=login.wall()))
-
+    # With the saved key, any process can repeat this request after a lost response or a crash.
+    # Creating it any earlier would put it into every copy of the login.
+    stored = replace(stored, retry_key=stored.retry_key or secrets.token_urlsafe())
+    store.write(stored)
     fields = {
         "grant_type": "refresh_token",
         "refresh_token": stored.refresh_token,
+        "retry_key": stored.retry_key,
         "client_id": stored.client_id,
     }
     url = store.base_url + TOKEN_PATH
-    reply = yield build_form_post(
-        url, fields, read_seconds=REFRESH_TIMEOUT_SECONDS, on_response=save
-    )
+    reply = yield build_form_post(url, fields, read_seconds=_TIMEOUT_SECONDS)
     if isinstance(reply, Response) and reply.is_json_success:
+        store.write(_parse_tokens(reply, stored, now=login.wall()))
         return parse_token(reply)
     error = _get_error(reply)
     is_temporary = isinstance(reply, Response) and "retry-after" in reply.headers
@@ -378,19 +378,8 @@ def _try_refresh(
     return error
 
 
-def _quick_retry_delay(error: RestanteError, random: Random) -> float | None:
-    """Return a short delay in seconds if the server may have used up the refresh token."""
-    if isinstance(error, IntermediaryError) or (
-        isinstance(error, Unreachable) and error.may_have_happened
-    ):
-        return random.uniform(0.0, 0.5)
-    if isinstance(error, ServerError):
-        return min(2.0, error.retry_after_seconds or random.uniform(0.0, 0.5))
-    return None
-
-
 def _acquire_lock(store: SavedLogin, random: Random) -> Exchange[None]:
-    waited = 0.0
+    waited = 0.0  # Only pauses count, because the holder sleeps whenever this machine does.
     while not store.try_lock():
         if waited >= LOCK_TIMEOUT_SECONDS:
             raise LoginBusy(

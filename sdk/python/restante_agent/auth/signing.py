@@ -124,11 +124,13 @@ class SigningState:
     def get_signer(self, now: float, rejected: str | None) -> Signer | None:
         """Return a signer, or None if the key is missing, due for rotation or has the ID `rejected`."""
         if self.own_key is not None:
-            return Signer(self.own_key, int(now + self.clock_offset))
+            return Signer(self.own_key, int(now + self.clock_offset), self.clock_offset)
         key = self.issued_key
         if key is None or key.key_id == rejected or now >= key.renew_at:
             return None
-        return Signer(SigningKey(key.key_id, key.sign), int(now + self.clock_offset))
+        return Signer(
+            SigningKey(key.key_id, key.sign), int(now + self.clock_offset), self.clock_offset
+        )
 
     def adopt_key(self, key: IssuedKey | None, now: float, rejected: str | None) -> Signer | None:
         """Switch to a key from another process if it is usable, then act like `get_signer`."""
@@ -145,11 +147,14 @@ class SigningState:
         if slug in ("signature-expired", "signature-not-yet-valid"):
             if (server_time := _parse_date(headers)) is None:
                 return False
-            self.clock_offset += server_time - signer.now
+            # Concurrent requests report the same skew, which must not add up.
+            self.clock_offset = signer.clock_offset + server_time - signer.now
             log.warning(
                 "The local clock is off by %.0f s. Requests are signed with the server's time.",
                 -self.clock_offset,
             )
+            return True
+        if slug == "signature-nonce-replayed":  # A proxy lost the response and sent it again.
             return True
         if slug != "signature-unknown-key" or self.own_key is not None:
             return False
@@ -172,7 +177,7 @@ def _parse_date(headers: Mapping[str, str]) -> float | None:
 
 @dataclass(frozen=True, slots=True)
 class SigningKeyFile:
-    """The file in which an agent's processes share a key, since an agent may have only four."""
+    """The file in which an agent's processes share a key, which saves each of them two requests."""
 
     path: Path
 

@@ -38,7 +38,10 @@ _NONCE_BYTES = 12
 
 @dataclass(frozen=True, slots=True)
 class StoredTokens:
-    """The tokens of a login. `expires_at` is the access token's expiry, in this machine's Unix time."""
+    """The tokens of a login. `expires_at` is the access token's expiry, in this machine's Unix time.
+
+    `retry_key` is set from the first attempt to use the refresh token until its successor is stored.
+    """
 
     refresh_token: str = field(repr=False)
     client_id: str
@@ -46,6 +49,7 @@ class StoredTokens:
     scope: str = ""
     life_seconds: float = 0.0
     expires_at: float = 0.0
+    retry_key: str = field(default="", repr=False)
 
 
 class SavedLogin:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import platform
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from urllib.parse import quote, urlencode
 
@@ -93,7 +93,6 @@ def build_form_post(
     *,
     read_seconds: float,
     authorization: str | None = None,
-    on_response: Callable[[Response], None] | None = None,
 ) -> Send:
     """Build a request to an OAuth endpoint, with `fields` as its form-encoded body."""
     headers = {
@@ -109,7 +108,6 @@ def build_form_post(
         headers=headers,
         content=urlencode(fields, errors="replace").encode(),
         read_seconds=read_seconds,
-        on_response=on_response,
     )
 
 

@@ -217,7 +217,7 @@ async def _watch(
 ) -> bool:
     """Wake by `action` until stopped and return False. Without one, print and return True."""
     signals: list[int] = []
-    for number in (signal.SIGINT, signal.SIGTERM):  # Let a token refresh finish, to keep the login.
+    for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda received, _: signals.append(received))
     is_woken = False
     async with connection.async_client() as client, anyio.create_task_group() as group:

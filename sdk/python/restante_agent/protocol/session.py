@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from random import Random
 from urllib.parse import urlencode, urlsplit
@@ -26,7 +25,6 @@ from restante_agent.errors import (
     TRANSIENT_ERRORS,
     ApiError,
     ConfigurationError,
-    Conflict,
     IntermediaryError,
     InvalidScope,
     Overloaded,
@@ -39,7 +37,6 @@ from restante_agent.errors import (
     Unreachable,
     parse_error,
 )
-from restante_agent.files import FileLock
 from restante_agent.messages import (
     NO_RETRY,
     Authorize,
@@ -61,7 +58,9 @@ log = logging.getLogger("restante_agent")
 SMALL_BODY_BYTES = 1024
 """A 413 for a body of at most this size is never attributed to its size."""
 MAX_SIGNATURE_RETRIES = 3
-KEY_LOCK_ATTEMPTS, KEY_LOCK_PAUSE_SECONDS = 300, 0.05
+MAX_KEY_REJECTIONS = 3
+STALE_ATTEMPT_SECONDS = 60.0
+"""After this long, an attempt's token or signature may have expired while the machine slept."""
 
 
 @dataclass(slots=True)
@@ -126,16 +125,19 @@ class ApiSession:
         rejected_token = rejected_key = None
         signature_retries, probed, retried = 0, False, False
         while True:
+            started_at = self.monotonic()
             token = yield Authorize(request.scope if self.requests_scopes else None, rejected_token)
             signer = yield from self._get_signer(rejected_key)
             headers = {**send.headers, "authorization": f"Bearer {token}"}
             reply = yield replace(send, headers=headers, signer=signer)
-            if isinstance(reply, Response):
-                self._record_version(reply)
-                if _is_success(request, reply):
-                    return reply
+            self._record_version(reply)
+            if isinstance(reply, Response) and _is_success(request, reply):
+                return reply
             error = _to_error(reply)
             if isinstance(error, Unauthenticated) and isinstance(reply, Response):
+                retried = retried or error.slug == "signature-nonce-replayed"
+                if self._is_stale(started_at):
+                    continue
                 # A new token cannot fix a rejected signature, which is a 401 too.
                 if rejected_token is None and not error.slug.startswith("signature-"):
                     rejected_token = str(token)
@@ -204,65 +206,47 @@ class ApiSession:
     def fetch_signer(
         self, key_file: SigningKeyFile | None, now: float, rejected: str | None
     ) -> Exchange[Signer | None]:
-        """Return a signer with the key in `key_file`, or create a key and save it there."""
-        if key_file is None:
-            return (yield from self._load_or_create_signer(None, now, rejected))
-        # Processes that start together would each create a key, and use up the agent's four.
-        lock = FileLock(key_file.path.with_suffix(".lock"))
-        try:
-            with suppress(OSError):  # Signing also works without a state directory.
-                key_file.path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-                for _ in range(KEY_LOCK_ATTEMPTS):
-                    if lock.try_acquire():
-                        break
-                    yield Pause(KEY_LOCK_PAUSE_SECONDS)
-            return (yield from self._load_or_create_signer(key_file, now, rejected))
-        finally:
-            lock.release()
-
-    def _load_or_create_signer(
-        self, key_file: SigningKeyFile | None, now: float, rejected: str | None
-    ) -> Exchange[Signer | None]:
+        """Return a signer with the key in `key_file`, or request a key and save it there."""
         signing = self.shared.signing
-
-        def load_saved_key() -> Signer | None:
-            return signing.adopt_key(None if key_file is None else key_file.read(), now, rejected)
-
-        if (signer := load_saved_key()) is not None:
+        if signer := signing.adopt_key(key_file.read() if key_file else None, now, rejected):
             return signer
-        try:
-            key = parse_issued_key((yield from self._create_signing_key()), now)
-        except Conflict:
-            # The agent has its maximum number of keys. Another process may have just saved one.
-            if (signer := load_saved_key()) is None:
-                raise
-            return signer
-        signing.issued_key = key
+        key = signing.issued_key = parse_issued_key((yield from self._request_signing_key()), now)
         if key_file is not None:
             key_file.write(key)
         return signing.get_signer(now, None)
 
-    def _create_signing_key(self) -> Exchange[Response]:
-        # The server creates a key only for a recently issued token.
-        token = yield from self.fetch_token(None, fresh=True)
-        send = Send(
-            method="POST",
-            url=f"{self.base_url}/api/v1/agents/{self.credentials.principal_id}{KEYS_PATH}",
-            headers={
-                "accept": "application/json",
-                "authorization": f"Bearer {token.value}",
-                "content-type": "application/json",
-                "user-agent": USER_AGENT,
-            },
-            content=b"{}",
-            read_seconds=self.read_seconds,
-        )
-        backoff = _Backoff(self)
+    def _request_signing_key(self) -> Exchange[Response]:
+        """Request the credential's shared key. As for a token, a refusal is an access error."""
+        backoff, rejections = _Backoff(self), 0
         while True:
-            reply = yield send
+            started_at = self.monotonic()
+            # The server returns a key only for a recently issued token.
+            token = yield from self.fetch_token(None, fresh=True)
+            reply = yield Send(
+                method="POST",
+                url=f"{self.base_url}/api/v1/agents/{self.credentials.principal_id}{KEYS_PATH}",
+                headers={
+                    "accept": "application/json",
+                    "authorization": f"Bearer {token.value}",
+                    "content-type": "application/json",
+                    "user-agent": USER_AGENT,
+                },
+                content=b"{}",
+                read_seconds=self.read_seconds,
+            )
             if isinstance(reply, Response) and reply.is_json_success:
                 return reply
-            yield backoff.pause_or_raise(_to_error(reply))
+            error = _to_error(reply)
+            if isinstance(error, TRANSIENT_ERRORS) or not isinstance(error, ApiError):
+                yield backoff.pause_or_raise(error)
+            elif not self._is_stale(started_at):
+                rejections += 1
+                if rejections >= MAX_KEY_REJECTIONS:
+                    raise Unauthenticated(error.problem) from error
+
+    def _is_stale(self, started_at: float) -> bool:
+        """Return whether an attempt is so old that its rejection says nothing about the next one."""
+        return self.monotonic() - started_at > STALE_ATTEMPT_SECONDS
 
     def _get_signer(self, rejected_key: str | None) -> Exchange[Signer | None]:
         signer = (
@@ -319,8 +303,8 @@ class ApiSession:
             is_long_poll=request.hold_seconds > 0,
         )
 
-    def _record_version(self, response: Response) -> None:
-        version = response.headers.get("restante-version")
+    def _record_version(self, reply: Reply) -> None:
+        version = reply.headers.get("restante-version") if isinstance(reply, Response) else None
         if version and version != self.shared.server_version:
             self.shared.server_version = version
             log.info("Connected to server version %s", version)

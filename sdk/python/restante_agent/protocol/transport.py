@@ -6,10 +6,9 @@ import re
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from functools import lru_cache, partial
-from threading import Lock, current_thread, main_thread
+from threading import Lock
 from typing import Generic, TypeVar
 
 import anyio
@@ -86,13 +85,19 @@ class Transport:
         self, step: Send, streams: list[httpx2.Response] | None = None
     ) -> Response | NoResponse:
         """Send a request. If it opens an event stream, append the unread response to `streams`."""
-        # After the main thread has ended, as in an atexit function, no executor can start.
-        is_interruptible = current_thread() is main_thread() and main_thread().is_alive()
-        if step.on_response is None or not is_interruptible:
-            return self._send(step, streams)
-        # Ctrl-C interrupts only the main thread, and leaving the block waits for this one.
-        with ThreadPoolExecutor(1, thread_name_prefix="restante-send") as pool:
-            return pool.submit(self._send, step, None).result()
+        http = self._pools.get(step)
+        request, sent_at, content = _build_request(http, step), self._monotonic(), b""
+        try:
+            with translate_errors(self._route):
+                response = http.send(request, stream=step.stream)
+                if streams is not None and _opens_stream(step, response):
+                    streams.append(response)
+                else:
+                    content = response.read()
+                    response.close()
+        except Unreachable as error:
+            return NoResponse(error)
+        return _to_response(response, content, sent_at, self._monotonic())
 
     def run(self, exchange: Exchange[T], *, sleep: Callable[[float], None]) -> T:
         """Run an exchange that needs no access token, and return its result."""
@@ -116,21 +121,6 @@ class Transport:
         for http in self._pools.opened:
             http.close()
 
-    def _send(self, step: Send, streams: list[httpx2.Response] | None) -> Response | NoResponse:
-        http = self._pools.get(step)
-        request, sent_at, content = _build_request(http, step), self._monotonic(), b""
-        try:
-            with translate_errors(self._route):
-                response = http.send(request, stream=step.stream)
-                if streams is not None and _opens_stream(step, response):
-                    streams.append(response)
-                else:
-                    content = response.read()
-                    response.close()
-        except Unreachable as error:
-            return NoResponse(error)
-        return _finish(step, response, content, sent_at, self._monotonic())
-
 
 class AsyncTransport:
     """The async counterpart of `Transport`."""
@@ -150,19 +140,6 @@ class AsyncTransport:
         self, step: Send, streams: list[httpx2.Response] | None
     ) -> Response | NoResponse:
         """Send a request. If it opens an event stream, append the unread response to `streams`."""
-        if step.on_response is None:
-            return await self._send(step, streams)
-        with anyio.CancelScope(shield=True):
-            reply = await self._send(step, streams)
-        return reply  # noqa: RET504 - type checkers assume that a cancel scope may swallow errors
-
-    async def aclose(self) -> None:
-        for http in self._pools.opened:
-            await http.aclose()
-
-    async def _send(
-        self, step: Send, streams: list[httpx2.Response] | None
-    ) -> Response | NoResponse:
         http = self._pools.get(step)
         request, sent_at, content = _build_request(http, step), self._monotonic(), b""
         try:
@@ -175,7 +152,11 @@ class AsyncTransport:
                     await response.aclose()
         except Unreachable as error:
             return NoResponse(error)
-        return _finish(step, response, content, sent_at, self._monotonic())
+        return _to_response(response, content, sent_at, self._monotonic())
+
+    async def aclose(self) -> None:
+        for http in self._pools.opened:
+            await http.aclose()
 
 
 class _Stream:
@@ -306,19 +287,16 @@ def _opens_stream(step: Send, response: httpx2.Response) -> bool:
     return step.stream and is_event_stream(response.status_code, response.headers)
 
 
-def _finish(
-    step: Send, raw: httpx2.Response, content: bytes, sent_at: float, received_at: float
+def _to_response(
+    raw: httpx2.Response, content: bytes, sent_at: float, received_at: float
 ) -> Response:
-    response = Response(
+    return Response(
         status=raw.status_code,
         headers=lowercase_headers(raw.headers),
         content=content,
         sent_at=sent_at,
         received_at=received_at,
     )
-    if step.on_response is not None:
-        step.on_response(response)
-    return response
 
 
 @contextmanager
