@@ -6,8 +6,8 @@ All settings are defaults: the tenant requires signatures, and each laptop has a
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
-from contextlib import ExitStack, closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
@@ -65,7 +65,7 @@ class Simulation(Server):
     """A server on SQLite behind a `Network`, with an agent for the laptops and a sender."""
 
     def __init__(self, folder: Path, stack: ExitStack, **settings: str) -> None:
-        self.folder, self.stack, self._count = folder, stack, 0
+        self.folder, self._count = folder, 0
         self.clock_file = folder / "clock"
         self.clock_file.write_text("+0")
         url, port = f"sqlite:///{folder}/restante.sqlite3", free_port()
@@ -85,14 +85,23 @@ class Simulation(Server):
         stack.callback(self.database.engine.dispose)
         self.tenant = self.command.json("tenant", "create", "home")["tenant_id"]
         self.command.create_project(self.tenant, PROJECT)
-        self.account = self.agent()
         scopes = (f"tenant:events:{action}" for action in ("publish", "read", "cancel"))
         self.sender = stack.enter_context(self.service(*scopes).client())
         (folder / "work.sh").write_text(WORK)
-        (folder / "starts").touch()
         self.served.wait_until_ready()
-        self.person = Operator(self, self.tenant, PERSON)
+        self.person = Operator(
+            self, self.tenant, PERSON, timeout=60, headers={"connection": "close"}
+        )
         stack.callback(self.person.http.close)
+
+    @contextmanager
+    def use_new_agent(self) -> Iterator[Simulation]:
+        """Give a test its own agent, and switch off its laptops afterwards."""
+        self.network.come_back()
+        (self.folder / "starts").write_text("")
+        self.account = self.named_agent(f"agent-{uuid4().hex}")
+        with ExitStack() as self.stack:
+            yield self
 
     def pass_time(self, seconds: float) -> None:
         """Advance all wall clocks, and run the timers that the server would have run meanwhile."""
@@ -144,18 +153,21 @@ class Simulation(Server):
         self.administer("PATCH", f"agents/{inbox.client_id}", answered_by=[PERSON])
         return inbox
 
-    def accept(self, question_id: str) -> None:
-        """Let the person sign in to the console and accept a question."""
+    def sign_in(self) -> Operator:
+        """Return the person's browser with a new session, because the last one may have expired."""
         member = self.database.run(lambda session: find_operator(session, PERSON))
-        link = "/sign-in/" + self.database.run(
-            lambda s: create_link(s, member, LinkPurpose.SIGN_IN)
-        )
+        secret = self.database.run(lambda s: create_link(s, member, LinkPurpose.SIGN_IN))
         self.person.http.cookies.clear()
-        for path, fields in ((link, {}), (f"/questions/{question_id}", {"decision": "accept"})):
-            page = parse(self.person.http.get(path).text)
-            self.person.post(
-                path, csrf=page.all("input", name="csrf")[0].attributes["value"], **fields
-            )
+        self._submit(f"/sign-in/{secret}")
+        return self.person
+
+    def accept(self, question_id: str) -> None:
+        self.sign_in()
+        self._submit(f"/questions/{question_id}", decision="accept")
+
+    def _submit(self, path: str, **fields: str) -> None:
+        page = parse(self.person.http.get(path).text)
+        self.person.post(path, csrf=page.all("input", name="csrf")[0].attributes["value"], **fields)
 
 
 class Laptop:
@@ -178,7 +190,9 @@ class Laptop:
             "LAPTOP_CLOCK_FILE": str(simulation.clock_file),
             "LAPTOP_HOST_NAME": "at-home",
         }
-        log_in_home(simulation, self.home, simulation.account.client_id)
+        log_in_home(
+            simulation, self.home, simulation.account.client_id, operator=simulation.sign_in()
+        )
 
     def start(self, *argv: str | Path) -> None:
         """Start the program that works on the inbox."""

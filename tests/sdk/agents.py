@@ -63,7 +63,7 @@ class ManualFetcher:
             clock=clock, random=Random(3), changed=Condition(), waits_for_access=waits_for_access
         )
         api = BlockingAdapter(client)
-        renewer = LeaseRenewer(api, self.state, consumer="c", lease_seconds=60)
+        self.renewer = renewer = LeaseRenewer(api, self.state, consumer="c", lease_seconds=60)
         self.settler = Settler(api, self.state, self.journal, renewer, ThreadRuntime(1).run_io)
         self.fetcher = Fetcher(
             api,
@@ -78,6 +78,20 @@ class ManualFetcher:
         """Advance the clock until a claim is due, and claim."""
         self.clock.now = max(self.clock.now, self.state.schedule.due_at())
         return run_blocking(self.fetcher.fetch(10))
+
+    def send_everything(self) -> None:
+        """Run the settler and resume leases until nothing is left. Waits advance the clock."""
+
+        def wait(_: object, seconds: float | None) -> None:
+            if self.state.leases.find_expired(self.clock.now):
+                run_blocking(self.renewer.renew_due())
+            else:
+                self.state.closed = seconds is None
+                self.clock.now += seconds or 0
+
+        self.clock.wait = wait
+        run_blocking(self.settler.run())
+        self.state.closed = False
 
     def once(self) -> int:
         """Claim like `fetch`, and return the number of events."""

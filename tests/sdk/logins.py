@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
 from random import Random
 from uuid import uuid4
@@ -23,22 +23,24 @@ def get_state_dir(home: Path) -> Path:
     return home / _STATE / "restante-agent"
 
 
-def log_in_home(server: Server, home: Path, agent_id: str, *actions: str) -> None:
+def log_in_home(
+    server: Server, home: Path, agent_id: str, *actions: str, operator: Operator | None = None
+) -> None:
     """Run the device flow for these actions in the project (default: read, claim, publish)."""
     url = server.served.settings["RESTANTE_PUBLIC_URL"]
-    operator = Operator(server, server.tenant, f"{uuid4()}@example.com")
+    person = operator or Operator(server, server.tenant, f"{uuid4()}@example.com")
     exchange = log_in(
         url,
         agent_id,
         scopes=[f"agent:{PROJECT}:{action}" for action in actions or ("read", "claim", "publish")],
         host="laptop",
-        show_codes=lambda codes: operator.decide("/device/approve", codes.user_code),
+        show_codes=lambda codes: person.decide("/device/approve", codes.user_code),
         open_store=lambda _: SavedLogin(url, agent_id, base=get_state_dir(home), environ={}),
         wall=time.time,
         random=Random(),
     )
     with (
-        closing(operator.http),
+        nullcontext() if operator else closing(person.http),
         closing(Transport(None, time.monotonic, route=find_route(url))) as transport,
     ):
         transport.run(exchange, sleep=lambda _: None)

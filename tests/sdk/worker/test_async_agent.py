@@ -21,7 +21,7 @@ from restante_agent import (
 )
 from restante_agent.storage import Journal, Position, state_directory
 from tests.sdk.agents import LONG_LEASE_SECONDS
-from tests.sdk.fake_responses import AGENT, SECRET, Reply, problem
+from tests.sdk.fake_responses import AGENT, SECRET, Reply
 from tests.sdk.fake_server import FakeServer
 
 
@@ -112,7 +112,7 @@ def test_lost_lease_cancels_the_handler_and_settles_nothing(
 
     def before(method: str, path: str, body: Any) -> Reply | None:
         if path.endswith("/renew"):
-            return problem(409, "stale-claim", reason="reclaimed", current_generation=2)
+            inbox.rows[event_id].generation += 1
         return None
 
     inbox.before = before

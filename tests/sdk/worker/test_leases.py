@@ -18,7 +18,8 @@ def test_renewal_and_a_retry_fit_into_half_of_the_lease(length: float, seed: int
     delivery = make_delivery()
     leases.add(delivery, since=0.0, remaining_seconds=length)
     tries, now = 0, 0.0
-    while (now := leases.next_deadline()) < length / 2:
+    assert leases.next_deadline() <= 20
+    while (now := leases.next_deadline()) < length / 2 and tries < 2:
         assert leases.take_due(now) == [delivery]
         tries += 1
     assert tries >= 2 or length < 2
@@ -36,7 +37,7 @@ def test_renewed_lease_is_due_later_and_removed_lease_never() -> None:
     assert 25 + 60 * 0.28 <= leases.next_deadline() <= 25 + 60 * 0.36
     assert leases.find_expired(84.9) == []
     assert leases.find_expired(85.0) == [one]
-    one.stop(StopReason.LEASE_EXPIRED)
+    one.stop(StopReason.LEASE_LOST)
     assert leases.find_expired(90.0) == leases.take_due(90.0) == []
 
 

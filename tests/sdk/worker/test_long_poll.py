@@ -74,6 +74,7 @@ def test_stale_ack_is_reported_after_the_wait(make_fetcher: MakeFetcher, inbox: 
     inbox.rows[delivery.event.event_id].generation += 1
     settle(fetcher, delivery, Ack())
     assert list_waits(inbox)[-1] == 1
+    fetcher.send_everything()
     assert (fetcher.state.counts["stale"], delivery.stop_reason) == (1, "lease_lost")
 
 
@@ -82,6 +83,7 @@ def waits_are_long(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep the machine's load from ending a wait."""
     monkeypatch.setattr(loop, "LONG_POLL_SECONDS", 30)
     monkeypatch.setattr(loop, "LONG_POLL_WINDOW_SECONDS", 600.0)
+    monkeypatch.setattr("restante_agent.worker.leases.MAX_RENEW_SECONDS", 600.0)
 
 
 @pytest.mark.usefixtures("waits_are_long")

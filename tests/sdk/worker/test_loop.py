@@ -87,7 +87,7 @@ def test_rejected_renewal_stops_the_handler_and_settles_nothing(
 
     def before(method: str, path: str, body: Any) -> Reply | None:
         if path.endswith("/renew"):
-            return problem(409, "stale-claim", reason="reclaimed", current_generation=2)
+            inbox.rows[event_id].generation += 1
         return None
 
     inbox.before = before

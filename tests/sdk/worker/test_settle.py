@@ -63,7 +63,7 @@ class Recorder:
     result: Any
     replies: list[Any]
     completed: CompletedEvent | None
-    expire_while_waiting: bool
+    lose_while_waiting: bool
 
     def __post_init__(self) -> None:
         self.delivery, self.now = make_delivery(), 0.0
@@ -104,14 +104,17 @@ class Recorder:
         return self.now
 
     def wait(self, _: Condition, seconds: float | None) -> None:
+        if self.state.leases.find_expired(self.now):  # The renewer cannot resume the lease.
+            self.delivery.stop(StopReason.LEASE_LOST)
+            return
         if seconds is None:  # The settler has nothing left to send.
             self.state.closed = True
             return
         if self.steps[-1] != "wait":
             self.steps.append("wait")
         self.now += seconds
-        if self.expire_while_waiting:
-            self.delivery.stop(StopReason.LEASE_EXPIRED)
+        if self.lose_while_waiting:
+            self.delivery.stop(StopReason.LEASE_LOST)
 
 
 CLIENT = Client("http://127.0.0.1:1", "agt_x", "secret")
@@ -121,10 +124,10 @@ def process(
     result: Any,
     *replies: Any,
     completed: CompletedEvent | None = None,
-    expire_while_waiting: bool = False,
+    lose_while_waiting: bool = False,
 ) -> tuple[Outcome, Recorder]:
     """Process one event with a handler that returns or raises `result`."""
-    recorder: Any = Recorder(result, list(replies), completed, expire_while_waiting)
+    recorder: Any = Recorder(result, list(replies), completed, lose_while_waiting)
     client: Any = CLIENT.with_options()
     client.perform = recorder.perform
     worker = Worker(
@@ -203,9 +206,12 @@ def test_stop_iteration_from_a_handler_keeps_its_name() -> None:
         (TURN, turn_conflict("memory", "reject"), Outcome.STALE),
     ],
 )
-def test_permanent_error_is_not_retried(result: Any, error: Exception, expected: Outcome) -> None:
-    outcome, run = process(result, error)
-    assert (outcome, len(run.requests)) == (expected, 1)
+def test_permanent_error_ends_the_delivery(
+    result: Any, error: Exception, expected: Outcome
+) -> None:
+    outcome, run = process(result, error, error)
+    tried_to_resume = expected is Outcome.STALE and not isinstance(error, NotFound)
+    assert (outcome, len(run.requests)) == (expected, 1 + tried_to_resume)
     assert (run.delivery.stop_reason is StopReason.LEASE_LOST) is (expected is Outcome.STALE)
 
 
@@ -218,9 +224,9 @@ def test_ack_is_retried_through_an_outage() -> None:
     assert 0.2 <= run.now <= 3
 
 
-def test_retries_end_when_the_lease_expires() -> None:
-    outcome, run = process(Ack(), Unreachable("gone"), expire_while_waiting=True)
-    assert (outcome, run.steps[2:]) == (Outcome.UNSETTLED, ["sync", "ack", "wait"])
+def test_retries_end_when_the_lease_is_lost() -> None:
+    outcome, run = process(Ack(), *[Unreachable("gone")] * 3, lose_while_waiting=True)
+    assert (outcome, run.steps.count("ack")) == (Outcome.UNSETTLED, 2)
 
 
 def test_retry_waits_for_retry_after() -> None:
@@ -312,7 +318,7 @@ def test_quarantine_is_logged(
 def test_none_after_seeing_the_stop_signal_is_not_an_ack() -> None:
     for reason, expected in (
         (StopReason.LEASE_LOST, None),
-        (StopReason.LEASE_EXPIRED, None),
+        (StopReason.LEASE_EXPIRED, Release(0.001)),
         (StopReason.SHUTDOWN, Release()),
         (StopReason.CANCEL_REQUESTED, Release()),
     ):

@@ -35,18 +35,6 @@ def finish_events(run: ManualFetcher, inbox: FakeInbox, *actions: Any) -> list[s
     return ids
 
 
-def send_everything(run: ManualFetcher) -> None:
-    """Run the settler until it has nothing left. Its waits advance the clock."""
-
-    def wait(_: object, seconds: float | None) -> None:
-        run.state.closed = seconds is None
-        run.clock.now += seconds or 0
-
-    run.clock.wait = wait
-    run_blocking(run.settler.run())
-    run.state.closed = False
-
-
 @pytest.mark.parametrize(("count", "result"), [(1500, None), (20, "x" * 60_000)], ids=["n", "size"])
 def test_batches_stay_within_the_request_limits(
     make_fetcher: FetcherFactory, inbox: FakeInbox, count: int, result: Any
@@ -55,7 +43,7 @@ def test_batches_stay_within_the_request_limits(
     for number in range(count):
         run_blocking(run.settler.settle(make_delivery(number), Ack(result)))
     run.fetch()
-    send_everything(run)
+    run.send_everything()
     bodies = [body for *_, body in inbox.requests if "ack" in (body or ())]
     assert sum(len(body["ack"]) for body in bodies) == count
     assert max(len(body["ack"]) for body in bodies) <= 1000
@@ -80,6 +68,7 @@ def test_stale_item_affects_only_its_event(
     ids = finish_events(run, inbox, Reject("no"), Ack(), failed, Ack())
     inbox.rows[ids[1]].generation += 1
     run.fetch()
+    run.send_everything()
     assert run.state.counts == {"claimed": 4, "rejected": 1, "stale": 1, "failed": 1, "acked": 1}
     assert sum(message.startswith("Quarantined") for message in caplog.messages) == 1
 
@@ -101,7 +90,7 @@ def test_refused_result_affects_only_its_event(
     }
     inbox.before = lambda _method, _path, body: replies.get(refusal) if "ack" in body else None
     run.fetch()
-    send_everything(run)
+    run.send_everything()
     assert list(inbox.statuses().values()) == ["completed", "quarantined", "completed"]
     assert run.state.counts == {"claimed": 3, "acked": 2, "rejected": 1}
     assert run.journal.find(ids[1]) is None
@@ -120,10 +109,10 @@ def test_lost_response_is_retried_with_the_same_claim_id(
 
     inbox.after = lose_response
     assert run.fetch() is None
-    send_everything(run)
+    run.send_everything()
     assert run.once() == 1
     assert run.state.counts == {"claimed": 3, "acked": 1, "released": 1, "rejected": 1}
-    lost, repeated = claim_requests(inbox)[-2:]
+    lost, repeated = [body for body in claim_requests(inbox) if "resume" not in body][-2:]
     assert (lost["claim_id"], inbox.rows[following].generation) == (repeated["claim_id"], 1)
     assert inbox.count("/settle") == 1
 

@@ -123,7 +123,7 @@ def test_lease_of_a_stuck_handler_is_released_at_shutdown(
         assert started.wait(30)
         run.stop()
         assert inbox.rows[event_id].status == "pending"
-        assert inbox.count("/inbox/release") == 1
+        assert inbox.count("/inbox/release") == 2  # The first was sent at the start.
         never.set()
 
 

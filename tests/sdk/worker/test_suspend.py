@@ -22,7 +22,6 @@ from tests.sdk.fake_responses import AGENT, SECRET
 from tests.sdk.fake_server import FakeServer, served
 
 HOUR = 3600
-"""The lease length: no planned renewal is due while a test runs."""
 
 
 class Machine:
@@ -103,12 +102,31 @@ def delivery(
         yield wait_until(lambda: held, "the handler starts")[0]
 
 
-def test_lease_that_expired_during_suspend_stops_the_handler(
-    machine: Machine, delivery: Delivery
-) -> None:
+def test_handler_goes_on_under_a_resumed_lease(machine: Machine, delivery: Delivery) -> None:
     machine.suspend(2 * HOUR)
-    assert delivery.lease_remaining_ms == 0
-    wait_until(lambda: delivery.stop_reason, "the handler is told to stop")
+    wait_until(lambda: delivery.generation == 2, "the lease is resumed")
+    assert delivery.stop_reason is None
+
+
+def test_claim_that_a_sleep_interrupts_returns_the_event_to_its_handler(
+    machine: Machine, server: FakeServer, tmp_path: Path
+) -> None:
+    inbox, held, may_finish = machine.inbox, [], Event()
+
+    def sleep_before_a_claim(_method: str, path: str, _body: object) -> None:
+        if held and path.endswith("/claim") and not machine.server_offset:
+            machine.suspend(2 * HOUR)
+
+    def handle(delivery: Delivery) -> None:
+        held.append(delivery)
+        may_finish.wait()
+
+    inbox.before, row = sleep_before_a_claim, inbox.rows[inbox.publish()]
+    with running(make_agent(server, handle, tmp_path, lease_seconds=HOUR, concurrency=2)):
+        wait_until(lambda: held and held[0].generation == 2, "the handler has its event again")
+        may_finish.set()
+        wait_until(lambda: (row.status, row.event["attempts"]) == ("completed", 1), "the ack")
+    assert [delivery.stop_reason for delivery in held] == [None]
 
 
 @pytest.mark.slow
@@ -123,27 +141,42 @@ def test_handler_stops_after_suspend_while_the_renewal_hangs(
 
 @pytest.mark.parametrize("step", [2 * HOUR, -2 * HOUR, 60])
 def test_wall_clock_step_renews_the_lease_and_keeps_it(
-    machine: Machine, delivery: Delivery, step: int, monkeypatch: pytest.MonkeyPatch
+    machine: Machine, delivery: Delivery, step: int
 ) -> None:
-    monkeypatch.setattr("restante_agent.worker.leases.CONFIRM_SECONDS", 30.0)
     machine.wall_offset += step
-    wait_until(lambda: machine.inbox.count("/renew"), "a renewal is sent")
+    inbox = machine.inbox
+    wait_until(lambda: inbox.count("/renew") or inbox.count("/claim") > 1, "the server is asked")
     wait_until(lambda: delivery.lease_remaining_ms > (HOUR - 50) * 1000, "the lease is extended")
     assert delivery.stop_reason is None
 
 
-def test_lease_that_was_only_presumed_lost_is_released(
+def test_handler_that_is_stopped_while_offline_uses_no_attempt(
     machine: Machine, delivery: Delivery
 ) -> None:
     inbox = machine.inbox
     inbox.before = lambda _, path, __: None if path == "/oauth/token" else (502, {}, b"<html>")
-    machine.wall_offset += 2 * HOUR
-    wait_until(lambda: inbox.count("/release"), "a release is tried during the outage")
-    assert delivery.stop_reason is StopReason.LEASE_EXPIRED
+    machine.suspend(2 * HOUR)
+    assert wait_until(lambda: delivery.stop_reason, "the stop") is StopReason.LEASE_EXPIRED
     inbox.before = lambda *_: None
     (row,) = inbox.rows.values()
-    wait_until(lambda: inbox.count("/release") > 1 and row.generation == 2, "it is claimed again")
+    wait_until(lambda: (row.generation, row.status) == (3, "claimed"), "it is claimed again")
     assert row.event["attempts"] == 1
+
+
+def test_wait_reads_the_result_again_after_a_sleep(machine: Machine, server: FakeServer) -> None:
+    receipts = [{"status": "pending"}, None, {"status": "completed", "result": 42}]
+
+    def respond(_method: str, path: str, _body: object) -> Any:
+        if "/events/" not in path:
+            return None
+        if (receipt := receipts.pop(0)) is None:  # The network is not back yet.
+            return 502, {}, b"<html>"
+        machine.suspend(HOUR)
+        return 200, {}, {"event_id": "evt_1", **receipt}
+
+    machine.inbox.before = respond
+    with Client(server.url, AGENT, SECRET) as client:
+        assert client.wait_for_result("evt_1", timeout=600, project="demo") == 42
 
 
 def test_token_that_expired_during_suspend_is_not_sent(

@@ -298,15 +298,17 @@ class Settler:
 
     def _on_stale(self, item: Finished, error: ApiError) -> None:
         """Send a refused settlement again after a resumption, or finish it if that has failed."""
+        reason = error.reason if isinstance(error, StaleClaim) else None
         is_lost = item.delivery.stop_reason is StopReason.LEASE_LOST
+        is_lost |= reason == "released" or isinstance(error, NotFound)
         if not is_lost and item.stale_generation != item.sent_generation:
             item.stale_generation = item.sent_generation
             self._renewer.plan_resumption(item.delivery)
             self._retry([item], delay=0.0, alone=item.alone)
             return
         # After a lost response, the lease may have ended because the first request succeeded.
-        reason = error.reason if item.failures and isinstance(error, StaleClaim) else None
-        if (type(item.action), reason) in ((Release, "released"), (Reject, "quarantined")):
+        own_endings = ((Release, "released"), (Reject, "quarantined"))
+        if item.failures and (type(item.action), reason) in own_endings:
             self._finish(item, get_outcome(item.action))
         else:
             item.delivery.stop(StopReason.LEASE_LOST)
