@@ -6,6 +6,7 @@ All settings are defaults: the tenant requires signatures, and each laptop has a
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import timedelta
@@ -43,11 +44,14 @@ MINUTE, HOUR, DAY = 60, 3600, 86_400
 NIGHT = 8 * HOUR
 PERSON = "owner@example.com"
 # The command runs until the test gives it an exit code. It exits gracefully on SIGTERM.
-WORK = """\
+WORK = f"""\
 cd "$(dirname "$0")"
 trap 'exit 0' TERM
 printf partial
 echo "$RESTANTE_EVENT_ID $$" >> starts
+if [ "$RESTANTE_EVENT_TYPE" = ask ]; then
+    {shlex.join(COMMAND)} ask --to approvals --timeout {DAY} '{{"text": "Go?"}}' > /dev/null || exit 1
+fi
 until [ -s "$RESTANTE_EVENT_ID" ]; do sleep 0.1; done
 code=$(cat "$RESTANTE_EVENT_ID"); rm "$RESTANTE_EVENT_ID"
 printf ' and whole'
@@ -113,9 +117,9 @@ class Simulation(Server):
         for inbox_id in self.database.run(partial(timers.due_inboxes, limit=10)):
             self.database.run(partial(timers.run_due, recipient_id=inbox_id))
 
-    def publish(self, **fields: Any) -> str:
+    def publish(self, type: str = "task", **fields: Any) -> str:
         event = Publication(
-            recipients=self.account.client_id, project=PROJECT, type="task", payload={}, **fields
+            recipients=self.account.client_id, project=PROJECT, type=type, payload={}, **fields
         )
         return self.sender.publish(event).events[0].event_id
 

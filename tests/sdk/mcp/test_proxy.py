@@ -298,6 +298,48 @@ async def test_call_whose_response_was_lost_is_not_repeated(
     await until(lambda: count_with(network.answered, b'"renew"'), "the found lease is renewed")
 
 
+@pytest.mark.parametrize("is_noticed", [True, False])
+async def test_handle_stays_valid_after_a_sleep(
+    harness: Harness,
+    world: World,
+    alice: Caller,
+    step_wall_clock: Callable[[float], None],
+    *,
+    is_noticed: bool,
+) -> None:
+    (event,) = alice.publish(alice, max_attempts=1)
+    lease = await harness.claim()
+    for tool in ("renew", "ack"):
+        world.pass_time(2 * HOUR)
+        step_wall_clock(2 * HOUR * is_noticed)
+        assert "error" not in await harness.call(tool, lease=lease)
+    stored = alice.get(f"inbox/{event['event_id']}").json
+    assert (stored["status"], stored["attempts"], stored["last_error"]) == ("completed", 1, None)
+
+
+async def test_handle_is_refused_if_another_worker_claimed_during_the_sleep(
+    harness: Harness, world: World, alice: Caller
+) -> None:
+    (event,) = alice.publish(alice)
+    lease = await harness.claim()
+    world.pass_time(2 * HOUR)
+    alice.claim()
+    assert "error" in await harness.call("ack", lease=lease)
+    stored = alice.get(f"inbox/{event['event_id']}").json
+    assert (stored["status"], stored["attempts"]) == ("claimed", 1)
+
+
+async def test_claim_whose_response_was_lost_before_a_sleep_uses_no_attempt(
+    harness: Harness, network: Network, alice: Caller, step_wall_clock: Callable[[float], None]
+) -> None:
+    alice.publish(alice, max_attempts=1)
+    network.lose_response_to = b'"claim"'
+    await harness.call("claim")
+    network.world.pass_time(2 * HOUR)
+    step_wall_clock(2 * HOUR)
+    assert (await harness.call("claim"))["leases"][0]["attempt"] == 1
+
+
 @pytest.mark.parametrize("status", [None, 200, 401, 403, 404, 413, 502])
 async def test_outage_is_explained_and_keeps_the_lease(
     harness: Harness,

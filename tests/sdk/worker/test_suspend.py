@@ -126,7 +126,7 @@ def test_claim_that_a_sleep_interrupts_returns_the_event_to_its_handler(
         wait_until(lambda: held and held[0].generation == 2, "the handler has its event again")
         may_finish.set()
         wait_until(lambda: (row.status, row.event["attempts"]) == ("completed", 1), "the ack")
-    assert [delivery.stop_reason for delivery in held] == [None]
+        assert [delivery.stop_reason for delivery in held] == [None]
 
 
 @pytest.mark.slow
