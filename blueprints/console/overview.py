@@ -57,7 +57,7 @@ def index(session: Session) -> Response:
     history, now = load_charts(session), database_now(session)
     layout_context, show_all = load_badges(session, COUNT_CAP), request.args.get("needs") == "all"
     summary = load_alerts(session, admin, unroutable=layout_context["badges"]["assignments"].count)
-    all_alerts = build_alerts(summary)
+    all_alerts = build_alerts(summary, open_questions=layout_context["badges"]["questions"].count)
     alerts = all_alerts if show_all else all_alerts[:MAX_ALERTS]
     return render_page(
         "overview.html",
@@ -71,6 +71,7 @@ def index(session: Session) -> Response:
         growing=summary.growth,
         pending_callbacks=summary.to_approve[:MAX_CALLBACKS_NAMED],
         count_caps={
+            "questions": layout_context["badges"]["questions"].cap,
             "unroutable": UNROUTABLE_COUNT_CAP,
             "callbacks": CALLBACK_COUNT_CAP,
             "filling": NEARLY_FULL_COUNT_CAP,

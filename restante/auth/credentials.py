@@ -21,7 +21,7 @@ from restante.accounts.grants import get_grants
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
 from restante.auth.oauth.assertions import PUBLIC_JWK
-from restante.auth.oauth.refresh_tokens import extend_family
+from restante.auth.oauth.refresh_tokens import extend_family, set_lost_at
 from restante.auth.signatures.jwk import (
     InvalidPublicKey,
     canonical_jwk,
@@ -255,7 +255,9 @@ def revoke_credential(
     client = find_client(session, admin.tenant_id, kind, public_id, locked=True)
     raw_id = decode_id(Prefix.KEY, credential_id)
     conditions = (credential.c.credential_id == raw_id, credential.c.principal_id == client.id)
-    row = fetch_one(session, select(credential.c.kind, credential.c.revoked_at).where(*conditions))
+    query = select(credential.c.kind, credential.c.revoked_at).where(*conditions)
+    row = fetch_one(session, query.with_for_update())  # A refresh also locks this row first.
+    set_lost_at(session, raw_id, None)
     if row.revoked_at is not None:
         revoked_at: datetime = row.revoked_at
         return revoked_at

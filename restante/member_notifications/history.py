@@ -32,14 +32,17 @@ class ItemHistory:
         """Build a history from its JSON."""
         return cls(**orjson.loads(stored))
 
-    def observe(self, keys: set[str], now: float) -> bool:
-        """Record which items exist now, and return whether to send the pending ones."""
+    def observe(self, keys: set[str], now: float, not_due: set[str]) -> bool:
+        """Record which items exist now, and return whether to send the pending ones.
+
+        A reported item stays reported while it is in `not_due`, so it is not sent after every sleep.
+        """
         self.reported = {
             key: None if key in keys else min(gone_at or now, now)
             for key, gone_at in self.reported.items()
             if gone_at is None or now - gone_at < FORGET_SECONDS
         }
-        new = keys - self.reported.keys()
+        new = keys - not_due - self.reported.keys()
         has_settled = new.issubset(self.pending) or self.waits >= MAX_WAITS
         self.pending, self.waits = sorted(new), self.waits + 1 if new else 0
         return bool(new) and has_settled

@@ -11,6 +11,7 @@ from restante.audit.entries import SERVER
 from restante.questions import listing
 from restante.reporting.alerts import load_alerts
 from restante.reporting.attention import list_problems
+from restante.reporting.urgency import Urgency
 from restante.session import Session
 
 OPEN, EXPIRING = "Open questions", "Questions that expire soon"
@@ -21,11 +22,15 @@ MAX_REMINDER_LEAD = timedelta(hours=1)
 
 
 class Item(NamedTuple):
-    """A question, reminder or alert. `label` is fixed text, and an administrator chose `name`."""
+    """A question, reminder or alert. `label` is fixed text, and an administrator chose `name`.
+
+    An item that is not due causes no message, because it may end when its agent wakes.
+    """
 
     label: str
     id: str
     name: str | None
+    is_due: bool = True
 
     @property
     def key(self) -> str:
@@ -52,6 +57,8 @@ def list_question_items(session: Session, member: Operator, now: datetime) -> li
 def list_alert_items(session: Session, member: Operator) -> list[Item]:
     """Return the problems under "Needs attention". They depend only on the tenant and the role."""
     admin = Administrator.from_operator(member, SERVER, sudo=False)
-    problems = dict.fromkeys(list_problems(load_alerts(session, admin)))
-    names = display_names(session, admin.tenant_id, (named for _, (_, named) in problems))
-    return [Item(label, id_, names.get(named or "")) for label, (id_, named) in problems]
+    problems = dict.fromkeys(list_problems(load_alerts(session, admin), Urgency(session, admin)))
+    names = display_names(session, admin.tenant_id, (named for _, (_, named), _ in problems))
+    return [
+        Item(label, id_, names.get(named or ""), is_due) for label, (id_, named), is_due in problems
+    ]

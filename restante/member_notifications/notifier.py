@@ -134,7 +134,8 @@ class MemberNotifier:
             return None
         items = list_question_items(session, member, now) + alerts
         history = ItemHistory.parse(channel.history)
-        is_ready = history.observe({item.key for item in items}, to_unix_time(now))
+        not_due = {item.key for item in items if not item.is_due}
+        is_ready = history.observe({item.key for item in items}, to_unix_time(now), not_due)
         self.is_waiting |= bool(history.pending) or len(items) > len(alerts)  # Questions expire.
         save = partial(channels.update_channel, session, member.id, history=orjson.dumps(history))
         if not is_ready or get_operator(session, member.id).is_locked_out:

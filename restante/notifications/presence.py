@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Collection
+from datetime import timedelta
 from typing import Any
 
 from sqlalchemy import bindparam, case, func, update
@@ -22,6 +23,8 @@ WRITE_INTERVAL_SECONDS = 10.0
 """The minimum time between one process's writes to an agent's row."""
 MAX_ROWS = 250
 """The rows per pass. A pass runs every second, so this caps the load that many agents cause."""
+SLEEP_GAP = timedelta(minutes=12)
+"""An agent without a request for this long has slept. An idle one reopens its stream every 10 minutes."""
 
 
 class PresenceBuffer:
@@ -30,22 +33,22 @@ class PresenceBuffer:
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._lock = threading.Lock()
-        self._seen: dict[bytes, None] = {}  # Used as an ordered set.
+        self._seen: dict[bytes, bool] = {}
         self._written: dict[bytes, float] = {}
 
-    def record(self, recipient_id: bytes) -> None:
-        """Record that the agent was seen."""
+    def record(self, recipient_id: bytes, *, is_request: bool = True) -> None:
+        """Record that the agent made a request, or only that its stream is open."""
         if is_self_test(recipient_id):
             return
         with self._lock:
-            self._seen[recipient_id] = None
+            self._seen[recipient_id] = is_request or self._seen.get(recipient_id, False)
 
     def has_pending(self) -> bool:
         """Return whether an agent waits to be written."""
         return bool(self._seen)
 
-    def take(self) -> list[bytes]:
-        """Remove and return up to `MAX_ROWS` agents that are due to be written."""
+    def take(self) -> dict[bytes, bool]:
+        """Remove and return up to `MAX_ROWS` due agents, each with whether it made a request."""
         now = self._clock()
         with self._lock:
             self._written = {
@@ -54,22 +57,24 @@ class PresenceBuffer:
             due = [r for r in self._seen if r not in self._written][:MAX_ROWS]
             for recipient_id in due:
                 self._written[recipient_id] = now
-                del self._seen[recipient_id]
-            return due
+            return {recipient_id: self._seen.pop(recipient_id) for recipient_id in due}
 
 
-def write_presence(session: Session, recipient_ids: Collection[bytes]) -> None:
+def write_presence(
+    session: Session, recipient_ids: Collection[bytes], *, is_request: bool = True
+) -> None:
     """Advance `last_seen_at` of these agents to now. Their rows stay locked until the commit."""
     if not recipient_ids:
         return
     now = database_now(session)
-    if _UPDATE_LAST_SEEN.run(session, {"recipients": sorted(recipient_ids), "now": now}) == len(
-        recipient_ids
-    ):
+    statement = _UPDATE_REQUESTED if is_request else _UPDATE_LAST_SEEN
+    values = {"recipients": sorted(recipient_ids), "now": now, "slept_by": now - SLEEP_GAP}
+    if statement.run(session, values) == len(recipient_ids):
         return
     tenants = find_tenant_ids(session, list(recipient_ids))
     rows = [
         {"recipient_id": recipient_id, "tenant_id": tenants[recipient_id], "last_seen_at": now}
+        | dict.fromkeys(("woke_at", "requested_at"), now if is_request else None)
         for recipient_id in sorted(tenants)
     ]
     if rows:
@@ -92,11 +97,20 @@ def _conflict_updates(new: Any, greatest: Any) -> dict[str, Any]:
 
 
 _NOW, _LAST = bindparam("now", type_=Instant), presence.c.last_seen_at
-_UPDATE_LAST_SEEN = CompiledStatement(
+_UPDATE = (
     update(presence)
     .with_hint("FORCE INDEX (PRIMARY)", dialect_name="mysql")
     .where(
         presence.c.recipient_id.in_(bindparam("recipients", expanding=True)),
     )
-    .values(last_seen_at=case((_LAST < _NOW, _NOW), else_=_LAST))
+)
+_LATEST = case((_LAST < _NOW, _NOW), else_=_LAST)
+_STAYED_AWAKE = presence.c.requested_at > bindparam("slept_by", type_=Instant)
+_UPDATE_LAST_SEEN = CompiledStatement(_UPDATE.values(last_seen_at=_LATEST))
+_UPDATE_REQUESTED = CompiledStatement(
+    _UPDATE.ordered_values(  # In MySQL, an assignment sees the results of earlier ones.
+        ("last_seen_at", _LATEST),
+        ("woke_at", case((_STAYED_AWAKE, presence.c.woke_at), else_=_NOW)),
+        ("requested_at", _LATEST),
+    )
 )

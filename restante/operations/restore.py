@@ -35,7 +35,12 @@ from restante.storage.tables.accounts import (
     operator_session,
     sign_in_link,
 )
-from restante.storage.tables.auth import authorization_code, device_authorization, refresh_token
+from restante.storage.tables.auth import (
+    authorization_code,
+    device_authorization,
+    refresh_family,
+    refresh_token,
+)
 from restante.storage.tables.coordination import agent_memory, memory_entry, room
 from restante.storage.tables.inbox import agent_inbox, inbox, ordering_key, scheduled_event
 from restante.storage.tables.notifications import node, notification, open_stream, subscribe_ticket
@@ -127,6 +132,9 @@ def end_logins(session: Session) -> EndedLogins:
     """
     now = database_now(session)
     ended = mark_revoked(session, credential.c.kind == DEVICE, now)
+    just_ended = select(credential.c.credential_id).filter_by(revoked_at=now)
+    lost = update(refresh_family).where(refresh_family.c.family_id.in_(just_ended))
+    session.execute(lost.values(lost_at=now))
     for table in (refresh_token, sign_in_link):
         session.execute(update(table).where(table.c.used_at.is_(None)).values(used_at=now))
     sessions = session.execute(delete(operator_session)).rowcount

@@ -1,7 +1,7 @@
 """Find the problems that a tenant's operators should look at first.
 
 These are causes of quarantine, refused webhooks, schedules that paused themselves, long outages,
-logins that end soon, and inboxes that are nearly full, growing, stalled or unattended.
+ending logins, a full disk, and inboxes that are nearly full, growing, stalled or unattended.
 
 Inboxes are chosen by their last sampled depth, then by the upper bound that publishing maintains,
 so no events are counted to find them.
@@ -46,6 +46,7 @@ from restante.reporting.stuck_events import StuckEvent, list_stuck_events
 from restante.schedules.manage import Schedule, list_self_paused
 from restante.session import Session
 from restante.storage.clock import database_now
+from restante.storage.diagnostics import LowDisk, find_low_disk
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, inbox, inbox_outage, lease_entry, timer_entry
@@ -232,6 +233,8 @@ class Alerts:
         outages: The inboxes of the whole tenant with a long outage, longest first.
         stuck_events: The events that keep reporting an outage while others succeed.
         ending_logins: The logins that end within 7 days.
+        ended_logins: The logins that have ended, until they are replaced or dismissed.
+        low_disk: The disk of a SQLite database, if it is almost full.
         stalled: Expired leases in `inboxes` that were not claimed again.
         unread: The latest escalations to operators whose event is still pending.
         refusing_sources: The sources that have refused a delivery recently.
@@ -257,6 +260,8 @@ class Alerts:
     outages: Sequence[inbox_reports.InboxOverview]
     stuck_events: Sequence[StuckEvent]
     ending_logins: Sequence[EndingLogin]
+    ended_logins: Sequence[EndingLogin]
+    low_disk: LowDisk | None
     stalled: Sequence[StalledEvents]
     unread: Sequence[Escalation]
     refusing_sources: Sequence[RefusingSource]
@@ -322,11 +327,12 @@ def load_alerts(
     waiting = [overview for overview in not_removed if overview.counts[Status.PENDING]]
     active = [item for item in waiting if item.agent.status is ClientStatus.ACTIVE]
     offline = [item for item in active if not item.agent.paused and is_offline(item, now)]
-    expiries = {item.agent.id: _find_near_expiry(session, item.agent.id, now) for item in offline}
+    expiries = {item.agent.id: find_near_expiry(session, item.agent.id, now) for item in offline}
     review = partial(
         callbacks.list_for_review, session, administrator, limit=callbacks.COUNT_CAP + 1
     )
     can_approve = administrator.role and role_allows(administrator.role, Permission.CALLBACKS_WRITE)
+    logins = list_ending_logins(session, administrator, limit=MAX_INBOXES)
     return Alerts(
         causes=causes,
         minor_causes=groups[len(causes) :],
@@ -341,7 +347,9 @@ def load_alerts(
         nearly_full=list_nearly_full_inboxes(session, administrator),
         outages=_list_long_outages(session, administrator.tenant_id, now),
         stuck_events=list_stuck_events(session, administrator.tenant_id, now, limit=MAX_INBOXES),
-        ending_logins=list_ending_logins(session, administrator, limit=MAX_INBOXES),
+        ending_logins=[login for login in reversed(logins) if not login.has_ended(now)],
+        ended_logins=[login for login in logins if login.has_ended(now)],
+        low_disk=find_low_disk(session.connection().engine),
         stalled=list_stalled_events(session, administrator, not_removed),
         paused=[item for item in active if item.agent.paused],
         unread=[item for item in escalations if item.status is Status.PENDING],
@@ -406,7 +414,7 @@ def _find_deepest_inboxes(session: Session, tenant_id: bytes, limit: int) -> lis
     return ids
 
 
-def _find_near_expiry(session: Session, recipient_id: bytes, now: datetime) -> datetime | None:
+def find_near_expiry(session: Session, recipient_id: bytes, now: datetime) -> datetime | None:
     """Return when the inbox's first pending event expires, if that is within EXPIRY_WARNING."""
     until = now + EXPIRY_WARNING
     timers = (

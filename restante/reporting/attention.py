@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from restante.reporting.alerts import Alerts
+from restante.reporting.urgency import Urgency
 from restante.storage.ids import Prefix, encode_id
 from restante.webhooks.callbacks import Callback
 
@@ -24,11 +25,13 @@ class AlertKind(NamedTuple):
         label: The wording in notifications. The overview's wording is in its template.
         select: Returns the list of the row's problems, or a count that stands for one problem.
         identify: Returns the IDs of one problem.
+        is_due: Returns whether one problem needs a person yet. Set it if sleep can cause the problem.
     """
 
     label: str
     select: Callable[[Alerts], Any]
     identify: Callable[[Any], ProblemIds]
+    is_due: Callable[[Urgency, Any], bool] | None = None
 
 
 def _identify_cause(cause: Any) -> ProblemIds:
@@ -43,18 +46,39 @@ def _identify_webhook(hook: Callback) -> ProblemIds:
     return hook.public_id, encode_id(Prefix.AGENT, hook.agent_id)
 
 
+def _identify_login(login: Any) -> ProblemIds:
+    return login.id.hex(), login.agent_id
+
+
 def _identify_without_name(item: Any) -> ProblemIds:
     return item.public_id, None
 
 
 ALERT_KINDS: Mapping[str, AlertKind] = {
-    "cause": AlertKind("Events quarantined", lambda a: a.causes, _identify_cause),
-    "causes": AlertKind("Events quarantined", lambda a: a.minor_causes, _identify_cause),
+    "low_disk": AlertKind(
+        "Server's disk almost full (free up space)",
+        lambda a: a.low_disk and [a.low_disk],
+        lambda _: ("", None),
+    ),
+    "cause": AlertKind(
+        "Events quarantined", lambda a: a.causes, _identify_cause, Urgency.is_cause_due
+    ),
+    "causes": AlertKind(
+        "Events quarantined", lambda a: a.minor_causes, _identify_cause, Urgency.is_cause_due
+    ),
+    "ended_login": AlertKind(
+        "Login ended (log in again on the device)", lambda a: a.ended_logins, _identify_login
+    ),
     "stopped_jobs": AlertKind("Redrive stopped", lambda a: a.stopped_jobs, _identify_without_name),
     "filling": AlertKind("Inbox almost full", lambda a: a.nearly_full, _identify_agent),
-    "outages": AlertKind("Waiting out a long outage", lambda a: a.outages, _identify_agent),
+    "outages": AlertKind(
+        "Waiting out a long outage", lambda a: a.outages, _identify_agent, Urgency.is_outage_due
+    ),
     "stuck_events": AlertKind(
-        "Event keeps reporting an outage", lambda a: a.stuck_events, _identify_agent
+        "Event keeps reporting an outage",
+        lambda a: a.stuck_events,
+        _identify_agent,
+        Urgency.is_stuck_event_due,
     ),
     "failing_webhooks": AlertKind(
         "Outbound webhook failing",
@@ -69,27 +93,37 @@ ALERT_KINDS: Mapping[str, AlertKind] = {
     "paused_schedules": AlertKind(
         "Schedule paused itself", lambda a: a.paused_schedules, _identify_without_name
     ),
-    "growing": AlertKind("Agent falling behind", lambda a: a.growing, _identify_agent),
+    "growing": AlertKind(
+        "Agent falling behind", lambda a: a.growing, _identify_agent, Urgency.is_growth_due
+    ),
     "untaken": AlertKind(
         "Expired leases not reclaimed",
         lambda a: a.stalled,
         lambda stalled: _identify_agent(stalled.inbox),
+        lambda urgency, stalled: urgency.is_backlog_due(stalled.inbox),
     ),
     "failed_challenges": AlertKind(
         "Outbound webhook failed its challenge",
         lambda a: a.webhooks.challenge_failed,
         lambda health: _identify_webhook(health.callback),
     ),
-    "unroutable": AlertKind("Assignments not routed", lambda a: a.unroutable, lambda _: ("", None)),
+    "unroutable": AlertKind(
+        "Assignments not routed",
+        lambda a: a.unroutable,
+        lambda _: ("", None),
+        Urgency.is_unroutable_due,
+    ),
     "unread": AlertKind(
         "Events unread for too long",
         lambda a: a.unread,
         lambda event: (event.recipient, event.recipient),
     ),
     "ending_logins": AlertKind(
-        "Login ends soon", lambda a: a.ending_logins, lambda login: (login.id.hex(), login.agent_id)
+        "Login ends soon (extend it in the console)", lambda a: a.ending_logins, _identify_login
     ),
-    "away": AlertKind("Offline with pending events", lambda a: a.away, _identify_agent),
+    "away": AlertKind(
+        "Offline with pending events", lambda a: a.away, _identify_agent, Urgency.is_backlog_due
+    ),
     "suspended": AlertKind("Outbound webhook suspended", lambda a: a.suspended, _identify_webhook),
     "to_approve": AlertKind(
         "Outbound webhook pending approval", lambda a: a.to_approve, _identify_webhook
@@ -107,20 +141,23 @@ class Alert(NamedTuple):
     subject: Any
 
 
-def build_alerts(summary: Alerts) -> list[Alert]:
-    """Return the rows, most severe first. Each major cause of quarantine has a row of its own."""
-    alerts = []
+def build_alerts(summary: Alerts, *, open_questions: int) -> list[Alert]:
+    """Return a row for the reader's open questions, then the others, most severe first.
+
+    Each major cause of quarantine and each ended login has a row of its own.
+    """
+    alerts = [Alert("questions", open_questions)] if open_questions else []
     for name, kind in ALERT_KINDS.items():
         found = kind.select(summary)
-        subjects = found if name == "cause" else [found]
+        subjects = found if name in ("cause", "ended_login") else [found]
         alerts += [Alert(name, subject) for subject in subjects if subject]
     return alerts
 
 
-def list_problems(summary: Alerts) -> list[tuple[str, ProblemIds]]:
-    """Return the label and the IDs of every problem in the rows, most severe first."""
+def list_problems(summary: Alerts, urgency: Urgency) -> list[tuple[str, ProblemIds, bool]]:
+    """Return the label and the IDs of every problem, and whether it needs a person yet."""
     return [
-        (kind.label, kind.identify(problem))
+        (kind.label, kind.identify(problem), kind.is_due is None or kind.is_due(urgency, problem))
         for kind in ALERT_KINDS.values()
         if (found := kind.select(summary))
         for problem in ([found] if isinstance(found, int) else found)

@@ -1,4 +1,4 @@
-"""Find the device logins and browser logins that a person must renew soon."""
+"""Find the device logins and browser logins that end soon or have ended."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LOGIN_WARNING = timedelta(days=7)
 
 @dataclass(frozen=True, slots=True)
 class EndingLogin:
-    """A login that ends soon. `host` is what the device reported, unverified."""
+    """A login that ends soon or has ended. `host` is what the device reported, unverified."""
 
     id: bytes
     agent_id: str
@@ -31,6 +31,11 @@ class EndingLogin:
     host: str | None
     audience: Audience
     expires_at: datetime
+    lost_at: datetime | None
+
+    def has_ended(self, now: datetime) -> bool:
+        """Return whether the device must log in again."""
+        return self.lost_at is not None or self.expires_at <= now
 
     @property
     def public_id(self) -> str:
@@ -49,7 +54,10 @@ _LOGINS = RowLoader(
 def list_ending_logins(
     session: Session, administrator: Administrator, *, limit: int
 ) -> list[EndingLogin]:
-    """Return up to `limit` logins of active agents that end within 7 days, earliest end first.
+    """Return up to `limit` logins of active agents that have ended or end within 7 days.
+
+    The latest expiry comes first, so that old logins cannot hide a new problem. A login that was
+    revoked on purpose is left out.
 
     A login is left out if its device has logged in again and has not used it since. MCP clients
     abandon logins without revoking them, so theirs count only if they were used in the last 7 days.
@@ -69,14 +77,13 @@ def list_ending_logins(
         .join(principal, principal.c.principal_id == login.principal_id)
         .where(
             login.tenant_id == administrator.tenant_id,
-            login.expires_at > now,
-            login.expires_at <= soon,
+            login.lost_at.is_not(None)
+            | ((login.expires_at <= soon) & credential.c.revoked_at.is_(None)),
             or_(login.audience == Audience.API.value, login.refreshed_at > now - LOGIN_WARNING),
-            credential.c.revoked_at.is_(None),
             principal.c.status == ClientStatus.ACTIVE.value,
             replacement.limit(1).scalar_subquery().is_(None),
         )
-        .order_by(login.expires_at)
+        .order_by(login.expires_at.desc())
         .limit(limit)
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
     )

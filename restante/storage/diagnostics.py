@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+import shutil
 import sqlite3
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
+from pathlib import Path
 
 from sqlalchemy import Connection, Engine, text
 from sqlalchemy.exc import DBAPIError
@@ -45,6 +47,28 @@ class Finding:
     def note(cls, subject: str, message: str) -> Finding:
         """Report a possible improvement."""
         return cls(Severity.NOTE, subject, message)
+
+
+MIN_FREE_BYTES = 2**30
+MIN_FREE_SHARE = 0.05
+
+
+@dataclass(frozen=True, slots=True)
+class LowDisk:
+    """The folder of a SQLite database whose disk is almost full."""
+
+    folder: Path
+    free_mib: int
+
+
+def find_low_disk(engine: Engine) -> LowDisk | None:
+    """Return a SQLite database's disk if less than 5% and less than 1 GiB of it is free."""
+    if engine.dialect.name != "sqlite" or not engine.url.database:
+        return None
+    folder = Path(engine.url.database).resolve().parent
+    usage = shutil.disk_usage(folder)
+    is_low = usage.free < min(MIN_FREE_BYTES, MIN_FREE_SHARE * usage.total)
+    return LowDisk(folder, usage.free // 2**20) if is_low else None
 
 
 MIN_PACKET_BYTES = 16 * 1024 * 1024

@@ -33,7 +33,7 @@ from restante.session import Session
 from restante.sources.secrets import SourceSecrets
 from restante.storage import migrate
 from restante.storage.clock import database_now
-from restante.storage.diagnostics import Finding, Severity, check_server
+from restante.storage.diagnostics import Finding, Severity, check_server, find_low_disk
 from restante.storage.engine import make_engine
 from restante.storage.mysql.limits import ConnectionLimit, load_connection_limit
 from restante.storage.mysql.rewind import REWOUND_ADVICE
@@ -169,6 +169,16 @@ def check_sqlite_size(agents: int, pending: float) -> Iterator[Finding]:
         )
 
 
+def check_disk_space(engine: Engine) -> Iterator[Finding]:
+    """Warn if the disk of a SQLite database is almost full."""
+    if disk := find_low_disk(engine):
+        yield Finding.warning(
+            "disk_space",
+            f"The disk of {disk.folder} has only {disk.free_mib} MiB free. When it is full, the "
+            "server rejects new events. Free up space or enlarge the disk.",
+        )
+
+
 def check_timer_lag(
     settings: Settings, due_at: datetime | None, now: datetime
 ) -> Iterator[Finding]:
@@ -229,6 +239,7 @@ class Doctor:
         self.findings += check_passkeys(settings)
         self.findings += check_host(settings, environ, files=files)
         engine = make_engine(settings.database_url, busy_seconds=10)
+        self.findings += check_disk_space(engine)  # A full disk can make the next checks fail.
         try:
             self._check_database(engine, settings, migrations)
         except DBAPIError as error:

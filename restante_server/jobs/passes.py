@@ -202,10 +202,11 @@ def sweep_streams(job: Job, streams: OpenStreams[Claims]) -> JobResult:
 
 def save_presence(job: Job, presence: PresenceBuffer) -> JobResult:
     """Write the last-seen time of the agents that this process has seen since the last pass."""
-    agent_ids = presence.take()
-    if agent_ids:
-        job.database.run(lambda session: write_presence(session, agent_ids))
-    return {"seen": len(agent_ids)}
+    seen = presence.take()
+    for is_request in set(seen.values()):
+        agent_ids = [agent_id for agent_id in seen if seen[agent_id] == is_request]
+        job.database.run(partial(write_presence, recipient_ids=agent_ids, is_request=is_request))
+    return {"seen": len(seen)}
 
 
 def save_read_marks(job: Job, buffer: ReadBuffer) -> JobResult:

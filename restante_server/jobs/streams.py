@@ -162,7 +162,7 @@ class AgentHeartbeatJob(HeartbeatJob[Claims]):
         return reauthorize_streams(session, subscribers)
 
     def on_authorized(self, stream: Stream[Claims]) -> None:
-        self._presence.record(stream.recipient_id)
+        self._presence.record(stream.recipient_id, is_request=False)
 
 
 class StreamRegistryJob(Job):

@@ -19,6 +19,7 @@ from tests.architecture.sources import imports, tree
 CHECKSUMS = {
     "0001": {"sqlite": "735fb6a7234afe55", "mysql": "9efe27f831d1d6bd"},
     "0002": {"sqlite": "1029486f280926bd", "mysql": "687bb465fa0e000b"},
+    "0003": {"sqlite": "c4ae9ae72a1705ba", "mysql": "97adc89169c81736"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

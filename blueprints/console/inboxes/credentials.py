@@ -96,6 +96,8 @@ def extend(session: Session, agent_id: str, credential_id: str) -> Response:
 def revoke(session: Session, agent_id: str, credential_id: str) -> Response:
     """Revoke a credential with its tokens, signing keys and login, at once on all nodes."""
     credentials.revoke_credential(session, current_user.admin, AGENT, agent_id, credential_id)
+    if "dismiss" in request.form:
+        return redirect(url_for("console.overview.index"))
     return redirect(url_for(".index", agent_id=agent_id))
 
 

@@ -164,6 +164,11 @@ def extend_family(session: Session, family_id: bytes) -> bool:
     return True
 
 
+def set_lost_at(session: Session, family_id: bytes | None, lost_at: datetime | None) -> None:
+    """Report under "Needs attention" that a device has lost its login. None ends the report."""
+    session.execute(update(refresh_family).filter_by(family_id=family_id).values(lost_at=lost_at))
+
+
 def _has_ended(family: Any, now: datetime) -> bool:
     return family.revoked_at is not None or family.expires_at <= now
 
@@ -226,6 +231,7 @@ def rotate_refresh_token(
         child = _find_unused(session, children) if may_repeat else None
     if family.client != client or child is None:
         mark_revoked(session, credential.c.credential_id == family.family_id, now)
+        set_lost_at(session, family.family_id, now)
         reason = (
             "the refresh token was issued to another client"
             if family.client != client
@@ -256,6 +262,7 @@ def rotate_refresh_token(
         )
         if family.status == "disabled":
             raise AgentDisabled
+        set_lost_at(session, family.family_id, now)  # The device deletes a rejected token.
         return None
     if token.used_at is None and not _replace_token(session, token, child, family=family, now=now):
         return None
@@ -336,17 +343,17 @@ def _replace_token(session: Session, token: Any, child: str, *, family: Any, now
     session.execute(
         update(refresh_family)
         .where(refresh_family.c.family_id == family.family_id)
-        .values(refreshed_at=now)
+        .values(refreshed_at=now, lost_at=None)
     )
     return True
 
 
-FAMILY_RETENTION = timedelta(days=7)
+FAMILY_RETENTION = timedelta(days=90)
 """How long an expired family stays visible to operators."""
 
 
 def prune_families(session: Session) -> int:
-    """Delete a batch of families that expired over a week ago, and return how many."""
+    """Delete a batch of families that expired over 90 days ago, and return how many."""
     cutoff = database_now(session) - FAMILY_RETENTION
     result = session.execute(
         select(refresh_family.c.family_id)

@@ -34,6 +34,8 @@ refresh_family = Table(
     Column("refreshed_at", types.Instant, nullable=False),
     # An admin can extend this time, but refreshing does not.
     Column("expires_at", types.Instant, nullable=False),
+    # When the server ended the login although nobody asked it to. Revoking the login clears it.
+    Column("lost_at", types.Instant, nullable=True),
     # Lists an agent's logins.
     Index(None, "principal_id"),
     # Lists the logins that an operator approved.

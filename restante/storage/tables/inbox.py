@@ -332,7 +332,11 @@ presence = Table(
     Column("recipient_id", types.Id, primary_key=True),
     Column("last_seen_at", types.Instant, nullable=False),
     Column("tenant_id", types.Id, nullable=False),
-    # Sorts a tenant's inboxes by that time.
+    # The agent's first and last request since it last slept. A stream's heartbeats move only
+    # last_seen_at, because the stream of a sleeping machine can look open for minutes.
+    Column("woke_at", types.Instant, nullable=True),
+    Column("requested_at", types.Instant, nullable=True),
+    # Sorts a tenant's inboxes by last_seen_at.
     Index(None, "tenant_id", "last_seen_at", "recipient_id"),
     **types.TABLE_OPTIONS,
 )

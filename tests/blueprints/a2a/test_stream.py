@@ -111,7 +111,7 @@ def test_heartbeat_sends_a_keep_alive_and_repairs_a_lost_notification(
     frames = start_idle_stream(client, alice)
     world.state.presence.take()
     run_heartbeat(world)
-    assert (next(frames), world.state.presence.take()) == ({}, [])
+    assert (next(frames), world.state.presence.take()) == ({}, {})
     world.state.database.context.on_notify = None
     client.call("CancelTask", id=client.call("ListTasks")["tasks"][0]["id"])
     run_heartbeat(world)

@@ -2,30 +2,53 @@
 
 from __future__ import annotations
 
-from restante.inbox.outages import LONG_OUTAGE
+from unittest.mock import Mock
+from uuid import uuid4
+
+import pytest
+
+from restante.accounts.operators import Administrator
+from restante.audit.entries import IN_PROCESS
 from restante.member_notifications.items import list_alert_items
+from restante.notifications.presence import write_presence
 from restante.permissions.roles import Role
-from tests.blueprints.console.support.browser import make_operator
+from restante.questions.answerers import set_answerers
+from restante.storage.ids import Prefix, decode_id
+from restante.storage.types import not_null
+from tests.blueprints.console.support.browser import make_operator, signed_in
 from tests.blueprints.console.support.publishing import make_schedule
 from tests.blueprints.console.test_ending_logins import add_login
 from tests.blueprints.console.test_outages import report
+from tests.blueprints.console.test_overview import alert_titles
+from tests.blueprints.support.assignments import assign
 from tests.blueprints.support.callbacks import call_out_to, registered
 from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.jobs import make_job
 
 
 def list_items(world: World, role: Role = Role.OPERATOR) -> list[tuple[str, str | None]]:
-    member = make_operator(world, role=role, email=f"{role}@example.com")
+    member = make_operator(world, role=role, email=f"{uuid4().hex}@example.com")
     items = world.state.database.run(lambda session: list_alert_items(session, member))
-    return [(item.label, item.name) for item in items]
+    return [(item.label, item.name) for item in items if item.is_due]
+
+
+def stay_awake(world: World, agent: Caller, minutes: int) -> None:
+    """Record a request of the agent every five minutes."""
+    agent_id = not_null(decode_id(Prefix.AGENT, agent.id))
+    for seconds in [0] + [301] * (minutes // 5):
+        world.pass_time(seconds)
+        world.state.database.run(lambda session: write_presence(session, [agent_id]))
 
 
 def test_outages_and_logins_name_only_the_agent(world: World, alice: Caller, bob: Caller) -> None:
     bob.publish(alice)
     report(alice)
     add_login(world, bob, 84, 0)
-    world.pass_time(LONG_OUTAGE.total_seconds())
-    assert list_items(world) == [("Waiting out a long outage", "alice"), ("Login ends soon", "bob")]
+    stay_awake(world, alice, 15)
+    assert list_items(world) == [
+        ("Waiting out a long outage", "alice"),
+        ("Login ends soon (extend it in the console)", "bob"),
+    ]
 
 
 def test_schedule_is_not_named(world: World, alice: Caller, bob: Caller) -> None:
@@ -44,3 +67,43 @@ def test_only_admins_are_asked_to_approve_a_webhook(world: World) -> None:
     assert list_items(world, Role.TENANT_ADMIN) == [
         ("Outbound webhook pending approval", "builder")
     ]
+
+
+def test_outage_from_before_a_sleep_is_not_sent(world: World, alice: Caller, bob: Caller) -> None:
+    bob.publish(alice)
+    report(alice)
+    stay_awake(world, alice, 0)
+    world.pass_time(1800)
+    assert list_items(world) == []
+    stay_awake(world, alice, 20)
+    assert list_items(world) == []
+
+
+@pytest.mark.usefixtures("database")
+def test_assignment_whose_lease_expired_waits_for_its_agent(
+    world: World, alice: Caller, ci: Caller
+) -> None:
+    assign(ci, alice)
+    for _ in range(6):  # The last claim moves the event to quarantine.
+        world.pass_time(7200)
+        world.narrowed(alice, verbs("main")).claim()
+    assert list_items(world) == []
+    stay_awake(world, alice, 5)
+    assert list_items(world) == [("Events quarantined", "alice"), ("Assignments not routed", None)]
+
+
+def test_full_disk_is_sent_and_listed_after_questions(
+    world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("shutil.disk_usage", lambda _: Mock(total=2**40, free=0))
+    member = make_operator(world, role=Role.TENANT_ADMIN)
+    admin = Administrator.from_operator(member, IN_PROCESS, sudo=True)
+    world.state.database.run(lambda s: set_answerers(s, admin, alice.id, [member.email]))
+    bob.publish(alice)
+    browser = signed_in(world, member)
+    browser.get("/overview")
+    assert alert_titles(browser) == [
+        "1 question is waiting for you",
+        "The server's disk is almost full",
+    ]
+    assert list_items(world) == [("Server's disk almost full (free up space)", None)]

@@ -1,4 +1,4 @@
-"""Test the overview's alert for logins that end soon."""
+"""Test the overview's alert for logins that end soon or have ended."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from sqlalchemy import update
 from restante.accounts.revocation import mark_revoked
 from restante.auth.audiences import Audience
 from restante.auth.oauth.refresh_tokens import ApprovedDevice, create_family
+from restante.operations.restore import end_logins
 from restante.permissions.roles import Role
 from restante.session import Session
 from restante.storage.clock import database_now
@@ -23,6 +24,7 @@ from tests.blueprints.console.test_overview import alert_titles
 from tests.blueprints.support.world import Caller, World, verbs
 
 ALERT = "A login of alice ends within 7 days"
+ENDED = "A login of alice has ended"
 
 
 def add_login(
@@ -62,11 +64,8 @@ def test_admin_extends_a_login_from_its_alert(
     assert list_alerts(world) == ([ALERT] if audience is Audience.API else [])
 
 
-def test_distant_ended_abandoned_and_foreign_logins_have_no_alert(
-    world: World, alice: Caller
-) -> None:
+def test_distant_abandoned_and_foreign_logins_have_no_alert(world: World, alice: Caller) -> None:
     add_login(world, alice, 82, 60, host="distant")
-    add_login(world, alice, 91, 2, host="ended")
     add_login(world, alice, 84, 8, audience=Audience.MCP)
     world.tenant("globex", "main")
     add_login(world, world.agent("globex", "other", verbs("main", "read")), 84, 0, tenant="globex")
@@ -96,3 +95,23 @@ def test_revoked_logins_and_inactive_agents_have_no_alert(
     assert list_alerts(world) == [ALERT]
     world.state.database.run(lambda s: s.execute(update(principal).values(status="disabled")))
     assert list_alerts(world) == []
+
+
+@pytest.mark.usefixtures("database")
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_ended_login_is_listed_until_it_is_replaced_or_dismissed(
+    world: World, alice: Caller, *, is_restored: bool
+) -> None:
+    age_days = 5 if is_restored else 91
+    add_login(world, alice, age_days, 2)
+    login_id = encode_id(Prefix.KEY, add_login(world, alice, age_days, 2, host="desktop"))
+    if is_restored:
+        world.state.database.run(end_logins)
+    assert list_alerts(world) == [ENDED, ENDED]
+    add_login(world, alice, 0, 0)
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
+    browser.get("/overview")
+    assert alert_titles(browser) == [ENDED]
+    assert "Run restante-agent login on desktop." in browser.page.text
+    browser.submit(f"/inboxes/{alice.id}/credentials/{login_id}/revoke", dismiss="1")
+    assert (browser.heading, alert_titles(browser)) == ("Overview", [])

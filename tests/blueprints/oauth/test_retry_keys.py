@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from restante.auth.oauth import refresh_tokens
+from restante.member_notifications.items import list_alert_items
 from restante.storage.prune import prune
 from restante_server.jobs.cleanup import EXPIRY_COLUMNS
 from tests.blueprints.oauth.conftest import public_id
@@ -52,6 +53,9 @@ def test_reuse_with_another_key_revokes_the_login_at_once(
     second = refresh(login, first, first_key)
     assert refresh(login, first, second_key) == refresh(login, second, KEY) == "invalid_grant"
     assert login.audited("refresh.reuse") == 1
+    (item,) = login.run(lambda s: list_alert_items(s, login.operator))
+    assert item.is_due
+    assert "log in again" in item.label
 
 
 def test_extended_login_keeps_its_tokens(login: Login) -> None:

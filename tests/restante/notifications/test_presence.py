@@ -44,13 +44,13 @@ def test_agent_is_recorded_at_most_every_ten_seconds() -> None:
     notes = PresenceBuffer(clock=clock)
     notes.record(ME)
     notes.record(ME)
-    assert notes.take() == [ME]
+    assert list(notes.take()) == [ME]
     notes.record(ME)
     notes.record(OTHER)
-    assert notes.take() == [OTHER]
+    assert list(notes.take()) == [OTHER]
     clock.now += WRITE_INTERVAL_SECONDS
-    assert notes.take() == [ME]
-    assert notes.take() == []
+    assert list(notes.take()) == [ME]
+    assert list(notes.take()) == []
 
 
 def test_agents_are_written_in_bounded_batches() -> None:

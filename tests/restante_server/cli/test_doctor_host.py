@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from datetime import datetime, timedelta
+from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from restante.storage.diagnostics import Finding, Severity
+from restante.storage.engine import make_engine
 from restante.storage.mysql.limits import ConnectionLimit
 from restante_server.cli import doctor
 from restante_server.cli.doctor import (
@@ -154,3 +157,15 @@ def test_warns_about_overdue_timers(lag: int | None, told: int) -> None:
 def test_reports_that_passkeys_need_a_host_name(url: str, levels: list[str]) -> None:
     findings = check_passkeys(settings(public_url=url))
     assert levels_and_subjects(findings) == [(level, "passkeys") for level in levels]
+
+
+@pytest.mark.parametrize(("total_mib", "enough_mib"), [(1_000, 50), (1_000_000, 1_024)])
+def test_almost_full_sqlite_disk_is_a_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, total_mib: int, enough_mib: int
+) -> None:
+    usage = Mock(total=total_mib * 2**20, free=enough_mib * 2**20)
+    monkeypatch.setattr("shutil.disk_usage", {tmp_path.resolve(): usage}.get)
+    engine = make_engine(f"sqlite:///{tmp_path}/restante.db")
+    assert not list(doctor.check_disk_space(engine))
+    usage.free -= 1
+    assert levels_and_subjects(doctor.check_disk_space(engine)) == [("warning", "disk_space")]

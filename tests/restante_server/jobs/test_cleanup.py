@@ -116,7 +116,7 @@ def test_expired_refresh_family_deletes_only_its_own_credential(database: TestDa
     cleanup = make_job("pruner", database)
     cleanup.run_once()
     assert (count(database, refresh_family), count(database, credential)) == (1, 2)
-    pass_time(database, days=8)
+    pass_time(database, days=91)
     assert cleanup.run_once()["refresh_family"] == 1
     left = select(credential.c.credential_id)
     assert database.run(lambda s: s.execute(left).scalars().all()) == [secret]

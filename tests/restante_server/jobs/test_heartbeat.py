@@ -71,7 +71,7 @@ def test_a_stream_that_is_due_gets_its_heartbeat(
     assert heartbeat.run_once() == {"beats": 1, "revoked": 0}
     assert stream.heartbeat_pending
     assert clock.now < stream.heartbeat_at <= clock.now + HEARTBEAT_SECONDS
-    assert notes.take() == [inbox.id]
+    assert notes.take() == {inbox.id: False}
 
 
 @pytest.mark.parametrize("what", ["disabled", "credential", "grants", "token", "key"])

@@ -1,0 +1,33 @@
+"""Test that an upgrade keeps live logins, and does not revive those that ended unused."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+
+from sqlalchemy import insert, select
+
+from restante.storage.engine import make_engine
+from restante.storage.tables.auth import refresh_family, refresh_token
+from restante_server.app_root import MIGRATIONS
+from restante_server.migrate import upgrade
+
+
+def test_only_live_logins_last_until_their_expiry(empty_database_url: str) -> None:
+    engine, now = make_engine(empty_database_url), datetime.now(UTC).replace(tzinfo=None)
+    end = now + timedelta(days=50)
+    upgrade(engine, MIGRATIONS, "0001")
+    with engine.begin() as connection:
+        for idle_days in (29, 31):
+            id_, used_at = bytes([idle_days] * 16), now - timedelta(days=idle_days)
+            shared = {"family_id": id_, "created_at": used_at}
+            owner = {"principal_id": id_, "tenant_id": id_, "client": "client", "scopes": ""}
+            family = {"refreshed_at": used_at, "expires_at": end}
+            token = {"token_hash": id_ * 2, "expires_at": used_at + timedelta(days=30)}
+            connection.execute(insert(refresh_family), {**shared, **owner, **family})
+            connection.execute(insert(refresh_token), {**shared, **token})
+    upgrade(engine, MIGRATIONS)
+    with engine.connect() as connection:
+        for table in (refresh_family, refresh_token):
+            live, idle = connection.scalars(select(table.c.expires_at).order_by(table.c.family_id))
+            assert idle < now < live == end
+    engine.dispose()

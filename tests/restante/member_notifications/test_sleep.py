@@ -1,0 +1,76 @@
+"""Test that a sleeping agent causes a message only when a person must act."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+from restante.notifications.presence import write_presence
+from restante.storage.clock import database_now
+from testkit.factories import pass_time
+from tests.restante.member_notifications.test_notifier import ONE_ALERT, ONE_QUESTION, Team
+from tests.support.databases import TestDatabase
+
+HOUR = 3600
+
+
+@pytest.fixture
+def team(database: TestDatabase) -> Team:
+    return Team(database)
+
+
+def wait(team: Team, seconds: float) -> None:
+    """Let time pass, then send any message that is due."""
+    pass_time(team.database, seconds - 20)
+    team.worker.run_due()
+    team.run(2, seconds=10)
+
+
+def see_agent(team: Team, *, is_request: bool = True) -> None:
+    team.database.run(lambda s: write_presence(s, [team.worker.id], is_request=is_request))
+
+
+def stay_awake(team: Team) -> None:
+    for _ in range(2):
+        see_agent(team)
+        wait(team, 300)
+
+
+@pytest.mark.parametrize("max_attempts", [1, 5])
+def test_night_of_dark_wakes_sends_only_the_question(team: Team, max_attempts: int) -> None:
+    team.worker.publish(max_attempts=max_attempts)
+    team.worker.take_one()
+    team.worker.publish()
+    team.ask()
+    for _ in range(16):  # Every wake is too short to resume the event, and leaves a stream open.
+        see_agent(team)
+        wait(team, 540)
+        see_agent(team, is_request=False)
+        wait(team, 360)
+    assert team.receiver.titles == [ONE_QUESTION]
+    wait(team, 21 * HOUR)
+    (_, message) = team.receiver.bodies
+    assert "Offline with pending events: reviewer" in message
+    assert ("Events quarantined" if max_attempts == 1 else "Expired leases") in message
+
+
+def test_quarantine_that_an_awake_agent_does_not_undo_is_reported_once(team: Team) -> None:
+    team.worker.publish(max_attempts=1)
+    team.worker.take_one()
+    for titles in ([], [ONE_ALERT]):
+        for _ in range(3):
+            see_agent(team)
+            wait(team, HOUR)
+        assert team.receiver.titles == titles
+        stay_awake(team)
+        wait(team, HOUR)
+        assert team.receiver.titles == [ONE_ALERT]
+
+
+def test_offline_agent_is_reported_before_an_event_expires(team: Team) -> None:
+    team.worker.publish(expires_at=team.database.run(database_now) + timedelta(hours=3))
+    wait(team, 1.5 * HOUR)
+    assert team.receiver.titles == []
+    wait(team, HOUR)
+    assert team.receiver.titles == [ONE_ALERT]
