@@ -148,14 +148,14 @@ def test_secret_rotation_keeps_tokens_keys_and_sessions_valid(signed_tenant: Sig
     # Both keys decrypt, and the new key encrypts.
     signed_tenant.serve_with(NEWER_KEY, SECRET_KEY)
     signed_tenant.check()
-    signed_tenant.mint()
-    assert rotate(signed_tenant) == {"ok": True, "reencrypted": 2, "already_current": 1}
-    assert rotate(signed_tenant) == {"ok": True, "reencrypted": 0, "already_current": 3}
+    signed_tenant.mint()  # This returns the key that the old secret key encrypted.
+    assert rotate(signed_tenant) == {"ok": True, "reencrypted": 2, "already_current": 0}
+    assert rotate(signed_tenant) == {"ok": True, "reencrypted": 0, "already_current": 2}
     signed_tenant.check()
     # Now only the new key is needed.
     signed_tenant.serve_with(NEWER_KEY)
     signed_tenant.check()
-    assert rotate(signed_tenant) == {"ok": True, "reencrypted": 0, "already_current": 3}
+    assert rotate(signed_tenant) == {"ok": True, "reencrypted": 0, "already_current": 2}
     signed_tenant.database.engine.dispose()
 
 

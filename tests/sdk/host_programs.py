@@ -97,7 +97,7 @@ def forked_children_share_one_signing_key() -> None:
     client, barrier, keys = Client.from_environment(sign=True), FORK.Barrier(6), FORK.SimpleQueue()
     for child in [fork(sign) for _ in range(6)]:
         expect_exit(child)
-    assert len({keys.get() for _ in range(6)}) == 1
+    assert len({keys.get().key_id for _ in range(6)}) == 1
 
 
 def child_of_a_killed_worker_does_not_keep_its_name() -> None:
