@@ -6,6 +6,7 @@ from functools import partial
 
 import psutil
 import pytest
+from filelock import FileLock
 
 from testkit.processes import is_running
 from tests.laptop.network import Loss, Part
@@ -142,6 +143,21 @@ def test_paused_command_ends_with_its_listener(simulation: Simulation, laptop: L
     wait_for_pause(command)
     laptop.listener.kill()
     wait_for_exit(command)
+
+
+def test_command_that_holds_the_lock_of_the_login_is_not_left_paused(
+    simulation: Simulation, laptop: Laptop
+) -> None:
+    (lock,), event_id = laptop.home.rglob("login.lock"), simulation.publish()
+    laptop.listen()
+    laptop.wait_for_log("Stream is ready")
+    command = simulation.wait_for_start()
+    with FileLock(lock):  # The test stands in for a command that refreshes the login.
+        laptop.sleep(NIGHT)
+        laptop.wait_for_log("was suspended")
+        simulation.end_command(event_id)
+        wait_for_exit(command)
+    simulation.assert_completed(event_id)
 
 
 def test_cancelling_or_disabling_stops_a_run_with_a_long_lease(

@@ -125,6 +125,14 @@ class FileLock:
         self._held = lock
         return True
 
+    def is_held_elsewhere(self) -> bool:
+        """Return whether another process, or another object in this one, holds the lock."""
+        earlier, probe = self._held, FileLock(self._path)
+        if (earlier is not None and earlier.is_locked) or probe.try_acquire():
+            probe.release()
+            return False
+        return self._held is earlier
+
     def release(self) -> None:
         """Release the lock if this process holds it."""
         if self._held is not None:

@@ -313,7 +313,7 @@ async def test_handle_stays_valid_after_a_sleep(
         world.pass_time(2 * HOUR)
         step_wall_clock(2 * HOUR * is_noticed)
         assert "error" not in await harness.call(tool, lease=lease)
-    stored = alice.get(f"inbox/{event['event_id']}").json
+    stored = alice.get(f"A/inbox/{event['event_id']}").json
     assert (stored["status"], stored["attempts"], stored["last_error"]) == ("completed", 1, None)
 
 
@@ -325,7 +325,7 @@ async def test_handle_is_refused_if_another_worker_claimed_during_the_sleep(
     world.pass_time(2 * HOUR)
     alice.claim()
     assert "error" in await harness.call("ack", lease=lease)
-    stored = alice.get(f"inbox/{event['event_id']}").json
+    stored = alice.get(f"A/inbox/{event['event_id']}").json
     assert (stored["status"], stored["attempts"]) == ("claimed", 1)
 
 
@@ -389,7 +389,8 @@ async def test_wall_clock_step_is_not_idle_time(
     lease = await harness.claim()
     step_wall_clock(seconds)
     if seconds > 0:
-        await until(lambda: count_with(network.answered, b'"renew"'), "the lease is renewed")
+        request = b'"resume"' if seconds > HOUR else b'"renew"'
+        await until(lambda: count_with(network.answered, request), "the lease is confirmed")
     assert [item["lease"] for item in (await harness.call("held"))["leases"]] == [lease]
     assert (await harness.call("ack", lease=lease))["status"] == "completed"
 

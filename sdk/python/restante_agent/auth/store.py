@@ -116,6 +116,11 @@ class SavedLogin:
             make_private_directory(self.path.parent)
             return self._lock.try_acquire()
 
+    def is_locked_elsewhere(self) -> bool:
+        """Return whether another process holds the lock."""
+        with self._translate_os_errors():
+            return self._lock.is_held_elsewhere()
+
     def unlock(self) -> None:
         """Release the lock."""
         self._lock.release()

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from restante_agent.api_types.leases import Renew, Settlement
+from restante_agent.auth.login import LoginCredentials
 from restante_agent.client import AsyncApi
 from restante_agent.clock import count_steps
 from restante_agent.errors import (
@@ -127,8 +128,9 @@ class LeaseRenewer:
         with state.changed:
             now = self._read_clock()
             expired = set(state.leases.find_expired(now))
+            may_pause = bool(expired) and not self._is_login_in_use()
             for delivery in state.leases.deliveries():
-                delivery.set_paused(delivery in expired)
+                delivery.set_paused(may_pause and delivery in expired)
                 if delivery.wants_renewal and delivery not in expired:
                     delivery.wants_renewal = False
                     state.leases.make_due(delivery, now)
@@ -137,6 +139,11 @@ class LeaseRenewer:
         for delivery in expired:
             if is_failing and not delivery.can_pause:
                 delivery.stop(StopReason.LEASE_EXPIRED)
+
+    def _is_login_in_use(self) -> bool:
+        """Return whether a command may hold the login's lock, which resuming needs for a token."""
+        credentials = self.client.session.credentials
+        return isinstance(credentials, LoginCredentials) and credentials.store.is_locked_elsewhere()
 
     def _read_clock(self) -> float:
         """Return the time. After a sleep, forget earlier failures and confirm all leases."""
@@ -179,7 +186,10 @@ class LeaseRenewer:
                 elif not state.is_claiming:  # Otherwise this worker's own claim may have taken it.
                     lost.append(delivery)
         for delivery in lost:
-            log.warning("Lease lost event_id=%s", delivery.event.event_id)
+            log.warning(
+                "The lease cannot be resumed, because the event has ended or has another holder event_id=%s",
+                delivery.event.event_id,
+            )
             delivery.stop(StopReason.LEASE_LOST)
         with state.changed:
             state.changed.notify_all()
