@@ -117,7 +117,10 @@ groups:
           description: "{{ $value | humanize }} events were quarantined in the last 15 minutes (reason: {{ $labels.reason }}). Review them in the console."
           runbook: docs/how-to/respond-to-alerts.md#restantequarantinegrowing
       - alert: RestanteLeasesExpiring
-        expr: restante:lease_expirations:ratio10m > 0.05
+        # A laptop that falls asleep lets a few leases expire, and resumes them later.
+        expr: |
+          restante:lease_expirations:ratio10m > 0.05
+          and sum(increase(lease_expirations_total{job="restante"}[10m])) > 20
         for: 10m
         labels: {severity: ticket}
         annotations:

@@ -136,6 +136,7 @@ export class Worker {
   /** Whether the server has accepted the credentials, and whether it has allowed a claim, during this run. */
   hasAuthenticated = false;
   hasClaimed = false;
+  isClaiming = false;
   /** Set when shutdown is complete. The background loops then exit. */
   closed = false;
   #stoppedAt = null;
@@ -201,7 +202,9 @@ export class Worker {
       const selection = this.#outage.isActive
         ? { limit: 1, probe: true }
         : { limit, prefetch: this.#prefetch.next(limit) };
+      this.isClaiming = true;
       const claim = await this.fetcher.claim(selection);
+      this.isClaiming = false;
       if (claim === null) continue;
       this.#prefetch.recordClaim(claim.events);
       this.#dispatch(claim, limit);
@@ -227,7 +230,8 @@ export class Worker {
       const free = this.#slots - Math.max(this.#busySlots, this.leases.size - this.settler.queued);
       if (!this.leases.size) this.#outage.limitWait(this.options.giveUpSeconds ?? Infinity);
       const delay = Math.max(this.schedule.dueAt(), this.#outage.dueAt(this.#asking)) - this.clock.now();
-      const canClaim = free > 0 && !this.#waiting.length;
+      // A claim could take an event whose lease is about to be resumed.
+      const canClaim = free > 0 && !this.#waiting.length && !this.leases.hasExpired;
       if (canClaim && delay <= 0) {
         if (hasLingered || this.#busySlots === 0) return free;
         await this.sleep(this.#prefetch.lingerSeconds, () => this.#busySlots === 0);
@@ -242,8 +246,11 @@ export class Worker {
 
   /** Start at least the first `limit` events of a claim, and let the others wait for a slot. After stop(), start none. */
   #dispatch(claim, limit) {
-    const claimed = claim.events.map((event) => new Delivery(event, this.clock));
-    for (const delivery of claimed) this.leases.add(delivery, claim.sent_at, delivery.event.lease_remaining_ms / 1000);
+    const claimed = this.leases.returnToHandlers(claim).map((event) => new Delivery(event, this.clock));
+    for (const delivery of claimed) {
+      delivery.claimId = claim.claim_id;
+      this.leases.add(delivery, claim.sent_at, delivery.event.lease_remaining_ms / 1000);
+    }
     const deliveries = this.#outage.isActive && claimed.length ? this.#keepProbe(claimed) : claimed;
     const starting = this.#stoppedAt === null ? Math.max(limit, this.#slots - this.#busySlots) : 0;
     this.#waiting = deliveries.splice(starting);
@@ -341,7 +348,7 @@ export class Worker {
       const key = finished !== null && result === "acked" ? "known" : result;
       this.#logEvent(`Finished event_id=${event.event_id} outcome=${key}`);
       this.#summary[key] += 1;
-      if (mustPoll) this.schedule.pollNow();
+      if (mustPoll || delivery.stopReason !== null) this.schedule.pollNow();
     });
     this.#supervise(settled);
     if (!this.settler.isQueued(delivery)) await settled; // An outcome with its own request keeps the slot.
@@ -364,7 +371,7 @@ export class Worker {
   }
 
   async #callHandler(delivery) {
-    if (delivery.leaseRemainingMs === 0) delivery.stop("lease_expired"); // The expiry timer may not have run yet.
+    if (delivery.leaseRemainingMs === 0) delivery.stop("lease_expired"); // The machine has slept since the claim.
     if (delivery.stopReason !== null) return outcomeOfStop(delivery);
     let waits = 0;
     delivery.onWait = (change) => {
@@ -391,9 +398,6 @@ export class Worker {
       result = outcome === null ? "stopped" : await this.settler.settle(delivery, outcome);
     } finally {
       this.leases.remove(delivery);
-      if (delivery.stopReason === "lease_expired" && ["stopped", "unsettled"].includes(result)) {
-        this.fetcher.releaseBeforeNextClaim(delivery.event);
-      }
       onSettled(result);
       this.notify();
     }
@@ -408,10 +412,14 @@ export class Worker {
     const remaining = () => this.#stoppedAt + drainSeconds - this.clock.now();
     while (!isIdle() && remaining() > 0) await this.waitForChange(remaining());
     this.leases.stopAll("shutdown");
+    this.settler.isGivingUp = true;
+    this.notify();
     await this.sleep(ABORT_GRACE_SECONDS, isIdle);
     if (isIdle() && !this.fetcher.mayHoldLeases) return;
     try {
-      await this.client.with({ retry: SHUTDOWN_RETRY, readSeconds: 5 }).releaseAll({ consumer: this.consumer });
+      const client = this.client.with({ retry: SHUTDOWN_RETRY, readSeconds: 5 });
+      await this.fetcher.recoverAttempts(client);
+      await client.releaseAll({ consumer: this.consumer });
     } catch (error) {
       if (!(error instanceof errors.RestanteError)) throw error;
       this.log.warn(`Could not release the leases, so they will expire: ${error.message}`);
@@ -504,18 +512,19 @@ function describeCursorGone({ reason, lost }) {
 
 /** Sends a worker's claim requests. It does not retry: it reports each result to the schedule, which sets the delay. */
 class Fetcher {
+  /** The IDs of claims that may have attempts to get back, and no handler. */
+  lapsedClaims = new Set();
   #worker;
   #client;
   #position = null;
   /** The ID of a claim that has no response yet. Repeating it returns the same events instead of new ones. */
   #pendingClaimId = null;
+  #pendingSince = 0;
   #longPollUntil = -Infinity;
   #cursorGone = null;
   #cursorGoneCount = 0;
   #loggedThrottle = null;
   #hasSettledAbandoned = false;
-  /** Events whose lease expired by the local clock. The server may still consider them leased. */
-  #locallyExpired = [];
   #headRequestedAt;
   #deniedUntilByProject = new Map();
 
@@ -531,12 +540,7 @@ class Fetcher {
 
   /** Whether the server may hold leases for this consumer that no handler is working on. */
   get mayHoldLeases() {
-    return this.#pendingClaimId !== null || this.#locallyExpired.length > 0;
-  }
-
-  releaseBeforeNextClaim(event) {
-    this.#locallyExpired.push(event);
-    this.#worker.schedule.pollNow();
+    return this.#pendingClaimId !== null || this.lapsedClaims.size > 0;
   }
 
   /**
@@ -547,7 +551,7 @@ class Fetcher {
     this.#worker.schedule.claimStarted();
     try {
       if (!this.#hasSettledAbandoned) await this.#settleAbandoned();
-      await this.#releaseLocallyExpired();
+      await this.recoverAttempts(this.#client);
       if (this.#cursorGone !== null) await this.#recover(this.#cursorGone);
       await this.#refreshHead();
       return await this.#sendClaim(selection);
@@ -561,6 +565,7 @@ class Fetcher {
     const worker = this.#worker;
     const { head, options } = worker;
     const allowed = this.#allowedProjects();
+    if (this.#pendingClaimId === null) this.#pendingSince = worker.clock.now();
     this.#pendingClaimId ??= randomId();
     const fields = {
       limit,
@@ -570,6 +575,7 @@ class Fetcher {
       lease_seconds: options.leaseSeconds,
       consumer: worker.consumer,
       claim_id: this.#pendingClaimId,
+      resumable: true,
       projects: allowed.length ? allowed : options.projects,
       after_cursor: this.#position?.cursor,
       epoch: this.#position?.epoch,
@@ -585,6 +591,7 @@ class Fetcher {
     }
     this.#pendingClaimId = null;
     this.#cursorGoneCount = 0;
+    if (claim.spent) this.lapsedClaims.add(claim.claim_id);
     worker.downtime.recordSuccess();
     if (!this.#deniedUntilByProject.size) worker.logAccessRestored("claiming");
     worker.hasAuthenticated = worker.hasClaimed = true;
@@ -671,21 +678,18 @@ class Fetcher {
     const { consumer, settler } = this.#worker;
     const { events } = await this.#client.claims({ consumer });
     for (const event of events) await settler.settleAbandoned(this.#client, event);
+    await this.#client.releaseAll({ consumer }); // That process will not resume its expired leases.
     this.#hasSettledAbandoned = true;
   }
 
-  /** Release the leases that expired only by the local clock, so that their attempts do not count. */
-  async #releaseLocallyExpired() {
-    while (this.#locallyExpired.length) {
-      const [event] = this.#locallyExpired;
-      try {
-        await this.#client.release(event.event_id, event.claim_generation, releaseUnstarted(event));
-      } catch (error) {
-        if (errors.isTransientError(error) || !(error instanceof errors.RestanteError)) throw error;
-        // This is usually a 409, because the lease has expired on the server too.
-        this.#worker.log.info(`Could not release an expired lease event_id=${event.event_id} error=${error.message}`);
-      }
-      this.#locallyExpired.shift();
+  /** Get back the attempts of leases that ran out without a handler, as after a lost response. */
+  async recoverAttempts(client) {
+    const { clock, consumer, options } = this.#worker;
+    const isOverdue = this.#pendingClaimId !== null && clock.now() >= this.#pendingSince + options.leaseSeconds;
+    if (isOverdue) this.lapsedClaims.add(this.#pendingClaimId);
+    for (const claimId of this.lapsedClaims) {
+      await client.resume(claimId, {}, { consumer });
+      this.lapsedClaims.delete(claimId);
     }
   }
 

@@ -10,6 +10,8 @@ const MAX_WAIT_SECONDS = 30;
 const MAX_PAUSE_SECONDS = 2;
 /** A response may take this long even if the deadline is nearer. */
 const MIN_READ_SECONDS = 5;
+/** If the deadline passes during a sleep, the network gets this long to come back. */
+const WAKE_SECONDS = 30;
 const ENDED_STATUSES = ["completed", "quarantined", "cancelled", "expired"];
 
 /** Return the payload of a delivery_report event, or null for any other event. */
@@ -60,6 +62,8 @@ class Waiter {
   #deadline;
   #requirePerson;
   #pauses = 0;
+  #hasSlept = false;
+  #wokeAt = -Infinity;
 
   constructor(client, { timeout = DEFAULT_TIMEOUT_SECONDS, signal, requirePerson }) {
     if (typeof timeout !== "number" || !(timeout >= 0)) {
@@ -77,6 +81,20 @@ class Waiter {
     return Math.max(0, this.#deadline - this.#clock.now());
   }
 
+  get #retryUntil() {
+    return Math.max(this.#deadline, this.#wokeAt + WAKE_SECONDS);
+  }
+
+  /** Return whether to give up after a request, which may have failed. What was read before a sleep is no reason to. */
+  #isOver(error) {
+    const now = this.#clock.now();
+    // A process that `listen` has paused sees no step of the clock, but is far too late.
+    if (!this.#hasSlept && now <= this.#retryUntil + WAKE_SECONDS) return now >= (error ? this.#retryUntil : this.#deadline);
+    this.#hasSlept = false;
+    this.#wokeAt = now;
+    return false;
+  }
+
   /** Run `operation` as a wait of the current handler. Rejects with the signal's reason as soon as it aborts. */
   async run(operation) {
     const signal = this.#signal;
@@ -87,9 +105,11 @@ class Waiter {
     const aborted = new Promise((_, reject) => (onAbort = () => reject(signal.reason)));
     signal?.addEventListener("abort", onAbort);
     delivery?.onWait?.(1);
+    const unsubscribe = this.#clock.onStep?.(() => (this.#hasSlept = true));
     try {
       return await Promise.race([aborted, operation()]);
     } finally {
+      unsubscribe?.();
       delivery?.onWait?.(-1);
       signal?.removeEventListener("abort", onAbort);
     }
@@ -101,7 +121,7 @@ class Waiter {
       try {
         return await request(this.#createSender(0));
       } catch (error) {
-        if (!isRetried(error) || !this.#remaining) throw error;
+        if (!isRetried(error) || this.#isOver(error)) throw error;
         await this.#pause(error);
       }
     }
@@ -111,7 +131,7 @@ class Waiter {
   async follow(latest, project) {
     let error = null;
     for (let hasAsked = false; isOpen(latest); hasAsked = true) {
-      if (hasAsked && !this.#remaining) throw this.#createTimeoutError(latest, error);
+      if (hasAsked && this.#isOver(error)) throw this.#createTimeoutError(latest, error);
       const seconds = Math.ceil(Math.min(MAX_WAIT_SECONDS, this.#remaining));
       const [sender, sentAt] = [this.#createSender(seconds), this.#clock.now()];
       const options = { wait_seconds: seconds, project };
@@ -154,7 +174,8 @@ class Waiter {
     this.#pauses += 1;
     const seconds = error?.retryAfterSeconds || Math.min(MAX_PAUSE_SECONDS, 0.1 * this.#pauses ** 2);
     const jitter = uniform(this.#client.core.random, 1, 1.25);
-    return this.#clock.sleep(Math.min(this.#remaining, seconds * jitter), this.#signal);
+    const left = error ? Math.max(0, this.#retryUntil - this.#clock.now()) : this.#remaining;
+    return this.#clock.sleep(Math.min(left, seconds * jitter), this.#signal);
   }
 
   #createTimeoutError(latest, error) {
@@ -167,7 +188,8 @@ class Waiter {
 
 const isRetried = (error) => errors.isTransientError(error) || error instanceof errors.IdempotencyInFlight;
 
-const isOpen = (latest) => (latest.assignment_id ? latest.state === "assigned" : !ENDED_STATUSES.includes(latest.status));
+const isOpen = (latest) =>
+  latest.assignment_id ? latest.state === "assigned" : latest.resumable || !ENDED_STATUSES.includes(latest.status);
 
 const getIds = (latest) => ({ eventId: latest.event_id ?? null, assignmentId: latest.assignment_id ?? null });
 

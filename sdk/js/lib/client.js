@@ -102,6 +102,11 @@ export class Client {
     return { ...claim, sent_at: Math.min(response.receivedAt, response.sentAt + waitSeconds) };
   }
 
+  async resume(claimId, held = {}, { consumer, lease_seconds } = {}) {
+    const events = Object.entries(held).map(([event_id, claim_generation]) => ({ event_id, claim_generation }));
+    return this.claim({ claim_id: claimId, resume: { claim_id: claimId, events }, consumer, lease_seconds });
+  }
+
   async claims({ consumer } = {}) {
     let result = { events: [] };
     do {

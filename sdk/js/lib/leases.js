@@ -10,9 +10,11 @@ const MAX_RENEW_BATCH = 100;
 const RENEW_AT_FRACTION = [0.28, 0.36];
 const RETRY_AFTER_FRACTION = 0.08;
 const MIN_RETRY_SECONDS = 0.2;
-/** How long the server has to confirm a lease after a clock step. */
-const CONFIRM_SECONDS = 1.5;
-const LEASE_ENDED = ["lease_lost", "lease_expired"];
+const MAX_RETRY_SECONDS = 5;
+/** The longest time between renewals. A worker learns of a cancellation only when it renews. */
+const MAX_RENEW_SECONDS = 20;
+/** A request that starts this soon after a sleep may fail only because fetch reuses a dead connection. */
+const RECONNECT_SECONDS = 1;
 
 /** The reason of a delivery's aborted signal. */
 export class Stopped extends errors.RestanteError {
@@ -26,7 +28,9 @@ export class Stopped extends errors.RestanteError {
 export class Delivery {
   stopReason = null;
   skipped = false;
-  // The next four fields are for the worker only.
+  // The next five fields are for the worker only.
+  /** Never save this, or an event that kills its worker could resume. */
+  claimId = null;
   /** Called with 1 when the handler starts to wait for another agent, and with -1 afterwards. */
   onWait = null;
   unsentProgress = null;
@@ -87,21 +91,25 @@ export class Delivery {
     this.progress = this.unsentProgress = value;
   }
 
-  /** Abort the handler's signal (for the worker only). The end of the lease overrides any earlier reason. */
+  /** Abort the handler's signal (for the worker only). A lost lease overrides any earlier reason. */
   stop(reason) {
-    if (this.stopReason !== null && !LEASE_ENDED.includes(reason)) return;
+    if (this.stopReason !== null && reason !== "lease_lost") return;
     this.stopReason = reason;
     this.#controller.abort(new Stopped(reason));
   }
 }
 
-/** Tracks a worker's leases, renews them, and stops the handlers whose leases end. Times are in seconds. */
+/**
+ * Renews a worker's leases, and resumes those that ran out during a sleep or an outage. Only the server decides that a
+ * lease is lost. A handler is also stopped if its lease has run out and a request has failed. Times are in seconds.
+ */
 export class LeaseRenewer {
   #worker;
   #client;
   /** Maps each Delivery to its lease: {delivery, duration, renewAt}. */
   #leases = new Map();
-  #confirmBy = -Infinity;
+  #wokeAt = -Infinity;
+  #failingSince = null;
 
   constructor(worker) {
     this.#worker = worker;
@@ -118,15 +126,42 @@ export class LeaseRenewer {
     return Math.min(...this.#activeLeases().map(({ renewAt }) => renewAt));
   }
 
+  /** Whether a lease has run out and may still be resumed. */
+  get hasExpired() {
+    return this.#findExpired().length > 0;
+  }
+
   /** Track a lease that lasts for `duration` from `start`. */
   add(delivery, start, duration) {
-    const renewAt = start + duration * uniform(this.#worker.random, ...RENEW_AT_FRACTION);
+    const renewAt = start + Math.min(MAX_RENEW_SECONDS, duration * uniform(this.#worker.random, ...RENEW_AT_FRACTION));
     this.#leases.set(delivery, { delivery, duration, renewAt });
     delivery.leaseDeadline = start + duration;
   }
 
   remove(delivery) {
     this.#leases.delete(delivery);
+  }
+
+  /** Treat a lease as run out, because the server has refused its generation. */
+  planResumption(delivery) {
+    this.#failingSince = null;
+    if (this.#leases.has(delivery)) this.add(delivery, this.#worker.clock.now(), 0);
+    this.#worker.notify();
+  }
+
+  /**
+   * Give running handlers their own events, and return the claim's other events. A claim that began before a sleep can
+   * take an event whose lease ran out during that sleep.
+   */
+  returnToHandlers(claim) {
+    const running = this.#findExpired().filter(({ onWait, stopReason }) => onWait && !stopReason);
+    return claim.events.filter((event) => {
+      const delivery = running.find((held) => held.event.event_id === event.event_id);
+      if (delivery?.generation !== event.claim_generation - 1) return true;
+      this.#worker.fetcher.lapsedClaims.add(delivery.claimId);
+      this.#continueUnder(delivery, event, claim);
+      return false;
+    });
   }
 
   stopAll(reason) {
@@ -157,51 +192,98 @@ export class LeaseRenewer {
     const worker = this.#worker;
     while (!worker.closed) {
       const now = worker.clock.now();
-      for (const { delivery } of this.#activeLeases()) {
-        if (now >= this.#confirmBy && now >= delivery.leaseDeadline) delivery.stop("lease_expired");
-      }
+      if (this.#failingSince !== null) for (const delivery of this.#findExpired()) delivery.stop("lease_expired");
       const deadlines = this.#activeLeases().map(({ delivery }) => delivery.leaseDeadline);
-      await worker.waitForChange(Math.max(this.#confirmBy, Math.min(...deadlines)) - now);
+      await worker.waitForChange(Math.min(...deadlines.filter((deadline) => deadline > now)) - now);
     }
   }
 
   #activeLeases() {
-    return [...this.#leases.values()].filter(({ delivery }) => !LEASE_ENDED.includes(delivery.stopReason));
+    return [...this.#leases.values()].filter(({ delivery }) => delivery.stopReason !== "lease_lost");
   }
 
-  /**
-   * Renew every lease after a suspend or a step of the wall clock. Only the server can tell the two apart, so no lease
-   * expires for CONFIRM_SECONDS.
-   */
+  #findExpired() {
+    const now = this.#worker.clock.now();
+    return this.#activeLeases().flatMap(({ delivery }) => (delivery.leaseDeadline <= now ? [delivery] : []));
+  }
+
+  /** Forget earlier failures and confirm every lease, after a suspend or a step of the wall clock. */
   #onClockStep(now) {
     this.#worker.log.info("The machine was suspended or its clock was set.");
-    // Repeated steps must not postpone expiry.
-    if (now > this.#confirmBy + CONFIRM_SECONDS) this.#confirmBy = now + CONFIRM_SECONDS;
+    this.#wokeAt = now;
+    this.#failingSince = null;
+    this.#worker.schedule.forgetFailures();
     for (const lease of this.#leases.values()) lease.renewAt = Math.min(lease.renewAt, now);
     this.#worker.notify();
   }
 
   async #renewDue(leases, now) {
-    // Schedule the retry in advance. A successful renewal replaces it.
-    const fraction = now < this.#confirmBy ? 0 : RETRY_AFTER_FRACTION;
-    for (const lease of leases) lease.renewAt = now + Math.max(MIN_RETRY_SECONDS, lease.duration * fraction);
-    const deliveries = leases.map(({ delivery }) => delivery);
-    if (deliveries.length === 1) return this.renew(deliveries[0]);
-    while (deliveries.length) await this.#renewBatch(deliveries.splice(0, MAX_RENEW_BATCH));
+    const [live, expiredClaims] = [[], new Set()];
+    for (const lease of leases) {
+      const { leaseDeadline, claimId } = lease.delivery;
+      let delay = Math.min(MAX_RETRY_SECONDS, lease.duration * RETRY_AFTER_FRACTION);
+      if (leaseDeadline > now) live.push(lease.delivery);
+      else {
+        expiredClaims.add(claimId);
+        // Retry soon at first, because a laptop may be awake for only a few seconds.
+        delay = Math.min(MAX_RENEW_SECONDS, (now - Math.max(leaseDeadline, this.#wokeAt)) / 4);
+      }
+      lease.renewAt = now + Math.max(MIN_RETRY_SECONDS, delay); // A success replaces this retry.
+    }
+    if (live.length === 1) await this.renew(live[0]);
+    else while (live.length) await this.#renewBatch(live.splice(0, MAX_RENEW_BATCH));
+    for (const claimId of expiredClaims) await this.#resume(claimId);
+  }
+
+  /** Get back the leases of one claim, and stop the handlers that get none. */
+  async #resume(claimId) {
+    const worker = this.#worker;
+    const listHeld = () => [...this.#leases.keys()].filter((delivery) => delivery.claimId === claimId);
+    const generations = Object.fromEntries(listHeld().map(({ event, generation }) => [event.event_id, generation]));
+    const options = { consumer: worker.consumer, lease_seconds: worker.options.leaseSeconds };
+    const sentAt = worker.clock.now();
+    let claim;
+    try {
+      claim = await this.#client.resume(claimId, generations, options);
+    } catch (error) {
+      return this.#onFailure(error, listHeld(), sentAt);
+    }
+    this.#onSuccess();
+    for (const delivery of listHeld()) {
+      const id = delivery.event.event_id;
+      const event = claim.events.find(({ event_id }) => event_id === id);
+      if (event) this.#continueUnder(delivery, event, claim);
+      // During a claim, it may be this worker that has taken the event.
+      else if (!worker.isClaiming) {
+        worker.log.warn(`The lease cannot be resumed, because the event has ended or has another holder event_id=${id}`);
+        delivery.stop("lease_lost");
+      }
+    }
+    worker.notify();
+  }
+
+  #continueUnder(delivery, { event_id, claim_generation, fence, lease_remaining_ms }, claim) {
+    this.#worker.log.info(`Resumed event_id=${event_id} generation=${claim_generation}`);
+    Object.assign(delivery.event, { claim_generation, fence });
+    delivery.claimId = claim.claim_id;
+    this.add(delivery, claim.sent_at, lease_remaining_ms / 1000);
   }
 
   /** Renew one lease and send its unsent progress. API errors are logged, not thrown. */
   async renew(delivery) {
     const { event, generation, unsentProgress: progress } = delivery;
     const options = { lease_seconds: this.#worker.options.leaseSeconds, progress };
+    const sentAt = this.#worker.clock.now();
     try {
       const response = await this.#client.renew(event.event_id, generation, options);
       if (delivery.unsentProgress === progress) delivery.unsentProgress = null;
       this.#onRenewed(delivery, response.sent_at, response);
     } catch (error) {
-      if (error instanceof errors.StaleClaim || error instanceof errors.NotFound) this.#onLost(delivery, error);
-      else this.#onFailure(error, `event_id=${event.event_id}`);
-      if (errors.isContentError(error)) delivery.unsentProgress = null;
+      if (error instanceof errors.StaleClaim || error instanceof errors.NotFound) this.planResumption(delivery);
+      else if (errors.isContentError(error)) {
+        this.#worker.log.warn(`The server rejected the progress report event_id=${event.event_id} error=${error.message}`);
+        delivery.unsentProgress = null;
+      } else this.#onFailure(error, [delivery], sentAt);
     }
   }
 
@@ -217,7 +299,7 @@ export class LeaseRenewer {
     try {
       results = await this.#client.settle({ renew });
     } catch (error) {
-      if (!errors.isContentError(error)) return this.#onFailure(error, `count=${deliveries.length}`);
+      if (!errors.isContentError(error)) return this.#onFailure(error, deliveries, sentAt);
       // One delivery's progress is invalid. Renew separately, so that it does not block the others.
       for (const delivery of deliveries) await this.renew(delivery);
       return;
@@ -225,30 +307,43 @@ export class LeaseRenewer {
     const resultsById = new Map(results.map((result) => [result.event_id, result]));
     for (const delivery of deliveries) {
       const result = resultsById.get(delivery.event.event_id);
-      if (result?.error) this.#onLost(delivery, result.error);
+      if (result?.error) this.planResumption(delivery);
       else if (result) this.#onRenewed(delivery, sentAt, result);
     }
   }
 
   #onRenewed(delivery, sentAt, response) {
     const worker = this.#worker;
-    worker.downtime.recordSuccess();
-    worker.logAccessRestored("renewing leases");
+    this.#onSuccess();
     const remainingMs = response.lease_remaining_ms ?? worker.options.leaseSeconds * 1000;
     if (this.#leases.has(delivery)) this.add(delivery, sentAt, remainingMs / 1000);
     worker.notify();
     if (response.cancel_requested) delivery.stop("cancel_requested");
   }
 
-  #onLost(delivery, error) {
-    this.#worker.log.warn(`Lease lost event_id=${delivery.event.event_id} reason=${error.reason ?? error.slug}`);
-    delivery.stop("lease_lost");
+  #onSuccess() {
+    this.#failingSince = null;
+    this.#worker.downtime.recordSuccess();
+    this.#worker.logAccessRestored("renewing leases");
   }
 
-  #onFailure(error, logFields) {
+  #onFailure(error, deliveries, sentAt) {
     if (!(error instanceof errors.RestanteError)) throw error;
-    if (this.#worker.downtime.recordFailure(error)) return;
-    if (errors.isAccessError(error)) this.#worker.logAccessDenied("renewing leases", error);
-    else this.#worker.log.warn(`Renewal failed ${logFields} error=${error.message}`);
+    const worker = this.#worker;
+    const now = worker.clock.now();
+    if (sentAt < this.#wokeAt + RECONNECT_SECONDS) return;
+    this.#failingSince ??= sentAt;
+    let givesUp;
+    if (errors.isAccessError(error)) {
+      worker.logAccessDenied("renewing leases", error);
+      if (!error.slug?.startsWith("signature-")) for (const delivery of deliveries) delivery.stop("access_denied");
+      givesUp = !worker.shouldWaitForAccess(error);
+    } else {
+      const isDowntime = worker.downtime.recordFailure(error);
+      if (!isDowntime) worker.log.warn(`Renewal failed count=${deliveries.length} error=${error.message}`);
+      givesUp = !errors.isTransientError(error) || now - this.#failingSince >= (worker.options.giveUpSeconds ?? Infinity);
+    }
+    if (givesUp && deliveries.every(({ leaseDeadline }) => leaseDeadline <= now)) worker.fail(error);
+    worker.notify();
   }
 }

@@ -9,7 +9,7 @@
 import { createHash, randomBytes } from "node:crypto";
 import { appendFileSync, closeSync, fstatSync, openSync, readSync, statSync } from "node:fs";
 import { mkdir, open, readdir, readFile, rename, rmdir, stat, unlink, writeFile } from "node:fs/promises";
-import { homedir, hostname } from "node:os";
+import { homedir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -166,11 +166,7 @@ export class FileState {
           await unlink(path).catch(() => {});
           closeSync(descriptor);
         };
-        const host =
-          hostname()
-            .replace(/[^A-Za-z0-9._-]/g, "")
-            .slice(0, 40) || "host";
-        return { name: name ?? `${host}-${await this.#installationId()}-${slot}`, free };
+        return { name: name ?? `${await this.#installationId()}-${slot}`, free };
       }
       throw noFreeConsumerError(name);
     });
@@ -184,12 +180,12 @@ export class FileState {
     return join(this.#directory, name);
   }
 
-  /** Return a random ID that is stored in the directory. Containers often share a host name. */
+  /** Return a random ID that is stored in the directory. A host name can change, and containers often share one. */
   async #installationId() {
     const path = this.#path("installation");
     const stored = await readFile(path, "utf8").catch(() => null);
     if (stored !== null) return stored.trim();
-    const id = randomBytes(3).toString("hex");
+    const id = randomBytes(6).toString("hex");
     await writeFile(path, id, { mode: 0o600 });
     return id;
   }

@@ -118,6 +118,8 @@ function checkOptions(className, options, names) {
 export class Settler {
   /** The time by which flush() must be called, unless a claim has taken the queued outcomes. */
   flushAt = Infinity;
+  /** Set at the end of a shutdown. */
+  isGivingUp = false;
   #worker;
   #client;
   /** Maps each queued Delivery to {delivery, outcome, item, resolve}. The queue always fits into one request. */
@@ -224,22 +226,24 @@ export class Settler {
     const errorsById = new Map(results.map(({ event_id, error }) => [event_id, error]));
     for (const { delivery, outcome, item, resolve } of batch) {
       const error = errorsById.get(item.event_id);
-      if (error === null || (isRetry && wasAppliedEarlier(outcome, error))) resolve(summaryKey(outcome));
-      else if (error instanceof errors.StaleClaim) resolve(this.#giveUp(delivery, error));
+      if (error === null) resolve(summaryKey(outcome));
+      else if (isStale(error)) resolve(this.#onStale(delivery, outcome, error, item.claim_generation, isRetry));
       else resolve(this.#sendAlone(delivery, outcome));
     }
   }
 
   /**
-   * Send `outcome` in its own request and return its key in the run's summary. Downtime and lost access are retried for
-   * as long as the lease lasts, because giving up would waste the handler's work.
+   * Send `outcome` in its own request and return its key in the run's summary. Downtime and lost access are retried
+   * until the lease is lost, because giving up would waste the handler's work.
    */
   async #sendAlone(delivery, outcome) {
     if (outcome instanceof Ack) await this.#worker.state.sync?.();
     for (let failures = 0; ; failures += 1) {
+      const { generation } = delivery;
       try {
         return await this.#attempt(delivery, outcome);
       } catch (error) {
+        if (isStale(error)) return this.#onStale(delivery, outcome, error, generation, failures > 0);
         if (!isTemporary(error)) return this.#giveUp(delivery, error);
         this.#logRetry(delivery, error, failures);
         await this.#backOff(error, failures, () => this.#mustStop(delivery));
@@ -248,9 +252,20 @@ export class Settler {
     }
   }
 
-  /** Return whether to stop retrying. A cancellation is no reason, because an ack takes precedence over it. */
+  /** Send an outcome again if the lease can be resumed after the server has refused `generation`. */
+  async #onStale(delivery, outcome, error, generation, isRetry) {
+    const { leases } = this.#worker;
+    if (error.reason !== "released") {
+      leases.planResumption(delivery);
+      await this.#worker.sleep(Infinity, () => delivery.leaseRemainingMs > 0 || delivery.stopReason === "lease_lost");
+      if (delivery.generation > generation) return this.#sendAlone(delivery, outcome);
+    }
+    return isRetry && wasAppliedEarlier(outcome, error) ? summaryKey(outcome) : this.#giveUp(delivery, error);
+  }
+
+  /** Return whether to stop retrying. */
   #mustStop({ stopReason }) {
-    return this.#worker.closed || ![null, "cancel_requested"].includes(stopReason);
+    return this.#worker.closed || this.isGivingUp || stopReason === "lease_lost";
   }
 
   #backOff(error, failures, isDone) {
@@ -260,7 +275,7 @@ export class Settler {
 
   /** Send the outcome once. An invalid result rejects the event, and any other invalid content fails the attempt. */
   async #attempt(delivery, outcome) {
-    const { client, leases } = this.#worker;
+    const [client, { leases }] = [this.#client, this.#worker];
     if (delivery.unsentProgress !== null) await leases.renew(delivery);
     try {
       await sendOutcome(client, delivery.event, outcome);
@@ -370,6 +385,8 @@ function summaryKey(outcome) {
 }
 
 const resultOf = (outcome) => leaseOutcome(outcome).result ?? null;
+
+const isStale = (error) => error instanceof errors.StaleClaim || error instanceof errors.TurnConflict;
 
 const isTemporary = (error) =>
   errors.isTransientError(error) || errors.isAccessError(error) || error instanceof errors.IdempotencyInFlight;
@@ -488,8 +505,10 @@ function findLoopError(error) {
   return null;
 }
 
-/** Return the outcome for a handler that stopped on request: a Release if the lease is still held, otherwise null. */
+/** Return the outcome for a handler that stopped on request: a Release, or null if the lease is lost. */
 export function outcomeOfStop(delivery) {
+  // With a delay, many sleeps in a row are not a release loop.
+  if (["lease_expired", "access_denied"].includes(delivery.stopReason)) return new Release({ delay_seconds: 1e-6 });
   return ["cancel_requested", "shutdown"].includes(delivery.stopReason) ? new Release() : null;
 }
 

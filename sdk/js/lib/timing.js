@@ -168,6 +168,11 @@ export class PollSchedule {
     this.#pollNow = true;
   }
 
+  /** Start the backoff again, because the server was not tried during a sleep. */
+  forgetFailures() {
+    this.#failures = 0;
+  }
+
   /** Return whether the next claim would come more than `seconds` after the first of the current failures. */
   downtimeExceeds(seconds) {
     return this.#failures > 0 && this.dueAt() > this.#failingSince + seconds;

@@ -4,11 +4,11 @@ import type { CursorGone } from "./errors.js";
 import type * as wire from "./wire.js";
 
 /**
- * Why a handler must stop. `lease_lost`: another consumer may hold the event. `lease_expired`: no renewal succeeded in
- * time. `cancel_requested`: the producer cancelled the event, but an ack still completes it. `shutdown`: the agent is
- * stopping.
+ * Why a handler must stop. `lease_lost`: the event has ended, or another worker has claimed it. `lease_expired`: the
+ * lease has run out, and the server is unreachable. `access_denied`: the agent was disabled or its credentials revoked.
+ * `cancel_requested`: the producer cancelled the event, but an ack still completes it. `shutdown`: the agent is stopping.
  */
-export type StopReason = "lease_lost" | "lease_expired" | "cancel_requested" | "shutdown";
+export type StopReason = "lease_lost" | "lease_expired" | "access_denied" | "cancel_requested" | "shutdown";
 
 /** The error that a delivery's signal is aborted with. Let it propagate out of the handler. */
 export class Stopped extends Error {

@@ -216,7 +216,12 @@ export class Client {
    * applied first, as in settle(), and the response then has `results`. The server may add up to `prefetch` more
    * events, if they can safely wait behind the others.
    */
-  claim(options?: Omit<ReadOptions, "status"> & wire.SettleRequest & { prefetch?: number; probe?: boolean; lease_seconds?: number; consumer?: string; claim_id?: string }): Promise<wire.Claim & { results?: SettleResult[] }>;
+  claim(options?: Omit<ReadOptions, "status"> & wire.SettleRequest & { prefetch?: number; probe?: boolean; lease_seconds?: number; consumer?: string; claim_id?: string; resumable?: boolean }): Promise<wire.Claim & { results?: SettleResult[] }>;
+  /**
+   * Get back the attempts and the leases of a claim whose leases have expired. `held` maps the ID of each event that you
+   * still work on to its generation. Returns the claim's live leases. Stop working on any other event.
+   */
+  resume(claimId: string, held?: Record<string, number>, options?: { consumer?: string; lease_seconds?: number }): Promise<wire.Claim>;
   /** Return all active leases with their events, or only those of `consumer`. Follows all pages. */
   claims(options?: { consumer?: string }): Promise<{ events: wire.ClaimedEvent[]; sent_at: number }>;
   /** Release every event that `consumer` holds. The attempts do not count. */

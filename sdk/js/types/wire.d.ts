@@ -205,6 +205,8 @@ export interface Receipt {
   progress: JsonObject | null;
   attempts: number;
   last_error: JsonObject | null;
+  /** Present if the event is quarantined, but its worker may only be asleep and can still complete it. */
+  resumable?: true;
 }
 
 /** An agent that the client may publish to. */

@@ -50,7 +50,7 @@ test("stop waits for handlers and releases the events that do not finish", async
   const summary = await agent.run({ handleSignals: false });
   assert.equal(fixture.inbox.row(quick).status, "completed");
   assert.equal(fixture.inbox.row(slow).status, "pending");
-  assert.equal(fixture.inbox.count("/inbox/release"), 1);
+  assert.equal(fixture.inbox.count("/inbox/release"), 2); // The first was sent at the start.
   assert.deepEqual([summary.claimed, summary.acked], [2, 1]);
   assert.ok(fixture.clock.now() < 1030);
 });

@@ -87,61 +87,82 @@ test("a cancellation aborts the handler, and the event is released without an er
   assert.equal(settlements(fixture.inbox, "release")[0].error, undefined);
 });
 
-/** The lease length: no planned renewal is due while a test runs. */
 const HOUR = 3600;
 
 /** Run `check(delivery)` as the handler of one event, and rethrow its error. */
-async function whileHolding({ inbox, client }, check) {
+async function whileHolding({ inbox, client }, check, leaseSeconds = HOUR) {
   inbox.publish();
   let checked;
   const handler = async (delivery) => {
     checked = check(delivery);
     await checked.finally(() => agent.stop());
   };
-  const agent = new Agent(client, handler, { stream: false, leaseSeconds: HOUR, log: recordingLog() });
+  const agent = new Agent(client, handler, { stream: false, leaseSeconds, log: recordingLog() });
   await agent.run({ handleSignals: false });
   await checked;
 }
 
 const aborted = ({ signal }) => new Promise((resolve) => signal.addEventListener("abort", resolve));
 
-test("a lease that expired during a suspend stops the handler", async (t) => {
+test("a handler goes on under a resumed lease after a suspend", async (t) => {
   const fixture = createSuspendFixture(t);
   await whileHolding(fixture, async (delivery) => {
     fixture.machine.suspend(2 * HOUR);
-    assert.equal(delivery.leaseRemainingMs, 0);
-    await aborted(delivery);
-    assert.match(delivery.stopReason, /^lease_/);
+    while (delivery.generation === 1 && delivery.stopReason === null) await new Promise(setImmediate);
+    assert.deepEqual([delivery.generation, delivery.stopReason], [2, null]);
   });
 });
 
 test("the handler stops after a suspend while the renewal hangs", async (t) => {
   const fixture = createSuspendFixture(t);
-  await whileHolding(fixture, async (delivery) => {
-    fixture.machine.hangs = aborted(delivery);
+  const check = async (delivery) => {
+    fixture.machine.hangs = true;
     fixture.machine.suspend(2 * HOUR);
-    await fixture.machine.hangs;
+    await aborted(delivery);
     fixture.machine.hangs = false;
     assert.equal(delivery.stopReason, "lease_expired");
-  });
+  };
+  await whileHolding(fixture, check, 20);
 });
 
-test("a lease that expired only locally is released once the server is reachable", async (t) => {
+test("a handler that is stopped while the server is unreachable uses no attempt", async (t) => {
   const { machine, inbox, client } = createSuspendFixture(t);
-  const eventId = inbox.publish();
+  const row = inbox.row(inbox.publish());
   const handler = async (delivery) => {
-    if (delivery.generation > 1) return "done";
-    inbox.before = ({ path }) => {
-      if (path.endsWith("/release") || path.endsWith("/claim")) inbox.before = () => null;
-      return path === "/oauth/token" ? null : { status: 502, body: "<html>" };
-    };
-    machine.wall = 2 * HOUR;
+    if (delivery.generation > 1) return agent.stop();
+    inbox.before = networkFailure;
+    machine.suspend(2 * HOUR);
     await aborted(delivery);
+    inbox.before = () => null;
     delivery.throwIfStopped();
   };
   const agent = new Agent(client, handler, { stream: false, leaseSeconds: HOUR, log: recordingLog() });
-  await agent.run({ untilEmpty: true, handleSignals: false });
-  assert.deepEqual([inbox.row(eventId).result, inbox.count("/release")], ["done", 2]);
+  await agent.run({ handleSignals: false });
+  assert.deepEqual([row.status, row.event.attempts], ["completed", 1]);
+});
+
+test("a wait reads the result again after a suspend", async (t) => {
+  const { machine, inbox, client } = createSuspendFixture(t);
+  const replies = [{ status: "quarantined", resumable: true }, null, { status: "completed", result: 42 }];
+  inbox.before = ({ path }) => {
+    if (!path.includes("/events/")) return null;
+    machine.suspend(HOUR);
+    return { status: 200, body: { event_id: "evt_1", ...(replies.shift() ?? networkFailure()) } };
+  };
+  assert.equal(await client.waitForResult("evt_1", { timeout: 600, project: "demo" }), 42);
+});
+
+test("denied access stops a handler within 20 seconds, however long its lease is", async () => {
+  const fixture = createFixture();
+  fixture.inbox.publish();
+  fixture.inbox.before = ({ path }) => (path.endsWith("/renew") ? problem(401, "unauthenticated") : null);
+  const stops = [];
+  const handler = async (delivery) => {
+    await fixture.clock.sleep(HOUR, delivery.signal);
+    stops.push([delivery.stopReason, fixture.clock.now() - 1000]);
+  };
+  await runUntilEmpty(fixture, handler, { leaseSeconds: 43_200 });
+  assert.deepEqual(stops, [["access_denied", 20]]);
 });
 
 for (const step of [2 * HOUR, -2 * HOUR, 60]) {
@@ -149,7 +170,8 @@ for (const step of [2 * HOUR, -2 * HOUR, 60]) {
     const fixture = createSuspendFixture(t);
     await whileHolding(fixture, async (delivery) => {
       fixture.machine.wall = step;
-      const renewed = () => fixture.inbox.count("/renew") && delivery.leaseRemainingMs > (HOUR - 50) * 1000;
+      const hasAsked = () => fixture.inbox.count("/renew") || fixture.inbox.count("/claim") > 1;
+      const renewed = () => hasAsked() && delivery.leaseRemainingMs > (HOUR - 50) * 1000;
       while (!renewed() && delivery.stopReason === null) await new Promise(setImmediate);
       assert.equal(delivery.stopReason, null);
     });

@@ -152,7 +152,7 @@ test("a prefetched event does not start after its lease has run out", async () =
     generations.push(generation);
     if (event.payload.n === 9) fixture.clock.seconds += 3600;
   });
-  assert.deepEqual(generations, [...Array(9).fill(1), ...Array(6).fill(2)]);
+  assert.deepEqual(generations, [...Array(9).fill(1), ...Array(6).fill(3)]); // Resumed, released and claimed again.
 });
 
 test("an event does not start if its lease ran out while a suspend delayed the claim's response", async (t) => {
@@ -164,7 +164,7 @@ test("an event does not start if its lease ran out while a suspend delayed the c
   };
   const generations = [];
   await runUntilEmpty(fixture, ({ generation }) => void generations.push(generation));
-  assert.deepEqual(generations, [2]);
+  assert.deepEqual(generations, [3]);
 });
 
 test("a claim's limit is the number of free slots, and the rest is its prefetch", async () => {
@@ -267,7 +267,7 @@ test("after a lost response, the claim keeps its claim_id and each outcome count
   fixture.inbox.after = ({ body }, reply) => (body?.claim_id && body.reject ? networkFailure() : reply);
   const outcomes = { 5: new Reject("no"), 6: new Release({ delay_seconds: 1000 }) };
   const { summary } = await runUntilEmpty(fixture, ({ event }) => outcomes[event.payload.n]);
-  const [lost, repeated] = requestBodies(fixture.inbox, "claim").slice(3);
+  const [lost, repeated] = requestBodies(fixture.inbox, "claim").filter(({ resume }) => !resume).slice(3);
   assert.equal(repeated.claim_id, lost.claim_id);
   assert.deepEqual([summary.claimed, summary.acked, summary.rejected, summary.released], [15, 13, 1, 1]);
   assert.equal(fixture.row(15).generation, 1);

@@ -122,7 +122,7 @@ export class FakeInbox {
     if (!headers.authorization?.startsWith("Bearer token-")) return problem(401, "unauthenticated");
     const rest = path.slice(AGENT_PATH.length);
     if (rest === "/subscribe") return problem(403, "insufficient-scope", { required_scope: "agent:demo:read" });
-    if (rest === "/inbox/claim") return this.#claim(body);
+    if (rest === "/inbox/claim") return body.resume ? this.#resume(body) : this.#claim(body);
     if (rest === "/inbox/claims") return ok({ events: this.#live(query.get("consumer")) });
     if (rest === "/inbox/release") return this.#releaseAll(body);
     if (rest === "/inbox/settle") return ok({ results: this.#settleAll(body) });
@@ -161,6 +161,7 @@ export class FakeInbox {
       Object.assign(row, {
         status: "claimed",
         consumer: body.consumer,
+        claimId: body.claim_id,
         lastClaim: this.claims.size,
         deadline: this.clock.now() + body.lease_seconds,
       });
@@ -172,6 +173,20 @@ export class FakeInbox {
       );
     const claimable = results.length ? 0 : this.#claimable().length; // The lowest bound that the server may report.
     return ok({ ...response, claimable, events: claimed.map((row) => this.#serialize(row)) });
+  }
+
+  #resume({ resume: { claim_id, events }, lease_seconds }) {
+    this.#runTimers();
+    const rows = [...this.rows.values()].filter((row) => row.claimId === claim_id);
+    for (const row of rows.filter(({ status, endedAs }) => status === "pending" && endedAs === "lease_expired")) {
+      if (events.some(({ event_id }) => event_id === row.event.event_id)) {
+        Object.assign(row, { status: "claimed", generation: row.generation + 1, deadline: this.clock.now() + lease_seconds });
+      } else {
+        row.event.attempts -= 1;
+        row.endedAs = "released";
+      }
+    }
+    return ok({ claim_id, events: rows.filter(({ status }) => status === "claimed").map((row) => this.#serialize(row)) });
   }
 
   #claimable() {
@@ -285,7 +300,7 @@ export const requestBodies = (inbox, operation) =>
 
 /** Return the acks, releases or rejects in a request, whether it is a claim, a batch or for a single event. */
 export const settlementsIn = ({ path, body }, operation) =>
-  path.endsWith(`/${operation}`) ? [body] : (body?.[operation] ?? []);
+  path.includes("/evt_") && path.endsWith(`/${operation}`) ? [body] : (body?.[operation] ?? []);
 
 /** Return all acks, releases or rejects that were sent. */
 export const settlements = (inbox, operation) => inbox.requests.flatMap((request) => settlementsIn(request, operation));
@@ -313,7 +328,7 @@ export function createSuspendFixture(t) {
   machine.suspend = (seconds) => Object.assign(machine, { wall: seconds, server: seconds });
   t.mock.method(Date, "now", () => realNow() + machine.wall * 1000);
   const inbox = new FakeInbox({ now: () => performance.now() / 1000 + machine.server });
-  const hang = (signal) => new Promise((_, reject) => machine.hangs.then(() => reject(signal.reason)));
+  const hang = (signal) => new Promise((_, reject) => signal.addEventListener("abort", () => reject(signal.reason)));
   const fetch = (url, init) => (machine.hangs ? hang(init.signal) : inbox.fetch(url, init));
   const client = new Client({
     url: "http://localhost:8000",

@@ -1,0 +1,33 @@
+"""A command that the listener has terminated has no result, and leaves nothing running."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from restante_agent.cli.child_process import ChildProcess
+from restante_agent.cli.harness.process import HarnessProcess
+from testkit.processes import is_running
+from testkit.waiting import wait_until
+
+FOREVER = "while :; do sleep 0.1; done"
+
+
+def test_child_that_ignores_sigterm_is_killed_after_a_graceful_exit() -> None:
+    script = (
+        f"""trap 'exit 0' TERM; sh -c 'trap "" TERM; echo $$; exec >&- 2>&-; {FOREVER}' & wait"""
+    )
+    child = ChildProcess(["sh", "-c", script], os.environ, stdin=b"")
+    pid = int(wait_until(lambda: child.output_text, "the command to start"))
+    child.terminate()
+    assert child.wait(None) is None
+    wait_until(lambda: not is_running(pid), "the command's child to be killed")
+
+
+def test_harness_has_no_records_after_it_was_terminated(tmp_path: Path) -> None:
+    script = f"""answer() {{ echo '{{"result": 1}}'; exit; }}; trap answer TERM; echo '{{"a": 1}}'; {FOREVER}"""
+    process = HarnessProcess(["sh", "-c", script], os.environ, tmp_path)
+    wait_until(process.read_record, "the first record")
+    process.terminate()
+    process.close_input()
+    assert (process.wait(None), process.read_record()) == (None, None)
