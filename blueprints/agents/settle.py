@@ -45,6 +45,7 @@ from restante.inbox.failures import MAX_TRACE_BYTES, Failure, FailureOutcome
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.exchange import ExchangeRequest, ExchangeResult, settle_and_claim
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlement, SettleOutcome
+from restante.inbox.runs import RunReport
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
@@ -124,10 +125,32 @@ class ReportedOutage(api_fields.RequestModel):
     )
 
 
-class AckRequest(api_fields.RequestModel):
-    """A request to complete a claimed event, with an optional result."""
+class ReportedRun(api_fields.RequestModel):
+    """What happened while the agent handled an event."""
+
+    denied_tools: list[Annotated[str, Field(min_length=1, max_length=100)]] | None = Field(
+        default=None, max_length=20, description="The tools of which a call was denied."
+    )
+
+
+class LeaseRequest(api_fields.RequestModel):
+    """The fields that every settlement has."""
 
     claim_generation: api_fields.Generation
+    run: ReportedRun | None = Field(
+        default=None,
+        description="A report that replaces the event's previous one. The console shows it, and "
+        "the sender never receives it.",
+    )
+
+    def dump_run(self) -> RunReport | None:
+        """Return the fields of `run` that have a value."""
+        return None if self.run is None else self.run.model_dump(mode="json", exclude_none=True)
+
+
+class AckRequest(LeaseRequest):
+    """A request to complete a claimed event, with an optional result."""
+
     result: Result | None = Field(
         default=None,
         description="A JSON value that the sender can read in the receipt. The payload size "
@@ -136,15 +159,13 @@ class AckRequest(api_fields.RequestModel):
 
     def to_settlement(self, event_id: bytes) -> Ack:
         """Convert the body to an ack of the given event."""
-        return Ack(
-            event_id, self.claim_generation, None if self.result is None else self.result.text
-        )
+        result = None if self.result is None else self.result.text
+        return Ack(event_id, self.claim_generation, result, run=self.dump_run())
 
 
-class ReleaseRequest(api_fields.RequestModel):
+class ReleaseRequest(LeaseRequest):
     """A request to return a claimed event to the inbox. With `error`, the attempt counts as failed."""
 
-    claim_generation: api_fields.Generation
     delay_seconds: api_fields.Seconds | None = Field(
         default=None,
         description="How long to wait before the event can be claimed again, in seconds. "
@@ -181,26 +202,26 @@ class ReleaseRequest(api_fields.RequestModel):
             else Failure(error.code, error.message, FailureOutcome(error.outcome), error.trace)
         )
         outage = None if self.outage is None else self.outage.reason
-        return Release(event_id, self.claim_generation, self.delay_seconds, failure, outage)
+        return Release(
+            event_id, self.claim_generation, self.delay_seconds, failure, outage, self.dump_run()
+        )
 
 
-class RejectRequest(api_fields.RequestModel):
+class RejectRequest(LeaseRequest):
     """A request to quarantine a claimed event that can never be processed."""
 
-    claim_generation: api_fields.Generation
     reason: Annotated[str, Field(min_length=1, max_length=2000)] = Field(
         description="Why the event cannot be processed."
     )
 
     def to_settlement(self, event_id: bytes) -> Reject:
         """Convert the body to a rejection of the given event."""
-        return Reject(event_id, self.claim_generation, self.reason)
+        return Reject(event_id, self.claim_generation, self.reason, self.dump_run())
 
 
-class RenewRequest(api_fields.RequestModel):
+class RenewRequest(LeaseRequest):
     """A request to extend a lease, with optional progress."""
 
-    claim_generation: api_fields.Generation
     lease_seconds: api_fields.LeaseSeconds | None = Field(
         default=None,
         description="The new length of the lease, in seconds from now. The default is 60, unless "
@@ -215,7 +236,7 @@ class RenewRequest(api_fields.RequestModel):
     def to_settlement(self, event_id: bytes) -> Renew:
         """Convert the body to a renewal of the given event's lease."""
         progress = None if self.progress is None else self.progress.text
-        return Renew(event_id, self.claim_generation, self.lease_seconds, progress)
+        return Renew(event_id, self.claim_generation, self.lease_seconds, progress, self.dump_run())
 
 
 class AckItem(AckRequest):

@@ -210,6 +210,7 @@ def _erase_content(session: Session, event: rows.LocatedEvent, *, payload: bytes
     if event.table == "agent_inbox":
         search_index.erase_keys(session, event.recipient_id, event_id)
     session.execute(delete(inbox_tables.kept_payload).filter_by(event_id=event_id))
+    session.execute(delete(inbox_tables.event_run).filter_by(event_id=event_id))
     session.execute(delete(callback_response).filter_by(event_id=event_id))
     session.execute(delete(inbox_tables.event_correlation).filter_by(event_id=event_id))
     session.execute(

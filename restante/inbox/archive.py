@@ -23,6 +23,7 @@ from restante.storage.tables.inbox import (
     archived_event,
     event_copy,
     event_correlation,
+    event_run,
     inbox,
     kept_payload,
     ordering_key,
@@ -31,7 +32,15 @@ from restante.storage.tables.quarantine import event_failure, event_history
 from restante.storage.tables.questions import answer
 
 BATCH_SIZE = 200
-SIDE_TABLES = (event_failure, event_history, event_correlation, event_copy, kept_payload, answer)
+SIDE_TABLES = (
+    event_failure,
+    event_history,
+    event_correlation,
+    event_copy,
+    event_run,
+    kept_payload,
+    answer,
+)
 """The tables whose rows are deleted together with their archived event."""
 
 

@@ -22,6 +22,7 @@ from restante.inbox import failures, reports, retention, rows, timeline
 from restante.inbox.answers import AnsweredBy, load_answered_by
 from restante.inbox.kept_payloads import load_kept_payload
 from restante.inbox.publishing.follow_ups import find_conversation_id
+from restante.inbox.runs import EventRun, load_run
 from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import patch_payload
@@ -78,6 +79,7 @@ class EventDetail(EventSummary):
     progress_bytes: int | None
     last_error: Mapping[str, Any] | None
     has_trace: bool
+    run: EventRun | None
     failure_signature: str | None
     superseded_by: str | None
     assigned: bool
@@ -123,6 +125,7 @@ def inspect_event(
         progress_bytes=None if progress is None else len(progress),
         last_error=failure.error,
         has_trace=bool(failure.error and _load_trace(session, found)),
+        run=load_run(session, found.event_id),
         failure_signature=failure.signature,
         superseded_by=failure.superseded_by,
         assigned=bool(getattr(row, "claim_only", False)),

@@ -18,6 +18,7 @@ from tests.architecture.sources import imports, tree
 # spells the same schema differently. MariaDB shares the checksum of MySQL.
 CHECKSUMS = {
     "0001": {"sqlite": "735fb6a7234afe55", "mysql": "9efe27f831d1d6bd"},
+    "0002": {"sqlite": "c91ad9155d1f722b", "mysql": "e59a8cbb0e6c7a44"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

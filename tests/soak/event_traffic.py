@@ -96,7 +96,7 @@ def abandon_lease(site: Installation, name: str) -> None:
     agent.call("POST", "/agents/me/inbox/claim", lease_seconds=1, consumer=name, claim_id=name)
     for event in agent.call("POST", "/agents/me/inbox/claim", wait_seconds=30)["events"]:
         path = f"/agents/me/inbox/{event['event_id']}/ack"
-        agent.call("POST", path, claim_generation=event["claim_generation"])
+        agent.call("POST", path, claim_generation=event["claim_generation"], run={})
     site.admin.wait_for(event_id)
 
     event_id = site.admin.publish("manual")

@@ -24,6 +24,7 @@ from restante.inbox.kept_payloads import keep_payloads
 from restante.inbox.leasing import fence, report_locks
 from restante.inbox.leasing.claim_id import claimed_by
 from restante.inbox.locks import LockedEvents
+from restante.inbox.runs import EventRun, RunReport, save_runs
 from restante.inbox.transitions import Change
 from restante.instrumentation import EngineMetric, record_metric_now
 from restante.lifecycle import STATUS_BY_STATE, LockedEvent, StaleReason, State, Status, Trigger
@@ -50,6 +51,7 @@ class Ack(NamedTuple):
     claim_generation: int
     result: bytes | None = None
     answered_by: AnsweredBy | None = None
+    run: RunReport | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +66,7 @@ class Release:
     delay_seconds: float | None = None
     error: Failure | None = None
     outage: str | None = None
+    run: RunReport | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +76,7 @@ class Reject:
     event_id: bytes
     claim_generation: int
     reason: str
+    run: RunReport | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +87,7 @@ class Renew:
     claim_generation: int
     lease_seconds: int | None = None
     progress: bytes | None = None
+    run: RunReport | None = None
 
 
 Settlement = Ack | Release | Reject | Renew
@@ -205,11 +210,14 @@ def _settle_batch(
 ) -> Settled:
     """Check each settlement against the fence, then renew its lease or decide on its change."""
     agent, now, settled = batch.agent, locked.now, Settled([], [])
+    runs = []
     for settlement in batch.settlements:
         row = locked.rows.get(settlement.event_id)
         if row is None or lifecycle.check_fence(row, settlement.claim_generation, now):
             outcome = _refuse(session, agent, settlement, locked, replay_acks=replay_acks)
-        elif error := _find_limit_error(session, settlement):
+            settled.outcomes.append(outcome)
+            continue
+        if error := _find_limit_error(session, settlement):
             outcome = error
         elif isinstance(settlement, Renew):
             outcome = _renew(session, settlement, row, now)
@@ -218,6 +226,10 @@ def _settle_batch(
             settled.changes.append(change)
             outcome = _describe(change, now)
         settled.outcomes.append(outcome)
+        if settlement.run is not None and not error:
+            runs.append(EventRun(row.event_id, settlement.claim_generation, settlement.run))
+    if runs:
+        save_runs(session, runs)
     keep_payloads(session, agent, [c.row for c in settled.changes if c.trigger is Trigger.ACK], now)
     return settled
 

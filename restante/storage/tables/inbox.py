@@ -229,6 +229,16 @@ kept_payload = Table(
     **types.TABLE_OPTIONS,
 )
 
+# The latest `run` object that an agent sent for an event, as JSON. Only operators read it.
+event_run = Table(
+    "restante_event_run",
+    types.metadata,
+    Column("event_id", types.Id, primary_key=True),
+    Column("claim_generation", BigInteger, nullable=False),
+    Column("report", Text, nullable=False),
+    **types.TABLE_OPTIONS,
+)
+
 # One event that the server built from another: a delivery report, an escalation, or an amended,
 # republished, resent or rerouted copy. Erasing follows these rows. A row stays as long as its event.
 event_copy = Table(

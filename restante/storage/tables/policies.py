@@ -267,6 +267,13 @@ POLICIES: Mapping[Table, Policy] = {
         exported=True,
         suspends=True,
     ),
+    inbox.event_run: Policy(
+        _EVENT,
+        Job.RETENTION,
+        Counted(output=_sizes(inbox.event_run, "report"), with_event=True),
+        exported=True,
+        json_texts=("report",),
+    ),
     inbox.event_copy: Policy(_EVENT, Job.RETENTION, SHORT_ROWS, exported=True),
     quarantine.event_failure: Policy(
         _TENANT,

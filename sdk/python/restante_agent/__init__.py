@@ -26,6 +26,7 @@ from restante_agent.api_types.leases import (
     Reject,
     Release,
     Renew,
+    RunReport,
     Settlement,
     SettleResult,
 )
@@ -186,6 +187,7 @@ __all__ = [
     "RevisionGone",
     "Revoked",
     "Room",
+    "RunReport",
     "SavedLogin",
     "Schedule",
     "ScheduleExists",

@@ -42,6 +42,7 @@ ERASED_COLUMNS = {
     "event_content": "envelope payload result progress",
     "event_failure": "code message trace",
     "event_history": "consumer reason",
+    "event_run": "report",
     "agent_inbox": "consumer",
     "idempotency_key": "result_ids",
     "inbox_outage": "reason",
@@ -112,7 +113,7 @@ def erase(admin: Caller, event: dict[str, Any]) -> dict[str, Any]:
 
 def claim_one(agent: Caller, marker: str = MARKER) -> dict[str, Any]:
     (event,) = agent.claim(limit=1, consumer=marker)
-    settle(agent, event, "renew", progress={"at": marker})
+    settle(agent, event, "renew", progress={"at": marker}, run={"denied_tools": [marker]})
     return event
 
 

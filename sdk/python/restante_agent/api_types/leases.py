@@ -120,6 +120,18 @@ class Renew:
     progress: Mapping[str, Any] | None = None
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunReport:
+    """What happened while an event was handled. The console shows it, and the sender never gets it.
+
+    Attributes:
+        denied_tools: The tools of which a call was denied: up to 20 names of 100 characters.
+
+    """
+
+    denied_tools: tuple[str, ...] = ()
+
+
 @dataclass(frozen=True, slots=True)
 class Settlement:
     """One item of `Client.settle` or `Client.turn`: a claimed event and what to do with it."""
@@ -127,6 +139,7 @@ class Settlement:
     event_id: str
     claim_generation: int
     action: Ack | Release | Reject | Renew
+    run: RunReport | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,7 +8,7 @@ from threading import Event, Lock
 from typing import Any
 
 from restante_agent import jsontext
-from restante_agent.api_types.leases import ClaimedEvent, FailureOutcome
+from restante_agent.api_types.leases import ClaimedEvent, FailureOutcome, RunReport
 from restante_agent.clock import elapsed_seconds
 from restante_agent.errors import RestanteError
 from restante_agent.storage import CompletedEvent
@@ -84,6 +84,7 @@ class Delivery:
         event: The event, with its payload.
         traceparent: The W3C Trace Context header to send to other services.
         progress: The last value passed to `report`, in this attempt or an earlier one.
+        run: A report for the console, which is sent with the settlement.
         stop_reason: Why the handler should stop, or None.
         skipped: Set this if the handler acknowledges the event without doing its usual work. The
             event then does not count as proof that an outage has ended.
@@ -97,6 +98,7 @@ class Delivery:
         self.traceparent = event.traceparent
         self.progress: Mapping[str, Any] | None = event.progress
         self.unsent_progress: Mapping[str, Any] | None = None
+        self.run: RunReport | None = None
         self.stop_reason: StopReason | None = None
         self.stop_seen = self.skipped = False
         self.completed: CompletedEvent | None = None  # The journal entry from an earlier delivery.

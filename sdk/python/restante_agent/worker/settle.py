@@ -97,11 +97,11 @@ def get_outcome(action: Action) -> Outcome:
 
 async def send_action(client: AsyncApi, delivery: Delivery, action: Action) -> Any:
     """Send the request for `action` and return its response."""
-    event, generation = delivery.event, delivery.generation
+    event, generation, run = delivery.event, delivery.generation, delivery.run
     response: object
     match action:
         case Ack():
-            response = await client.ack(event.event_id, generation, result=action.result)
+            response = await client.ack(event.event_id, generation, result=action.result, run=run)
         case Release():
             response = await client.release(
                 event.event_id,
@@ -109,12 +109,15 @@ async def send_action(client: AsyncApi, delivery: Delivery, action: Action) -> A
                 delay_seconds=action.delay_seconds,
                 error=action.error,
                 outage=action.outage,
+                run=run,
             )
         case Reject():
-            response = await client.reject(event.event_id, generation, reason=action.reason)
+            response = await client.reject(
+                event.event_id, generation, reason=action.reason, run=run
+            )
         case Turn():
             response = await client.turn(
-                [Settlement(event.event_id, generation, get_ending(action))],
+                [Settlement(event.event_id, generation, get_ending(action), run)],
                 memory=_get_writes(action),
                 publish=action.publish,
                 projects=[event.project],

@@ -169,7 +169,12 @@ class Settler:
         if any(isinstance(item.action, Ack) for item in batch):
             await self._write_journal(self._journal.sync)
         return [
-            Settlement(item.delivery.event.event_id, item.delivery.generation, item.action)
+            Settlement(
+                item.delivery.event.event_id,
+                item.delivery.generation,
+                item.action,
+                item.delivery.run,
+            )
             for item in batch
             if not isinstance(item.action, Turn)
         ]

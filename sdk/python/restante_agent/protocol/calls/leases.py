@@ -20,6 +20,7 @@ from restante_agent.api_types.leases import (
     ReleaseResult,
     Renew,
     RenewResult,
+    RunReport,
     Settlement,
     SettleResult,
 )
@@ -147,7 +148,14 @@ class LeaseCalls(CallBuilder):
         request = build_post(self._path("inbox/release"), consumer=consumer)
         return Call(request, build_parser(ReleaseAllResult))
 
-    def ack(self, event_id: str, claim_generation: int, *, result: Any = None) -> Call[AckResult]:
+    def ack(
+        self,
+        event_id: str,
+        claim_generation: int,
+        *,
+        result: Any = None,
+        run: RunReport | None = None,
+    ) -> Call[AckResult]:
         """Complete an event. Repeating the call is safe and returns the first outcome.
 
         `result` is any JSON value, dataclass or Pydantic model. None means no result.
@@ -158,7 +166,7 @@ class LeaseCalls(CallBuilder):
             StaleClaim: The lease has ended.
 
         """
-        request = self._lease_request(event_id, claim_generation, Ack(result))
+        request = self._lease_request(event_id, claim_generation, Ack(result), run)
         return Call(request, build_parser(AckResult))
 
     def release(
@@ -169,6 +177,7 @@ class LeaseCalls(CallBuilder):
         delay_seconds: float | None = None,
         error: Failure | None = None,
         outage: str | None = None,
+        run: RunReport | None = None,
     ) -> Call[ReleaseResult]:
         """Return an event to the inbox (nack), claimable again after `delay_seconds`.
 
@@ -180,13 +189,15 @@ class LeaseCalls(CallBuilder):
 
         """
         release = Release(delay_seconds, error, outage)
-        request = self._lease_request(event_id, claim_generation, release)
+        request = self._lease_request(event_id, claim_generation, release, run)
         recover = _recover_if_stale("released", ReleaseResult(status="pending"))
         return Call(request, build_parser(ReleaseResult), recover)
 
-    def reject(self, event_id: str, claim_generation: int, *, reason: str) -> Call[RejectResult]:
+    def reject(
+        self, event_id: str, claim_generation: int, *, reason: str, run: RunReport | None = None
+    ) -> Call[RejectResult]:
         """Move an event to quarantine. Raises StaleClaim if the lease has ended."""
-        request = self._lease_request(event_id, claim_generation, Reject(reason))
+        request = self._lease_request(event_id, claim_generation, Reject(reason), run)
         recover = _recover_if_stale("quarantined", RejectResult())
         return Call(request, build_parser(RejectResult), recover)
 
@@ -197,6 +208,7 @@ class LeaseCalls(CallBuilder):
         *,
         lease_seconds: int | None = None,
         progress: Mapping[str, Any] | None = None,
+        run: RunReport | None = None,
     ) -> Call[RenewResult]:
         """Extend a lease, and optionally report `progress` (a JSON object of at most 4 KiB).
 
@@ -204,7 +216,9 @@ class LeaseCalls(CallBuilder):
             StaleClaim: The lease has ended.
 
         """
-        request = self._lease_request(event_id, claim_generation, Renew(lease_seconds, progress))
+        request = self._lease_request(
+            event_id, claim_generation, Renew(lease_seconds, progress), run
+        )
         return Call(request, build_parser(RenewResult, sent_at=_get_sent_at))
 
     def settle(self, settlements: Sequence[Settlement]) -> Call[tuple[SettleResult, ...]]:
@@ -266,18 +280,24 @@ class LeaseCalls(CallBuilder):
         return build_post(self._path("inbox/settle"))
 
     def _lease_request(
-        self, event_id: str, generation: int, action: Ack | Release | Reject | Renew
+        self,
+        event_id: str,
+        generation: int,
+        action: Ack | Release | Reject | Renew,
+        run: RunReport | None,
     ) -> Request:
         path = self._path(
             f"inbox/{quote_segment(event_id, 'event_id')}/{_OPERATIONS[type(action)]}"
         )
         probe = self._probe_request() if isinstance(action, Ack) else None
         return Request(
-            method="POST", path=path, body=_encode_action(generation, action), probe=probe
+            method="POST", path=path, body=_encode_action(generation, action, run), probe=probe
         )
 
 
-def _encode_action(generation: int, action: Ack | Release | Reject | Renew) -> dict[str, Any]:
+def _encode_action(
+    generation: int, action: Ack | Release | Reject | Renew, run: RunReport | None
+) -> dict[str, Any]:
     match action:
         case Ack():
             fields = build_body(result=to_json_value(action.result, "result"))
@@ -293,13 +313,16 @@ def _encode_action(generation: int, action: Ack | Release | Reject | Renew) -> d
             fields = build_body(reason=action.reason)
         case Renew():
             fields = build_body(lease_seconds=action.lease_seconds, progress=action.progress)
+    if run is not None:
+        fields["run"] = to_json_value(run, "run")
     return {"claim_generation": generation, **fields}
 
 
 def _group_by_operation(settlements: Sequence[Settlement]) -> dict[str, Any]:
     groups: dict[str, Any] = {}
     for item in settlements:
-        fields = {"event_id": item.event_id, **_encode_action(item.claim_generation, item.action)}
+        fields = {"event_id": item.event_id}
+        fields |= _encode_action(item.claim_generation, item.action, item.run)
         groups.setdefault(_OPERATIONS[type(item.action)], []).append(fields)
     return groups
 
