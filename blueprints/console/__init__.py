@@ -92,7 +92,6 @@ def install(app: Flask) -> None:
         untrusted=filters.untrusted,
         highlight=filters.highlight,
         untrusted_block=filters.untrusted_block,
-        fold_blank_lines=filters.fold_blank_lines,
         error_summary=summarize_error,
         error_trace=filters.error_trace,
         read_json=read_json,

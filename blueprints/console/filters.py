@@ -17,6 +17,12 @@ from restante.storage.ids import Prefix, decode_id
 
 _MAX_TEXT_LENGTH = 200
 _MAX_COMBINING_MARKS = 3
+_MAX_GAP_LINES, _MAX_GAP_WIDTH = 4, 200
+_GAP = re.compile(
+    r"[\s\u034f\u115f\u1160\u17b4\u17b5\u180b-\u180f\u200b-\u200d\u2060\u2800\u3164\ufe00-\ufe0f"
+    r"\ufeff\uffa0\ufffc\U00013441\U00013442\U00016fe4\U0001d159\U000e0100-\U000e01ef]{5,}"
+)
+"""White space, and the fillers, selectors and empty symbols that look like it."""
 _TERMS = {
     "callback": "webhook",
     "claimed": "in progress",
@@ -70,26 +76,26 @@ def highlight(text: str, wanted: str) -> Markup:
 
 
 def untrusted_block(text: str) -> Markup:
-    """Escape multi-line text as `untrusted` does, keeping line breaks, tabs and its full length."""
-    return escape(escape_invisible(text.replace("\r\n", "\n"), keep="\n\t"))
+    """Escape multi-line text as `untrusted` does, keeping line breaks, tabs and its full length.
 
-
-def fold_blank_lines(text: str) -> str:
-    """Replace each long gap with a note, so that a sender cannot push text out of sight."""
+    Each long gap becomes a note, so that a sender cannot push text out of sight.
+    """
 
     def fold(gap: re.Match[str]) -> str:
-        is_long = gap[0].count("\n") > 4 or len(gap[0]) > 200
+        is_long = gap[0].count("\n") > _MAX_GAP_LINES or len(gap[0].expandtabs()) > _MAX_GAP_WIDTH
         return f"\n[{len(gap[0]):,} blank characters]\n" if is_long else gap[0]
 
-    return re.sub(r"\s{5,}", fold, text)
+    return escape(escape_invisible(_GAP.sub(fold, text).replace("\r\n", "\n"), keep="\n\t"))
 
 
 def error_trace(message: str | None) -> Markup:
     """Escape an error message for a `<pre>` element, and mark the line that names the exception."""
-    lines = untrusted_block(clean_error(message or "")).split("\n")
-    if (parsed := parse_error(message or "")).is_trace:
-        lines[parsed.line] = Markup("<mark>{}</mark>").format(lines[parsed.line])
-    return Markup("\n").join(lines)
+    text = clean_error(message or "")
+    if not (parsed := parse_error(message or "")).is_trace:
+        return untrusted_block(text)
+    lines, index = text.split("\n"), parsed.line
+    parts = ("\n".join([*lines[:index], ""]), lines[index], "\n".join(["", *lines[index + 1 :]]))
+    return Markup("{}<mark>{}</mark>{}").format(*map(untrusted_block, parts))
 
 
 def escape_invisible(text: str, keep: str = "") -> str:

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sized
 from dataclasses import dataclass, field
 from typing import Any
 
-from markupsafe import Markup, escape
+from markupsafe import Markup
 
 from blueprints.console.filters import escape_invisible, plural, untrusted_block
 from restante.accounts.redaction import MARK, TOKEN, RedactedJson, split_pointer
@@ -84,13 +84,17 @@ def read_json(value: Any, max_bytes: int) -> bytes:
     return json.dumps(value, ensure_ascii=False, default=str).encode(errors="backslashreplace")
 
 
-def view_json(value: Any, error: str | None = None, max_bytes: int = MAX_RAW_BYTES) -> JsonView:
+def view_json(
+    value: Any, error: str | None = None, max_bytes: int = MAX_RAW_BYTES, *, whole: bool = False
+) -> JsonView:
     """Prepare JSON for display.
 
     Args:
         value: JSON text as bytes or `RedactedJson`, or any value that `json.dumps` accepts.
         error: An error message. The first value that a JSON Pointer in it names is highlighted.
         max_bytes: The amount of text to show.
+        whole: Hide nothing of that text, because a person decides on it. The tree starts unfolded,
+            and plain text takes the place of a tree that would be incomplete.
     """
     value = read_json(value, max_bytes)
     text = _decode_start(value, min(max_bytes, MAX_TREE_BYTES))
@@ -99,13 +103,18 @@ def view_json(value: Any, error: str | None = None, max_bytes: int = MAX_RAW_BYT
     for pointer in cooperative(_POINTER.findall(error or "")[:_MAX_POINTERS]):
         if roots and _mark_error(roots[0], split_pointer(pointer)):
             break
-    fold = count > MAX_UNFOLDED_TOKENS
+    fold = count > MAX_UNFOLDED_TOKENS and not whole
+    raw = _format_raw(_decode_start(value, max_bytes))
+    fits = next(tokens, None) is None and min(len(value), max_bytes) <= MAX_TREE_BYTES
+    if whole and not fits:
+        roots, tree = [], untrusted_block(raw)
+    else:
+        tree = Markup("").join(_render(root, 0, comma="", fold=fold) for root in roots)
     return JsonView(
-        tree=Markup("").join(_render(root, 0, comma="", fold=fold) for root in roots),
-        raw=_format_raw(_decode_start(value, max_bytes)),
+        tree=tree,
+        raw=raw,
         can_fold=any(child.children for root in roots for child in root.children),
-        is_tree_complete=next(tokens, None) is None
-        and min(len(value), max_bytes) <= MAX_TREE_BYTES,
+        is_tree_complete=fits or whole,
         is_raw_complete=len(value) <= max_bytes,
     )
 
@@ -192,7 +201,7 @@ def _render(node: _Node, depth: int, *, comma: str, fold: bool) -> Markup:
 def _render_value(node: _Node, comma: str) -> Markup:
     token = node.token
     if token in _CLOSING:
-        return escape(_format_raw(_join_tokens(node)) + comma)
+        return untrusted_block(_format_raw(_join_tokens(node)) + comma)
     if token.startswith(MARK):
         chip = Markup('<span class="redacted" title="{}">redacted</span>')
         return chip.format(token.strip(MARK)) + comma
@@ -234,10 +243,10 @@ def _decode(token: str) -> str:
     return token
 
 
-def _format_string(token: str) -> str:
+def _format_string(token: str) -> Markup:
     """Return a string token with letters in place of their Unicode escapes."""
     readable = json.dumps(_decode(token), ensure_ascii=False) if "\\u" in token else token
-    return escape_invisible(readable)
+    return untrusted_block(readable)
 
 
 def _format_raw(text: str) -> str:

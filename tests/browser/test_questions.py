@@ -36,7 +36,7 @@ def test_person_answers_each_question_in_turn_on_a_phone(browser: Browser, tmp_p
         asker, inbox = (world.agent(TENANT, n, verbs("billing")) for n in ("refunds", "approvals"))
         change(administrator(world, TENANT), inbox, answered_by=["operator@example.com"])
         payloads = [
-            {"text": "Send this letter?", "proposal": "A long line. " * 400},
+            {"text": "Send this letter?", "proposal": {"body": "Hi" + "\n" * 60 + ".\n" * 60}},
             {
                 "text": "Refund this order?",
                 "proposal": {
@@ -58,10 +58,14 @@ def test_person_answers_each_question_in_turn_on_a_phone(browser: Browser, tmp_p
         page.goto("/questions")
         page.get_by_role("link", name="Send this letter?").tap()
         expect(page.get_by_role("heading", name="Question from refunds")).to_be_visible()
-        assert_within_reach(page, "Accept")
+        proposal = page.locator(".json-tree")
+        expect(proposal).to_contain_text("[60 blank characters]")
+        assert proposal.evaluate("box => box.scrollHeight == box.clientHeight")
+        expect(page.get_by_role("button", name="Accept")).not_to_be_in_viewport()
         page.get_by_role("button", name="Accept").tap()
 
         expect(page.get_by_text("Refund this order?")).to_be_visible()
+        assert_within_reach(page, "Accept")
         page.get_by_text("Edit proposal").tap()
         expect(page.get_by_role("button", name="Accept")).to_be_hidden()
         body = page.get_by_label("body", exact=True)

@@ -6,7 +6,8 @@ from datetime import timedelta
 
 import pytest
 
-from blueprints.console.filters import age, fold_blank_lines, full_stop, plural
+from blueprints.console.filters import age, error_trace, full_stop, plural, untrusted_block
+from blueprints.console.json_viewer import view_json
 
 
 @pytest.mark.parametrize(
@@ -29,7 +30,22 @@ def test_full_stop_is_not_doubled() -> None:
 
 def test_blank_lines_cannot_push_text_out_of_sight() -> None:
     assert (
-        fold_blank_lines("Restart?" + " \r\n" * 300 + "Drop")
+        untrusted_block("Restart?" + " \r\n" * 300 + "Drop")
         == "Restart?\n[900 blank characters]\nDrop"
     )
-    assert fold_blank_lines("a\n\n\n    b") == "a\n\n\n    b"
+    assert untrusted_block("a\n\n\n    b") == "a\n\n\n    b"
+
+
+@pytest.mark.parametrize("blank", ["\n", " ", "\xa0", "\u2800\n", "\u3164", "\ufe0f\n", "\u200b\n"])
+def test_gaps_in_json_and_traces_are_folded(blank: str) -> None:
+    text = f"ls{blank * 300}rm"
+    assert "blank characters]" in view_json({"command": text}).tree
+    assert "blank characters]" in view_json({text.replace("\n", " "): 1}).tree
+    trace = f'{text}\nTraceback (most recent call last):\n  File "a", line 1, in b\nKeyError: 1'
+    assert "<mark>KeyError: 1</mark>" in error_trace(trace)
+
+
+@pytest.mark.parametrize("padding", [[0] * 500, [0] * 7_000, "x" * 70_000], ids=len)
+def test_padding_hides_nothing_of_a_proposal(padding: object) -> None:
+    tree = view_json({"padding": padding, "then": {"command": "touch ran"}}, whole=True).tree
+    assert ("touch ran" in tree, "<details>" in tree) == (True, False)
