@@ -228,3 +228,28 @@ def test_missing_manager_is_explained(manager: Manager, monkeypatch: pytest.Monk
     monkeypatch.delitem(commands.MANAGERS, sys.platform)
     for arguments in (("install", *LISTEN), ("status",), ("remove",)):
         assert "On Windows" in run_service(*arguments).stderr
+
+
+def test_link_of_one_shell_is_replaced_with_its_lasting_target(home: Path) -> None:
+    for name in ("run/fnm_multishells", "fnm/v22/bin"):
+        (home / name).mkdir(parents=True)
+    (default := home / "fnm/default").symlink_to("v22")
+    (shell := home / "run/fnm_multishells/1").symlink_to(default)
+    variables = {"PATH": f"{shell}/bin:/bin", "SSL_CERT_DIR": str(shell)}
+    recorded = print_listener(*LISTEN, **variables).variables
+    assert (recorded["PATH"], recorded["SSL_CERT_DIR"]) == (f"{default}/bin:/bin", str(default))
+    assert "fnm" not in run_service("install", "--print", *LISTEN, **variables).stderr
+
+
+def test_paths_that_do_not_last_are_named(home: Path) -> None:
+    run, nvm = home / "run", home / ".nvm/versions/node/v22.1.0/bin"
+    for folder in (run, nvm):
+        folder.mkdir(parents=True)
+    (nvm / "cat").touch(0o700)
+    (run / "env").touch(0o600)
+    (run / "env").write_text(f"SSH_AUTH_SOCK={run}/{SECRET}")
+    shell = {"XDG_RUNTIME_DIR": str(run), "PATH": f"{run}/bin:{nvm}", "CODEX_HOME": f"{run}/codex"}
+    warnings = run_service("install", "--print", *LISTEN, f"--env-file={run}/env", **shell).stderr
+    for name in (f"{run}/bin in PATH", "CODEX_HOME", f"{run}/env", "SSH_AUTH_SOCK", f"{nvm}/cat"):
+        assert name in warnings
+    assert SECRET not in warnings

@@ -89,6 +89,21 @@ def test_start_up_checks_of_listen_apply() -> None:
     assert "Cannot find the program './missing'" in result.stderr
 
 
+def test_service_survives_a_reboot_and_reports_a_removed_interpreter(home: Path) -> None:
+    for name, text in (("node/node", "#!/bin/sh"), ("handler", "#!/usr/bin/env node")):
+        (home / name).parent.mkdir(exist_ok=True)
+        (home / name).touch(0o700)
+        (home / name).write_text(text)
+    (run := home / "run").mkdir()
+    (run / "1").symlink_to(home / "node")
+    shell = {"XDG_RUNTIME_DIR": str(run), "PATH": f"{run}/1"}
+    listener = print_listener("listen", "--exec", "./handler", **shell)
+    (run / "1").unlink()
+    assert listener.check("options") is None
+    (home / "node/node").unlink()
+    assert "needs the program 'node'" in str(listener.check("options"))
+
+
 def test_harness_folder_must_not_contain_the_env_file(home: Path) -> None:
     (home / "work").mkdir()
     (home / "work/env").touch(0o600)

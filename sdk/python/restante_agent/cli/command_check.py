@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from itertools import dropwhile
 from pathlib import Path
 
+from restante_agent.cli.paths import read_interpreter
 from restante_agent.cli.processes import SHELL
 from restante_agent.errors import ConfigurationError
 
@@ -27,10 +28,16 @@ _ASSIGNMENT = re.compile(r"(?!PATH=)\w+=")
 def check_command(argv: Sequence[str], option: str = "--exec") -> None:
     """Raise ConfigurationError for a missing program or script, or for invalid shell syntax."""
     program, *arguments = argv
-    if shutil.which(program) is None:
+    if (path := shutil.which(program)) is None:
         raise ConfigurationError(
             f"Cannot find the program {program!r}. Check its name, its permissions and PATH."
         )
+    # If `env` cannot find the interpreter, the command starts, and then fails every event.
+    for name in read_interpreter(Path(path))[1:]:
+        if _INTERPRETER.fullmatch(name) and shutil.which(name) is None:
+            raise ConfigurationError(
+                f"{program!r} needs the program {name!r}. Install it, or add its folder to PATH."
+            )
     if sys.platform == "win32" and argv[:-1] == SHELL:
         first = re.match(r"\s*([\w.-]+)(?=[\s|&<>])(?!.*\|\|)", argv[-1])
         if first and not _CMD_BUILTIN.fullmatch(first[1].lower()):

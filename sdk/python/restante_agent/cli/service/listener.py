@@ -5,6 +5,8 @@ from __future__ import annotations
 import getpass
 import math
 import os
+import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
@@ -21,7 +23,8 @@ from restante_agent.auth.store import find_login
 from restante_agent.cli.env_file import get_env_files
 from restante_agent.cli.harness.codex import find_provider_variables
 from restante_agent.cli.listen import listen
-from restante_agent.cli.service import environment
+from restante_agent.cli.paths import read_interpreter
+from restante_agent.cli.service import environment, lasting
 from restante_agent.errors import ConfigurationError, LoginExpired
 from restante_agent.protocol.network import PROXY_VARIABLES
 from restante_agent.storage import state_root
@@ -121,14 +124,36 @@ def plan_service(words: Sequence[str]) -> ServicePlan:
     left_out = shell.keys() - variables.keys() - set(environment.SESSION_VARIABLES)
     others = left_out - needed - {_SECRET_VARIABLE, KEY_VARIABLE}
     secrets = sorted(name for name in others if environment.is_secret(name, shell[name]))
+    # The interpreter itself is a link, which would lead out of its virtual environment.
+    python = Path(lasting.make_lasting(str(Path(sys.executable).parent)), Path(sys.executable).name)
     listener = Listener(
-        argv=[sys.executable, "-P", "-m", "restante_agent", "listen", *arguments],
+        argv=[str(python), "-P", "-m", "restante_agent", "listen", *arguments],
         folder=str(Path.cwd()),
-        variables=variables,
+        variables=lasting.make_variables_lasting(variables),
         stop_seconds=math.ceil(min(_MAX_DRAIN_SECONDS, options["drain_seconds"]))
         + STOP_MARGIN_SECONDS,
     )
+    warnings += _describe_fragile_paths(listener, options, loaded)
     return ServicePlan(listener, sorted(needed & left_out), secrets, warnings, has_credentials)
+
+
+def _describe_fragile_paths(
+    listener: Listener, options: Mapping[str, Any], loaded: set[str]
+) -> list[str]:
+    """Return warnings about recorded paths that may not last. `loaded` names --env-file's variables."""
+    python, *arguments = listener.argv
+    paths = [(f"The current folder {listener.folder}", listener.folder), (python, python)]
+    paths += [(p, p) for p in re.findall(r"(?<![^\s='\"<>])/[^\s'\";|&]+", " ".join(arguments))]
+    for name, value in listener.variables.items():
+        paths += [(f"{path} in {name}", path) for path in lasting.split_paths(name, value)]
+    for name in sorted(loaded):  # These values are secrets.
+        paths += [(f"A path in {name}", p) for p in lasting.split_paths(name, os.environ[name])]
+    programs, search_path = [python], listener.variables.get("PATH")
+    for command in (options["harness"], options["command"], options["only_if"]):
+        if program := shutil.which((command or "").strip().partition(" ")[0], path=search_path):
+            found = [shutil.which(n, path=search_path) for n in read_interpreter(Path(program))]
+            programs += [program, *filter(None, found)]
+    return [*lasting.describe_temporary(paths), *lasting.describe_versioned(programs)]
 
 
 def _strip_command(words: list[str]) -> list[str]:
