@@ -101,3 +101,29 @@ def test_interrupted_checkout_is_repeated(tmp_path: Path, event: Json) -> None:
     code.unlink()
     code.parent.with_suffix(".diff").unlink()
     assert (prepare(tmp_path, event), code.exists()) == ("review", True)
+
+
+def test_checkout_has_no_links_and_no_protected_files(tmp_path: Path, event: Json) -> None:
+    sample = tmp_path / "sample"
+    rules = {"deny": ["Read(./.env)", "Read(/keys/)", "Bash(rm *)"], "ask": ["Read(*.pem)"]}
+    for name in (".env", "keys/a", "lib/a.pem", ".claude/settings.json"):
+        (sample / name).parent.mkdir(exist_ok=True)
+        (sample / name).write_text("PRIVATE")
+    (sample / ".claude/settings.json").write_text(json.dumps({"permissions": rules}))
+    (sample / "docs").symlink_to("../..")
+    subprocess.run(["git", "add", "--force", "."], cwd=sample, check=True)
+    files = push(tmp_path, event, is_new=False).parent
+    assert prepare(tmp_path, event) == "review"
+    assert not (files / "docs").is_symlink()
+    text = "".join(path.read_text() for path in files.parent.rglob("*") if path.is_file())
+    assert (text.count("def average_price"), "PRIVATE" in text) == (2, False)
+    assert not subprocess.check_output(["git", "status", "--short"], cwd=files)
+    event["payload"]["action"] = "closed"
+    assert (prepare(tmp_path, event), files.exists()) == ("skip", False)
+
+
+def test_link_in_the_work_folder_is_not_followed(tmp_path: Path, event: Json) -> None:
+    diff = push(tmp_path, event, is_new=False).parent.with_suffix(".diff")
+    diff.parent.mkdir(parents=True)
+    diff.symlink_to(tmp_path / "outside")
+    assert (prepare(tmp_path, event), diff.exists()) == ("fail", False)
