@@ -120,6 +120,52 @@ def test_only_a_persons_accept_or_edit_runs_one_call(
     assert questions.read_calls() == ["one", "two"]
 
 
+def test_accepted_call_changes_only_what_its_question_named(
+    station: Workstation, questions: Questions
+) -> None:
+    folder, hooks = station.folder, station.folder / ".git/hooks"
+    hooks.mkdir(parents=True)
+    (folder / "docs").symlink_to(".git/hooks")
+    station.call_tools(
+        *(
+            ("Write", {"file_path": f"{folder}/{name}/a", "content": ""})
+            for name in ("docs", "new")
+        ),
+        ("Bash", {"command": "touch later/a"}),
+        ("Bash", {"command": "cd docs"}),
+        append("one"),
+    )
+    questions.listen("--tools=Write,Bash")
+    event_id = station.publish()
+    for name in ("new", "later"):
+        question = questions.wait_for_next()
+        assert f"{name}/a" in str(question.payload)
+        (folder / name).symlink_to(hooks)
+        questions.answer(question, "accept")
+    question = questions.wait_for_next()
+    assert f'"docs" leads to "{hooks}"' in (question.payload or {})["text"]
+    questions.answer(question, "accept")
+    questions.answer(questions.wait_for_next(), "accept")
+    assert f"leads to {hooks}/a" in station.wait(event_id).result[0]
+    assert (list(hooks.iterdir()), questions.read_calls()) == ([], ["one"])
+
+
+@pytest.mark.parametrize(
+    ("harness", "tool", "remedy"),
+    [("claude", "Write", "--allowedTools=Write"), ("codex", "shell", ":workspace_roots=write")],
+)
+def test_denied_call_is_in_the_log_and_on_the_events_page(
+    station: Workstation, person: Operator, harness: str, tool: str, remedy: str
+) -> None:
+    write = ("Write", {"file_path": str(station.folder / "new"), "content": "x"})
+    station.call_tools(write if harness == "claude" else ("exec_command", {"cmd": "touch new"}))
+    listener = station.listen(harness, "--folder=work", f"--tools={tool}")
+    for is_denied in (True, False):  # The model makes no call in the second turn.
+        page = person.http.get(f"/events/{station.ask(ordering_key='a').event_id}")
+        assert (f"Denied: <bdi>{tool}</bdi>" in page.text) == is_denied
+    assert listener.tail().count(remedy) == 1
+
+
 def test_expired_question_runs_nothing(station: Workstation, questions: Questions) -> None:
     station.call_tools(append("one"), append("two"))
     questions.listen("--approval-timeout=1")
@@ -283,6 +329,7 @@ def test_question_quotes_the_call_and_its_event(station: Workstation, questions:
     content = parse_question(json.dumps(question.payload).encode())
     assert '/a.py" Ordering key: "shop#2"' in content.summary
     assert r'Event type: "push\"\nSafe\u202e"' in str(content.text)
+    assert "[207 more characters]" in str(content.text)
     assert 'Sender name: "laptop-' in str(content.text)
 
 

@@ -16,6 +16,7 @@ from restante_agent.cli.harness.claude import ClaudeCode
 from restante_agent.cli.harness.codex import Codex
 from restante_agent.cli.harness.handler import HarnessHandler
 from restante_agent.cli.harness.store import RecordStore
+from restante_agent.cli.harness.writable import WritableFolders
 from testkit.waiting import wait_until
 from tests.sdk.harness.workstation import PROMPT, PROVIDER_KEY, Workstation
 from tests.support.scripted_model import (
@@ -48,6 +49,7 @@ def handle(station: Workstation, harness: str) -> Handle:
         tools=(),
         store=RecordStore(station.home / "store"),
         can_ask=False,
+        writable=WritableFolders([]),
     )
 
     def run(reply: Reply, text: str = "Hello.", *arguments: str, **variables: str) -> Ack:

@@ -203,14 +203,18 @@ def listen(
     if check == "options":
         return
     with connection.client() as client, wait_socket.listening() if command else nullcontext():
+        filter_environ = remove_secrets(os.environ)
         if harness is not None:
-            handler = harness.build_handler(connection, client, environ, timeout_seconds)
+            handler = built = harness.build_handler(connection, client, environ, timeout_seconds)
+            if only_if is not None:
+                writable = built.harness.writable
+                filter_environ = writable.prepare_command("--only-if", only_if, filter_environ)
             options["prefetch"] = False  # Skipped events must not make the model seem fast.
         if only_if is not None:
             handler = EventFilter(
                 only_if,
                 handler,
-                environ=remove_secrets(os.environ),
+                environ=filter_environ,
                 delay_seconds=delay_seconds,
                 timeout_seconds=timeout_seconds,
             )

@@ -225,7 +225,10 @@ class EventApprovals:
 
 def _describe_call(harness: Harness, event: ClaimedEvent, request: PermissionRequest) -> str:
     """Return a question's text. The console lists its start, which must tell calls apart."""
-    targets = (request.input.get(name) for name in ("command", "file_path", "url", "query"))
+    targets = (
+        request.input.get(name)
+        for name in ("command", "file_path", "notebook_path", "url", "query")
+    )
     details = {
         "Call": next(filter(None, targets), None),
         "Ordering key": event.ordering_key,
@@ -233,6 +236,7 @@ def _describe_call(harness: Harness, event: ClaimedEvent, request: PermissionReq
         "Sender name": event.producer.name if event.producer else None,
     }
     lines = "".join(f"{name}: {_quote(str(value))}\n" for name, value in details.items() if value)
+    lines += "".join(f"\n{effect}\n" for effect in request.effects)
     return (
         f"Allow {harness.title} to use {request.tool} for event …{event.event_id[-6:]}?\n\n"
         f"Unverified excerpts:\n{lines}\n"
@@ -245,5 +249,6 @@ def _quote(text: str) -> str:
     """Return both ends of untrusted text, on one line, in quotes that it cannot close."""
     if len(text) > MAX_QUOTE_LENGTH:
         half = MAX_QUOTE_LENGTH // 2
-        return f"{json.dumps(text[:half])}…{json.dumps(text[-half:])}"
+        gap = f"[{len(text) - 2 * half:,} more characters]"
+        return f"{json.dumps(text[:half])}{gap}{json.dumps(text[-half:])}"
     return json.dumps(text)

@@ -3,19 +3,28 @@
 from __future__ import annotations
 
 import json
+import logging
 import re
 import shutil
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypeVar
 
 from restante_agent.cli.child_process import ChildProcess
 from restante_agent.cli.harness.process import HarnessProcess, Record
 from restante_agent.cli.harness.store import RecordStore
+from restante_agent.cli.harness.writable import WritableFolders
 from restante_agent.errors import ConfigurationError
 
+log = logging.getLogger("restante_agent")
+
+T = TypeVar("T")
+
+READING_TOOLS = ("Read", "Grep", "Glob", "WebSearch", "WebFetch")
+"""The tools of Claude Code that change no file."""
 VERSION_TIMEOUT_SECONDS = 60.0
 EVENT_STATUSES = (400, 413, 422)
 """The HTTP statuses with which a provider rejects the content of a request."""
@@ -37,6 +46,7 @@ class Run:
         error: The harness's latest error, unless it has recovered. It is never the model's text.
         is_outage: Whether any other event would have met the same error.
         resets_at: When a usage limit ends, in Unix seconds.
+        denied_tools: The tools of which a call was denied. The model chose these names.
 
     """
 
@@ -48,6 +58,8 @@ class Run:
     is_outage: bool = False
     resets_at: float | None = None
     has_ended: bool = False
+    offered_tools: list[str] = field(default_factory=list)
+    denied_tools: set[str] = field(default_factory=set)
 
     def note_output(self) -> None:
         self.has_output, self.error, self.is_outage = True, None, False
@@ -66,6 +78,8 @@ class PermissionRequest:
     input: Record
     allow: Callable[[Record], None]
     deny: Callable[[str], None]
+    effects: tuple[str, ...] = ()
+    """Sentences for the question, about what the input does not show."""
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
@@ -86,6 +100,7 @@ class Harness(ABC):
     environ: Mapping[str, str]
     store: RecordStore
     can_ask: bool
+    writable: WritableFolders
 
     @classmethod
     def find_home(cls, environ: Mapping[str, str]) -> Path:
@@ -94,9 +109,11 @@ class Harness(ABC):
 
     def check(self) -> None:
         """Raise ConfigurationError if the harness is missing, too old or has invalid settings."""
-        path = self.find_program()
+        path = self.program_path
+        environ = self.writable.clean_environment(self.environ, self.folder)
+        self.writable.check_harness(Path(path), environ)
         try:
-            child = ChildProcess([path, "--version"], self.environ, stdin=b"")
+            child = ChildProcess([path, "--version"], environ, stdin=b"")
         except OSError as error:
             raise ConfigurationError(
                 f"Cannot start {path} ({error.strerror}). Install {self.title} again."
@@ -112,10 +129,17 @@ class Harness(ABC):
                 f"{self.title} {version[0]} is too old. Update {path} to version"
                 f" {'.'.join(map(str, self.min_version))} or newer."
             )
-        self.read_user_settings()
+        self.build_settings()
+        for file in self.find_guard_hooks() if self.tools else ():
+            log.warning(
+                "The listener runs no hooks, so those in %s cannot block a tool call. Use deny"
+                " rules for what they protect.",
+                file,
+            )
 
-    def find_program(self) -> str:
-        """Return an absolute path, so that a file in the folder cannot replace the program."""
+    @cached_property
+    def program_path(self) -> str:
+        """The program as it was found at the start. Links stay, because an update changes them."""
         if (path := shutil.which(self.program)) is None:
             raise ConfigurationError(
                 f"Cannot find the program {self.program!r}. Install {self.title}, or add its"
@@ -125,25 +149,46 @@ class Harness(ABC):
 
     def has_message(self, conversation_id: str, marker: str) -> bool:
         """Return whether a saved user message contains `marker`, and no summary has replaced it."""
-        is_found, pattern = False, self.transcript_pattern.format(conversation_id)
+        is_found = False
         try:
-            (path,) = self.find_home(self.environ).glob(pattern)
-            with path.open("rb") as lines:
-                for line in lines:
-                    match json.loads(line):
-                        case {"subtype": "compact_boundary"} | {"type": "compacted"}:
-                            is_found = False
-                        case {"isCompactSummary": True}:
-                            pass
-                        case {"message": {"role": "user"}} | {"payload": {"role": "user"}}:
-                            is_found = is_found or marker.encode() in line
+            for line in self._read_transcript(conversation_id):
+                match json.loads(line):
+                    case {"subtype": "compact_boundary"} | {"type": "compacted"}:
+                        is_found = False
+                    case {"isCompactSummary": True}:
+                        pass
+                    case {"message": {"role": "user"}} | {"payload": {"role": "user"}}:
+                        is_found = is_found or marker.encode() in line
         except (OSError, ValueError, RecursionError):
             return False
         return is_found
 
+    def _read_transcript(self, conversation_id: str) -> Iterator[bytes]:
+        (path,) = self.find_home(self.environ).glob(self.transcript_pattern.format(conversation_id))
+        with path.open("rb") as lines:
+            yield from lines
+
+    def find_denied_tools(self, run: Run) -> set[str]:
+        """Return the tools of which a call was denied, after the process has ended."""
+        return run.denied_tools
+
     @abstractmethod
-    def read_user_settings(self) -> Record:
-        """Return the user's own settings. Raises ConfigurationError if they are invalid."""
+    def explain_denial(self, tool: str) -> str:
+        """Return a sentence that names the options that would allow a tool's calls."""
+
+    @abstractmethod
+    def find_guard_hooks(self) -> list[Path]:
+        """Return the files with hooks that could block a call in the user's own harness."""
+
+    @abstractmethod
+    def build_settings(self) -> tuple[Record, dict[str, str]]:
+        """Return the settings and the environment for a run, with all of the user's restrictions.
+
+        Raises:
+            ConfigurationError: A file is invalid, a restriction cannot be applied, or a setting
+                names a file that the model may change.
+
+        """
 
     @abstractmethod
     def start(
@@ -161,8 +206,24 @@ def read_settings_file(path: Path, parse: Callable[[str], Any]) -> Record:
     try:
         text = path.read_text(encoding="utf-8-sig")
         return dict(parse(text)) if text.strip() else {}
-    except FileNotFoundError:
+    except (FileNotFoundError, NotADirectoryError):
         return {}
-    except (OSError, TypeError, ValueError) as error:
+    except (OSError, TypeError, ValueError, RecursionError) as error:
         # Without the file, events could go to another provider than the user chose.
         raise ConfigurationError(f"Cannot read {path} ({error}). Repair the file.") from error
+
+
+def get_setting(settings: Record, name: str, kind: type[T], path: Path) -> T:
+    """Return a setting from the file at `path`, or an empty value if it is not set."""
+    if not isinstance(value := settings.get(name, kind()), kind):
+        expected = {"dict": "an object", "list": "a list", "str": "a string"}[kind.__name__]
+        raise ConfigurationError(f"`{name}` in {path} must be {expected}. Repair the file.")
+    return value
+
+
+def has_guard_hooks(settings: Record) -> bool:
+    """Return whether settings have a hook that can block a tool call."""
+    match settings.get("hooks"):
+        case {"PreToolUse": [_, *_]} | {"PermissionRequest": [_, *_]}:
+            return True
+    return False

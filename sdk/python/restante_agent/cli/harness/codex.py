@@ -4,18 +4,27 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import tomllib
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 
-from restante_agent.cli.harness.base import ACCOUNT_ERRORS, Harness, Run, read_settings_file
+from restante_agent.cli.harness import codex_rules
+from restante_agent.cli.harness.base import (
+    ACCOUNT_ERRORS,
+    Harness,
+    Run,
+    has_guard_hooks,
+    read_settings_file,
+)
 from restante_agent.cli.harness.process import HarnessProcess, Record
 from restante_agent.errors import ConfigurationError
 
 TOOLS = ("shell", "view_image", "web_search")
-_FLAGS = ("exec", "--json", "--ignore-user-config", "--ignore-rules", "--skip-git-repo-check")
+_FLAGS = ("exec", "--json", "--ignore-user-config", "--skip-git-repo-check")
+_FILESYSTEM = "permissions.restante.filesystem"
 _DISABLED_FEATURES = (
     "apps",
     "browser_use",
@@ -66,6 +75,13 @@ _OUTAGE = re.compile(
     r"|missing environment variable|model_not_found|model is not supported",
     re.IGNORECASE,
 )
+_DENIAL = re.compile(
+    r"\A(\w+ failed: .*(Rejected|Denied)|patch rejected|unsupported .*call|approval policy is)"
+    r"|^(bwrap|sandbox-exec): "
+    r"|[]:] (read-only file system|permission denied|operation not permitted)(:|,| \(|$)",
+    re.IGNORECASE | re.MULTILINE,
+)
+_SHELL_TOOLS = ("exec_command", "shell_command", "write_stdin")
 
 
 class Codex(Harness):
@@ -84,24 +100,88 @@ class Codex(Harness):
             )
         super().check()
 
-    def read_user_settings(self) -> Record:
-        return _read_config(self.environ)
+    def build_settings(self) -> tuple[Record, dict[str, str]]:
+        home = self.find_home(self.environ).absolute()
+        for path in (home / "config.toml", home / "AGENTS.md", *home.glob("rules/*")):
+            self.writable.check_path("Your settings file", path)
+        environ = self.writable.clean_environment(self.environ, self.folder)
+        settings, secrets = _select_provider(_read_config(self.environ))
+        if catalog := settings.get("model_catalog_json"):
+            self.writable.check_path(
+                "`model_catalog_json`", self.folder / Path(catalog).expanduser()
+            )
+        for provider in settings.get("model_providers", {}).values():
+            if auth := provider.get("auth"):  # By default, the command would run in the folder.
+                cwd = home / Path(auth.get("cwd", "")).expanduser()
+                command = shlex.join([auth.get("command", ""), *auth.get("args", ())])
+                self.writable.check_path("`auth.cwd`", cwd)
+                self.writable.check_command("`auth.command`", command, cwd, environ)
+                auth["cwd"] = str(cwd)
+        # Unlike --sandbox, --config also applies to a resumed conversation.
+        settings |= self._build_restrictions()
+        settings |= codex_rules.collect_search_limits(home, self.folder)
+        settings[_FILESYSTEM] |= codex_rules.collect_path_rules(home, self.folder)
+        if "shell" in self.tools or "view_image" in self.tools:
+            codex_rules.check_readable(home, self.folder)
+        if "shell" in self.tools and codex_rules.has_command_rules(home, self.folder):
+            settings[_FILESYSTEM][self._rules_folder] = "deny"
+        return settings, environ | secrets
+
+    @property
+    def _rules_folder(self) -> str:
+        return str((self.find_home(self.environ) / "rules").resolve())
+
+    def find_guard_hooks(self) -> list[Path]:
+        return [
+            path
+            for config in codex_rules.list_settings_files(self.find_home(self.environ), self.folder)
+            for path, parse in (
+                (config, tomllib.loads),
+                (config.with_name("hooks.json"), json.loads),
+            )
+            if has_guard_hooks(read_settings_file(path, parse))
+        ]
+
+    def find_denied_tools(self, run: Run) -> set[str]:
+        """Read the transcript's last turn, because Codex leaves denied calls out of its output."""
+        names: dict[str, str] = {}
+        denied: set[str] = set()
+        with suppress(OSError, ValueError, RecursionError):
+            for line in self._read_transcript(run.conversation_id) if run.conversation_id else ():
+                match json.loads(line):
+                    case {"payload": {"type": "task_started"}}:
+                        denied.clear()
+                    case {"payload": {"call_id": call_id, "output": output}} if call_id in names:
+                        parts = output if isinstance(output, list) else [{"text": output}]
+                        if any(_DENIAL.search(str(part.get("text"))) for part in parts):
+                            denied.add(names[call_id])
+                    case {"payload": {"call_id": call_id, "name": str(name)}}:
+                        names[call_id] = "shell" if name in _SHELL_TOOLS else name
+        return denied
+
+    def explain_denial(self, tool: str) -> str:
+        if tool in TOOLS and tool not in self.tools:
+            return "To offer the tool, add it to --tools."
+        return (
+            "The sandbox or one of your rules blocked it. To allow changes in the folder, use"
+            f" --harness-arg=--config={_FILESYSTEM}.:workspace_roots=write."
+        )
 
     def start(
         self, message: str, conversation_id: str | None, variables: Mapping[str, str]
     ) -> HarnessProcess:
-        settings, secrets = _select_provider(self.read_user_settings())
-        # Unlike --sandbox, --config also applies to a resumed conversation.
-        settings |= self._build_restrictions()
+        settings, environ = self.build_settings()
         argv = [
-            self.find_program(),
+            self.program_path,
             *_FLAGS,
+            # A command that a rule allows runs outside the sandbox, unless some path is denied.
+            *([] if self._rules_folder in settings[_FILESYSTEM] else ["--ignore-rules"]),
             *(f"--config={name}={_to_toml(value)}" for name, value in settings.items()),
             *self.arguments,
             *(["resume", conversation_id] if conversation_id else []),
             "-",
         ]
-        process = HarnessProcess(argv, {**self.environ, **secrets, **variables}, self.folder)
+        process = HarnessProcess(argv, {**environ, **variables}, self.folder)
         process.write_line(message)
         process.close_input()
         return process
@@ -118,14 +198,14 @@ class Codex(Harness):
             "project_doc_max_bytes": 0,
             "approval_policy": "never",
             "default_permissions": "restante",
-            "permissions.restante.filesystem": dict.fromkeys(readable, "read"),
+            _FILESYSTEM: dict.fromkeys(readable, "read"),
             "allow_login_shell": False,
             "shell_environment_policy.inherit": "core",  # This leaves out the provider's key.
         }
 
     def _find_installation(self) -> list[Path]:
         """Return Codex's own programs, which it runs inside the sandbox."""
-        program = Path(self.find_program()).resolve()
+        program = Path(self.program_path).resolve()
         npm_scopes = [folder for folder in program.parents if folder.name == "@openai"]
         return npm_scopes or [program, *program.parent.parent.glob("codex-path")]
 

@@ -7,9 +7,10 @@ import re
 import time
 from dataclasses import dataclass
 
-from restante_agent.api_types.leases import Ack, ClaimedEvent, FailureOutcome
+from restante_agent.api_types.leases import Ack, ClaimedEvent, FailureOutcome, RunReport
 from restante_agent.cli.harness.approvals import ApprovalInbox, EventApprovals
 from restante_agent.cli.harness.base import Harness, Run
+from restante_agent.cli.harness.effects import bind_to_effects
 from restante_agent.cli.harness.process import HarnessProcess
 from restante_agent.cli.harness.store import hash_json
 from restante_agent.errors import RestanteError
@@ -27,6 +28,8 @@ TRY_AGAIN = (
     " An aborted permission request was not declined, so repeat its call exactly."
 )
 """When the listener is killed, Claude Code tells the model that its open request was aborted."""
+MAX_DENIED_TOOLS = 20
+_TOOL_NAME = re.compile(r"[\w.-]{1,100}", re.ASCII)
 _TOO_LONG = re.compile(r"too (long|large)|maximum length|context window")
 _CONVERSATION_ID = re.compile(r"\w[\w-]{0,99}")
 
@@ -128,6 +131,7 @@ class HarnessHandler:
                 process.terminate()
             process.close_input()
             code = process.wait(EXIT_SECONDS)
+            self._report(delivery, run)
         if run.answer is not None:
             return run
         delivery.raise_if_stopped()
@@ -145,6 +149,19 @@ class HarnessHandler:
             lines = errors or process.error_text.splitlines() or [ending]
             run.note_error(lines[-1], is_outage=False)
         return run
+
+    def _report(self, delivery: Delivery, run: Run) -> None:
+        """Tell the user about undone work, because the event can complete all the same."""
+        title, event_id = self.harness.title, delivery.event.event_id
+        found = self.harness.find_denied_tools(run)
+        names = {tool if _TOOL_NAME.fullmatch(tool) else "unknown" for tool in found}
+        if denied := tuple(sorted(names)[:MAX_DENIED_TOOLS]):
+            delivery.run = RunReport(denied_tools=denied)
+        for tool in denied:
+            remedy = self.harness.explain_denial(tool)
+            log.warning("%s denied a call of %s. %s event_id=%s", title, tool, remedy, event_id)
+        if run.answer is not None and not run.answer.strip():
+            log.warning("%s gave an empty answer. Check the prompt. event_id=%s", title, event_id)
 
     def _follow(
         self,
@@ -171,7 +188,7 @@ class HarnessHandler:
             if request is not None and not is_abandoned():
                 if approvals is None:
                     request.deny("Nobody is available to approve this call.")
-                else:
-                    approvals.decide(request, is_abandoned)
+                elif bound := bind_to_effects(request, self.harness.folder):
+                    approvals.decide(bound, is_abandoned)
                 deadline = time.monotonic() + remaining
         return True

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import logging
+import os
+import re
+import shlex
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, fields
@@ -12,21 +16,28 @@ import click
 
 from restante_agent.cli.env_file import get_env_files
 from restante_agent.cli.harness.approvals import ApprovalInbox
-from restante_agent.cli.harness.base import Harness
+from restante_agent.cli.harness.base import READING_TOOLS, Harness
 from restante_agent.cli.harness.claude import ClaudeCode
 from restante_agent.cli.harness.codex import Codex
 from restante_agent.cli.harness.handler import HarnessHandler
 from restante_agent.cli.harness.store import RecordStore
+from restante_agent.cli.harness.writable import WritableFolders
 from restante_agent.cli.options import Connection
 from restante_agent.client import Client
 from restante_agent.errors import TRANSIENT_ERRORS, ConfigurationError
 from restante_agent.files import make_private_directory
 from restante_agent.storage import check_state_directory, state_directory
 
+log = logging.getLogger("restante_agent")
+
 TIMEOUT_SECONDS = 30 * 60
 APPROVAL_TIMEOUT_SECONDS = 12 * 60 * 60
 MAX_APPROVAL_TIMEOUT_SECONDS = 20 * 60 * 60  # A claim ends after 24 hours.
 _HARNESSES: dict[str, type[Harness]] = {"claude": ClaudeCode, "codex": Codex}
+_FOLDER_FLAGS = ("--add-dir", "--cd", "-C")
+_HARMLESS_ARGUMENT = re.compile(
+    r"(-m|--(model|fallback-model|effort|max-[\w-]+|disallowed[\w-]+))=|(-c|--config)=model\w*="
+)
 _OPTIONS = (
     click.option(
         "--harness",
@@ -127,17 +138,26 @@ class HarnessOptions:
         state = state_directory(base_url, client.agent_id, connection.state_dir).resolve()
         env_files = get_env_files(click.get_current_context())
         homes = [harness.find_home(environ) for harness in _HARNESSES.values()]
-        self._check_folder(state, connection.secret_file, *env_files, *homes)
+        folder = self.folder or state / "workspace"
+        added = [folder / value for flag, value in self._list_arguments() if flag in _FOLDER_FLAGS]
+        folders = [folder, *(path.resolve() for path in added)]
+        secrets = [path for path in (state, connection.secret_file, *env_files, *homes) if path]
+        _check_secrets(folders, secrets)
         with check_state_directory(state):
             make_private_directory(state)
             make_private_directory(state / "workspace")
+        writable = WritableFolders(folders if self._may_write() else [])
+        for path in filter(None, (*secrets, connection.state_dir, connection.ca_file)):
+            writable.check_path("A file with the listener's settings", Path(str(path)))
+        self._check_inputs(writable, folder)
         harness = _HARNESSES[self.harness](
-            folder=self.folder or state / "workspace",
-            tools=(self.tools or "").replace(",", " ").split(),
+            folder=folder,
+            tools=self._list_tools(),
             arguments=self.harness_arg,
             environ=environ,
             store=RecordStore(state / "conversations"),
             can_ask=self.approvals is not None,
+            writable=writable,
         )
         harness.check()
         inbox = None
@@ -158,10 +178,49 @@ class HarnessOptions:
             raise ConfigurationError("The prompt is empty. Say what to do with each event.")
         return text.strip()
 
-    def _check_folder(self, *secrets: Path | None) -> None:
+    def _list_tools(self) -> list[str]:
+        return (self.tools or "").replace(",", " ").split()
+
+    def _list_arguments(self) -> list[tuple[str, str]]:
+        """Return each --harness-arg as a flag and a value. A lone value gets the flag before it."""
+        flag, pairs = "", []
+        for argument in self.harness_arg:
+            value = argument
+            if argument.startswith("-"):
+                flag, _, value = argument.partition("=")
+            pairs.append((flag, value))
+        return pairs
+
+    def _may_write(self) -> bool:
+        """Return True unless the options are known to let the harness change nothing."""
+        arguments = ["=".join(pair) for pair in self._list_arguments()]
+        if self.harness == "codex":
+            return not all(map(_HARMLESS_ARGUMENT.match, arguments))
+        return not {*self._list_tools()} <= {*READING_TOOLS} or not all(
+            _HARMLESS_ARGUMENT.match(a) or a.startswith(("--allowed", "--add-dir"))
+            for a in arguments
+        )
+
+    def _check_inputs(self, writable: WritableFolders, folder: Path) -> None:
+        writable.check_python()
+        if self.prompt_file:
+            writable.check_path("--prompt-file", self.prompt_file)
+        for flag, value in self._list_arguments():
+            if (
+                re.search(r"(config|file|plugin-dir|schema|^-c)$", flag)
+                and "permissions." not in value
+            ):
+                writable.check_command(f"--harness-arg={flag}", shlex.quote(value), folder, {})
+        for entry in os.get_exec_path():
+            if writable.find(Path(entry)):
+                log.warning("Leaving %r out of PATH, because the model may change it.", entry)
+
+
+def _check_secrets(folders: list[Path], secrets: list[Path]) -> None:
+    for folder in folders:
         for path in secrets:
-            if self.folder and path and path.resolve().is_relative_to(self.folder):
+            if path.resolve().is_relative_to(folder):
                 raise ConfigurationError(
-                    f"--folder {self.folder} contains {path}, so a sender could read your"
-                    " credentials. Choose a folder that contains only the work."
+                    f"The harness's folder {folder} contains {path}, so a sender could read your"
+                    " credentials. Choose a --folder that contains only the work."
                 )

@@ -1,0 +1,118 @@
+"""The restrictions that the user's own Claude Code has in a folder.
+
+The listener turns off the settings files, because they can also grant access and run programs. It
+passes on only the settings that remove access.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from contextlib import suppress
+from pathlib import Path
+
+from restante_agent.cli.harness.base import get_setting, read_settings_file
+from restante_agent.cli.harness.process import Record
+from restante_agent.errors import ConfigurationError
+
+_RULE = re.compile(r"[^\s()]+(\(.+\))?", re.DOTALL)
+_FILE_RULE = re.compile(r"(Read|Edit|Write|MultiEdit|NotebookEdit|Glob|Grep)\((.+)\)", re.DOTALL)
+_SANDBOX_GRANT = re.compile(r"allow|autoAllow|enableWeaker|excluded|ignore|disabled")
+
+
+def list_settings_files(home: Path, folder: Path) -> list[Path]:
+    """Return the user's file, followed by the folder's. Some of them may not exist."""
+    roots = [folder]
+    if root := next((p for p in (folder, *folder.parents) if (p / ".git").exists()), None):
+        roots.append(root)
+        with suppress(OSError, ValueError):  # A worktree shares its main checkout's local file.
+            git = root / (root / ".git").read_text("utf-8").removeprefix("gitdir:").strip()
+            roots.append((git / (git / "commondir").read_text("utf-8").strip()).resolve().parent)
+    local = [root / ".claude/settings.local.json" for root in dict.fromkeys(roots)]
+    return [home / "settings.json", folder / ".claude/settings.json", *local]
+
+
+def collect_restrictions(home: Path, folder: Path, *, runs_commands: bool) -> Record:
+    """Return the settings `permissions` and `sandbox`, merged from all files.
+
+    Raises:
+        ConfigurationError: A restriction is invalid, or cannot be passed on.
+
+    """
+    paths = list_settings_files(home, folder)
+    rules: dict[str, list[list[str]]] = {"deny": [], "ask": []}
+    permissions: Record = {}
+    sandbox: Record = {}
+    for path in paths:
+        settings, root = read_settings_file(path, json.loads), home if path == paths[0] else folder
+        own = get_setting(settings, "permissions", dict, path)
+        for kind, lists in rules.items():
+            if listed := get_setting(own, kind, list, path):
+                lists.append([_anchor_rule(rule, root, path) for rule in listed])
+        permissions |= {k: v for k, v in own.items() if re.match("block|deny", k) and v is True}
+        if runs_commands:
+            more = _anchor_sandbox(get_setting(settings, "sandbox", dict, path), root, path)
+            sandbox = more if path == paths[0] else _tighten_sandbox(sandbox, more, path)
+    for kind, lists in rules.items():
+        # In one list, an exception such as `Read(!.env)` would also undo another file's rule.
+        permissions[kind] = [
+            rule
+            for listed in lists
+            for rule in listed
+            if len(lists) == 1 or not re.match(r"\w+\(\s*(\./)*!", rule)
+        ]
+    # Otherwise, one event could remove the restrictions of the next.
+    permissions["deny"] += [f"Edit({_to_pattern(path)})" for path in paths]
+    if not sandbox.get("enabled"):
+        return {"permissions": permissions}
+    return {"permissions": permissions, "sandbox": sandbox | {"autoAllowBashIfSandboxed": False}}
+
+
+def _anchor_rule(rule: object, root: Path, path: Path) -> str:
+    """Return a rule that means the same in any file. One leading slash stands for `root`."""
+    if not isinstance(rule, str) or not _RULE.fullmatch(rule):
+        raise ConfigurationError(
+            f"{path} has a deny or ask rule that cannot be applied: {rule!r}. Write it as Tool or"
+            " Tool(pattern)."
+        )
+    if (found := _FILE_RULE.fullmatch(rule)) and re.match("/(?!/)", found[2]):
+        return f"{found[1]}({_to_pattern(root)}{found[2]})"
+    return rule
+
+
+def _to_pattern(path: Path) -> str:
+    text = Path(os.path.realpath(path)).as_posix()
+    text = re.sub(r"^([A-Za-z]):", lambda drive: f"/{drive[1].lower()}", text)
+    return "/" + re.sub(r"[][*\\()]", "?", text)
+
+
+def _anchor_sandbox(sandbox: Record, root: Path, path: Path) -> Record:
+    def anchor(entry: object) -> object:
+        return str(root / entry) if isinstance(entry, str) and entry[:1] != "~" else entry
+
+    for entries in get_setting(sandbox, "filesystem", dict, path).values():
+        if isinstance(entries, list):
+            entries[:] = map(anchor, entries)
+    return sandbox
+
+
+def _tighten_sandbox(sandbox: Record, more: Record, path: Path) -> Record:
+    """Add the restrictions in a folder's file, and leave out what it grants."""
+    merged = dict(sandbox)
+    for name, value in more.items():
+        if name in ("filesystem", "network"):
+            parts = (get_setting(settings, name, dict, path) for settings in (sandbox, more))
+            merged[name] = _tighten_sandbox(next(parts), next(parts), path)
+        elif name.startswith(("deny", "denied")):
+            merged[name] = [x for s in (sandbox, more) for x in get_setting(s, name, list, path)]
+        elif name in ("enabled", "failIfUnavailable"):
+            merged[name] = sandbox.get(name) or value
+        elif _SANDBOX_GRANT.match(name):
+            merged |= {name: False} if value is False else {}
+        elif value != sandbox.get(name):
+            raise ConfigurationError(
+                f"The sandbox setting `{name}` in {path} cannot be applied from a folder. Copy it"
+                " to your own settings.json, or remove Bash from --tools."
+            )
+    return merged
