@@ -222,7 +222,7 @@ class Laptop:
             with suppress(psutil.NoSuchProcess):
                 self._stopped.pop().resume()
 
-    def sleep(self, seconds: float) -> None:
+    def suspend(self, seconds: float) -> None:
         self.close_lid()
         self._simulation.pass_time(seconds)
         self.open_lid()

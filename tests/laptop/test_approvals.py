@@ -25,7 +25,7 @@ def test_call_that_is_accepted_during_a_sleep_runs_once(simulation: Simulation) 
     laptop.start(*COMMAND, "listen", "--harness=claude", "--prompt=Work.", *options)
     laptop.wait_for_log("Waiting for approval")
     (question,) = simulation.sender.receipts(recipient=inbox.client_id).events
-    laptop.sleep(4 * HOUR)
+    laptop.suspend(4 * HOUR)
     simulation.wait_for_status(event_id, "claimed")
 
     laptop.close_lid()
@@ -37,7 +37,7 @@ def test_call_that_is_accepted_during_a_sleep_runs_once(simulation: Simulation) 
     assert "decision=accept" in laptop.listener.tail()
     wait_for(calls.exists, "the call to start")
 
-    laptop.sleep(2 * MINUTE)
+    laptop.suspend(2 * MINUTE)
     simulation.wait_for_status(event_id, "claimed")
     (station.folder / "gate").touch()
     assert simulation.wait_for_status(event_id, "completed").attempts == 1

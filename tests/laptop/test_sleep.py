@@ -11,6 +11,7 @@ from filelock import FileLock
 from testkit.processes import is_running
 from tests.laptop.network import Loss, Part
 from tests.laptop.simulator import DAY, MINUTE, NIGHT, Laptop, Simulation, wait_for
+from tests.sdk.real_server import COMMAND
 
 
 def wait_for_exit(command: psutil.Process) -> None:
@@ -35,7 +36,7 @@ def test_events_of_one_key_outlast_dark_wakes_and_complete_in_order(
     laptop.open_lid()
     command = simulation.wait_for_start()
     for _ in range(6):
-        laptop.sleep(15 * MINUTE)
+        laptop.suspend(15 * MINUTE)
         wait_for(lambda: is_claimed(events[0]) or not is_running(command.pid), "the listener")
         assert is_running(command.pid)
     for event_id in events:
@@ -51,7 +52,7 @@ def test_command_is_paused_until_the_network_returns(
     laptop.listen("--timeout=600")
     command = simulation.wait_for_start()
     simulation.network.is_silent = True
-    laptop.sleep(NIGHT)
+    laptop.suspend(NIGHT)
     wait_for_pause(command)
     simulation.end_command(event_id)
     simulation.network.come_back()
@@ -68,7 +69,7 @@ def test_outcome_that_could_not_be_sent_uses_no_attempt(
     simulation.network.is_silent = True
     simulation.end_command(event_id, exit_code)
     wait_for_exit(command)
-    laptop.sleep(NIGHT)
+    laptop.suspend(NIGHT)
     simulation.end_command(event_id)
     simulation.network.come_back()
     simulation.assert_completed(event_id, starts=starts)
@@ -139,7 +140,7 @@ def test_paused_command_ends_with_its_listener(simulation: Simulation, laptop: L
     laptop.listen()
     command = simulation.wait_for_start()
     simulation.network.is_silent = True
-    laptop.sleep(NIGHT)
+    laptop.suspend(NIGHT)
     wait_for_pause(command)
     laptop.listener.kill()
     wait_for_exit(command)
@@ -153,11 +154,21 @@ def test_command_that_holds_the_lock_of_the_login_is_not_left_paused(
     laptop.wait_for_log("Stream is ready")
     command = simulation.wait_for_start()
     with FileLock(lock):  # The test stands in for a command that refreshes the login.
-        laptop.sleep(NIGHT)
+        laptop.suspend(NIGHT)
         laptop.wait_for_log("was suspended")
         simulation.end_command(event_id)
         wait_for_exit(command)
     simulation.assert_completed(event_id)
+
+
+def test_program_that_disappears_is_an_outage(simulation: Simulation, laptop: Laptop) -> None:
+    (script := laptop.home / "handle.sh").touch()
+    laptop.start(*COMMAND, "listen", "--exec", f"cat | sh {script}")
+    laptop.wait_for_log("Stream is ready")
+    script.unlink()
+    event_id = simulation.publish(max_attempts=1)
+    laptop.wait_for_log("Cause: Cannot find the script")
+    assert simulation.wait_for_status(event_id, "pending").attempts == 0
 
 
 def test_cancelling_or_disabling_stops_a_run_with_a_long_lease(
@@ -208,7 +219,7 @@ def test_each_request_can_be_lost_before_a_long_sleep(
     loss = sleep_and_lose('/ack|"ack"')
     simulation.end_command(event_id)
     loss.wait()
-    laptop.sleep(NIGHT)
+    laptop.suspend(NIGHT)
     simulation.assert_completed(event_id)
 
 
@@ -216,9 +227,9 @@ def test_login_survives_a_lost_refresh_response(simulation: Simulation, laptop: 
     laptop.listen()
     laptop.wait_for_log("Stream is ready")
     loss = simulation.network.lose("response", "grant_type=refresh_token")
-    laptop.sleep(15 * MINUTE)
+    laptop.suspend(15 * MINUTE)
     loss.wait()
-    laptop.sleep(15 * MINUTE)
+    laptop.suspend(15 * MINUTE)
     event_id = simulation.publish()
     simulation.end_command(event_id)
     wait_for(lambda: simulation.list_starts() or "denied" in laptop.listener.tail(), "a refresh")

@@ -53,7 +53,7 @@ def test_handler_runs_once_although_each_response_is_lost_before_a_night(
     loss = network.lose("response", "/inbox/claim ")
     laptop.start(program, name, simulation.folder)
     loss.wait()
-    laptop.sleep(NIGHT)
+    laptop.suspend(NIGHT)
     simulation.wait_for_start()
 
     for pattern in ("/oauth/token", '"resume"'):
@@ -62,10 +62,10 @@ def test_handler_runs_once_although_each_response_is_lost_before_a_night(
         loss = network.lose("response", pattern)
         laptop.open_lid()
         loss.wait()
-    laptop.sleep(NIGHT)
+    laptop.suspend(NIGHT)
     simulation.wait_for_status(event_id, "claimed")
     loss = network.lose("request", '/ack|"ack"')
     simulation.end_command(event_id)
     loss.wait()
-    laptop.sleep(NIGHT)
+    laptop.suspend(NIGHT)
     simulation.assert_completed(event_id)

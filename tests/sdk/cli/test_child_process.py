@@ -25,7 +25,8 @@ def test_child_that_ignores_sigterm_is_killed_after_a_graceful_exit() -> None:
 
 
 def test_harness_has_no_records_after_it_was_terminated(tmp_path: Path) -> None:
-    script = f"""answer() {{ echo '{{"result": 1}}'; exit; }}; trap answer TERM; echo '{{"a": 1}}'; {FOREVER}"""
+    script = f"""answer() {{ echo '{{"result": 1}}'; exit; }}; trap answer TERM
+    echo '{{"a": 1}}'; {FOREVER}"""
     process = HarnessProcess(["sh", "-c", script], os.environ, tmp_path)
     wait_until(process.read_record, "the first record")
     process.terminate()

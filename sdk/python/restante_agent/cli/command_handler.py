@@ -9,7 +9,9 @@ from dataclasses import dataclass
 from restante_agent import jsontext
 from restante_agent.api_types.leases import FailureOutcome, Reject, Release
 from restante_agent.cli.child_process import ChildProcess
+from restante_agent.cli.command_check import check_command
 from restante_agent.cli.wait_socket import WaitSocket
+from restante_agent.errors import ConfigurationError
 from restante_agent.handler_context import EVENT_ID_VARIABLE, WAIT_SOCKET_VARIABLE
 from restante_agent.untrusted import encode_word, escape_markup, render_untrusted
 from restante_agent.worker.delivery import Delivery, Outage
@@ -67,6 +69,12 @@ class CommandHandler:
         message, trace = split_trace(child.error_text)
         if code == EX_UNAVAILABLE:
             raise Outage(message or _describe_exit(code))
+        try:
+            check_command(self.argv)
+        except (
+            ConfigurationError
+        ) as error:  # An update has removed a program that every event needs.
+            raise Outage(str(error)) from error
         return Release(error=make_failure(name, message or _describe_exit(code), trace=trace))
 
 

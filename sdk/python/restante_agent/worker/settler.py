@@ -176,7 +176,9 @@ class Settler:
         for item in batch:
             item.sent_generation = item.delivery.generation
         return [
-            Settlement(item.delivery.event.event_id, item.sent_generation, item.action)
+            Settlement(
+                item.delivery.event.event_id, item.sent_generation, item.action, item.delivery.run
+            )
             for item in batch
             if not isinstance(item.action, Turn)
         ]

@@ -19,14 +19,14 @@ from tests.support.jobs import make_job
 FIRST, SECOND, HOUR = "first-claim", "second-claim", 3600
 
 
-def sleep(inbox: AgentInbox, seconds: int = HOUR) -> None:
+def stay_away(inbox: AgentInbox, seconds: int = HOUR) -> None:
     pass_time(inbox.database, seconds)
     inbox.run_due()
 
 
 def claim_and_sleep(inbox: AgentInbox, claim_id: str = FIRST, **fields: Any) -> Event:
     event = inbox.take_one(claim_id=claim_id, **{"resumable": True} | fields)
-    sleep(inbox)
+    stay_away(inbox)
     return event
 
 
@@ -67,7 +67,7 @@ def test_resumption_is_safe_to_repeat_at_any_time(inbox: AgentInbox) -> None:
     inbox.resume(FIRST, old)
     with unchanged(inbox.database):
         assert [event.generation for event in inbox.resume(FIRST, old)] == [2]
-    sleep(inbox, 100 * HOUR)
+    stay_away(inbox, 100 * HOUR)
     (new,) = inbox.resume(FIRST, old)
     assert (new.generation, new.told["attempts"]) == (3, 1)
 
@@ -155,7 +155,7 @@ def test_redrive_leaves_no_attempt_to_return(inbox: AgentInbox) -> None:
 def test_pause_allows_a_resumption_and_max_in_flight_does_not(inbox: AgentInbox) -> None:
     inbox.publish_many([inbox.publication()] * 2)
     events = inbox.take(claim_id=FIRST)
-    sleep(inbox)
+    stay_away(inbox)
     inbox.set_limits(paused=True, max_in_flight=1)
     assert [event.id for event in inbox.resume(FIRST, *events)] == [events[0].id]
     assert inbox.row(events[1].id).attempts == 0
@@ -165,10 +165,10 @@ def test_claim_ends_after_a_day_under_lease_over_all_resumptions(inbox: AgentInb
     inbox.publish()
     event = inbox.take_one(claim_id=FIRST, lease_seconds=10 * HOUR)
     for hours in (10, 4):
-        sleep(inbox, 48 * HOUR)
+        stay_away(inbox, 48 * HOUR)
         (event,) = inbox.resume(FIRST, event, lease_seconds=10 * HOUR)
         assert event.told["lease_remaining_ms"] == hours * HOUR * 1000
-    sleep(inbox, 48 * HOUR)
+    stay_away(inbox, 48 * HOUR)
     assert inbox.resume(FIRST, event) == []
     assert inbox.row(event.id).attempts == 1
 
@@ -202,7 +202,7 @@ def test_quarantine_that_lasts_is_reported_once(
     inbox.run(lambda s: release_consumer(s, inbox.agent, "another"))
     assert take_reports(sender) == []
     if proof == "day":
-        sleep(inbox, 24 * HOUR)
+        stay_away(inbox, 24 * HOUR)
         cleanup.run_once()
     elif proof == "restart":
         inbox.run(lambda s: release_consumer(s, inbox.agent, "laptop"))
@@ -210,6 +210,6 @@ def test_quarantine_that_lasts_is_reported_once(
         inbox.discard(event.id)
     assert take_reports(sender) == ["quarantined"]
     assert "resumable" not in inbox.run(lambda s: get_receipt(s, sender.agent, event.id))
-    sleep(inbox, 24 * HOUR)
+    stay_away(inbox, 24 * HOUR)
     cleanup.run_once()
     assert sender.inbox_row().head == 1
