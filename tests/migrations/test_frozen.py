@@ -20,7 +20,7 @@ CHECKSUMS = {
     "0001": {"sqlite": "735fb6a7234afe55", "mysql": "9efe27f831d1d6bd"},
     "0002": {"sqlite": "1029486f280926bd", "mysql": "687bb465fa0e000b"},
     "0003": {"sqlite": "c4ae9ae72a1705ba", "mysql": "97adc89169c81736"},
-    "0004": {"sqlite": "596692dd13187cc8", "mysql": "x"},
+    "0004": {"sqlite": "596692dd13187cc8", "mysql": "c9d1c07f7a3fc980"},
     "0005": {"sqlite": "c91ad9155d1f722b", "mysql": "e59a8cbb0e6c7a44"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
