@@ -31,7 +31,8 @@ SERVER_ACTOR = "restante"
 
 def update_tasks(session: Session, changes: Sequence[Change]) -> None:
     """Apply the new states of events to their tasks. This is one of `EngineContext.followers`."""
-    if not (event_ids := {change.row.event_id for change in changes if change.row.has_task}):
+    changes = [c for c in changes if c.row.has_task and not c.is_reported_later]
+    if not (event_ids := {change.row.event_id for change in changes}):
         return
     rows = session.execute(
         select(a2a_message.c.event_id, a2a_message.c.task_id).where(

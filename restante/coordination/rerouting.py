@@ -26,7 +26,7 @@ from restante.inbox import failures, locks, transitions
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
 from restante.inbox.reports import append_before_commit, build_server_event
-from restante.lifecycle import ENDED_STATES, RECIPIENT_REMOVED, State, Trigger
+from restante.lifecycle import ENDED_STATES, RECIPIENT_REMOVED, State, Trigger, has_passed
 from restante.notifications.notify import notify_outcome
 from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
@@ -61,6 +61,10 @@ def _follow_event(session: Session, row: Assignment, change: transitions.Change)
     elif row.state != AssignmentState.ASSIGNED:
         return
     elif change.state is State.QUARANTINED:
+        if change.is_reported_later:
+            if _waits_for_holder(session, row):
+                return
+            transitions.report_quarantines(session, [change.row.event_id])
         _handle_quarantined(session, row, not_null(change.failure))
     elif change.state is State.EXPIRED:
         end_assignment(session, row, AssignmentState.EXPIRED, reason=change.reason)
@@ -68,6 +72,14 @@ def _follow_event(session: Session, row: Assignment, change: transitions.Change)
         _reroute(session, row, RECIPIENT_REMOVED)
     else:
         end_assignment(session, row, AssignmentState.CANCELLED, reason=row.reason or change.reason)
+
+
+def _waits_for_holder(session: Session, row: Assignment) -> bool:
+    """Return whether only the agent whose lease has lapsed can still do the work."""
+    if has_passed(row.deadline_at, database_now(session)):
+        return False
+    _, chosen, _ = choose_next_candidate(session, row)
+    return chosen is None or row.failed + 1 >= row.max_candidates
 
 
 def due_assignments(

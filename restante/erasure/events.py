@@ -164,8 +164,8 @@ def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, a
             rows.primary_key(event.row),
         )
     lapses.delete_lapses(session, [event_id])
-    if session.execute(delete(event_failure).filter_by(event_id=event_id)).rowcount:
-        _erase_amendments(session, tenant_id, event_id)
+    session.execute(delete(event_failure).filter_by(event_id=event_id))
+    _erase_amendments(session, tenant_id, event_id)
     if not timeline.is_erased(session, event_id):
         generation = getattr(event.row, "claim_generation", 0)
         entry = TimelineEntry(event_id, TimelineKind.ERASED, generation, actor=actor)
@@ -233,7 +233,7 @@ def _erase_envelope(stored: bytes) -> bytes:
 
 
 def _erase_amendments(session: Session, tenant_id: bytes, event_id: bytes) -> None:
-    """Delete the edited payloads of a failed event from unfinished jobs and console forms."""
+    """Delete the edited payloads of an event from unfinished jobs and console forms."""
     in_job = select(triage_item.c.job_id).where(
         triage_item.c.job_id == triage_job.c.job_id, triage_item.c.event_id == event_id
     )

@@ -20,7 +20,7 @@ from restante import lifecycle
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
 from restante.errors import EventFinal, InsufficientScope, NotFound
-from restante.inbox import indexes, locks, rows, timeline, transitions
+from restante.inbox import indexes, lapses, locks, rows, timeline, transitions
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.timeline import TimelineEntry, TimelineKind
 from restante.lifecycle import CANCEL_REQUESTED, STATUS_BY_STATE, State, Status, Trigger
@@ -117,6 +117,8 @@ def cancel_for_removal(
 ) -> int | None:
     """Cancel up to `limit` unsettled events of a removed agent, even those under a lease.
 
+    After the last of them, it reports the quarantines that the agent can no longer undo.
+
     Returns:
         The number of cancelled events, or None if there were none left.
     """
@@ -124,7 +126,9 @@ def cancel_for_removal(
     queries = select_unsettled(recipient_id, database_now(session))
     found = union_all(*(query.limit(limit).subquery().select() for query in queries))
     if not (event_ids := session.scalars(found.limit(limit)).all()):
-        return None
+        unreported = lapses.find_unreported(session, recipient_id)[:limit]
+        transitions.report_quarantines(session, unreported)
+        return 0 if unreported else None
     locked, note = locks.lock_by_id(session, event_ids), lifecycle.RECIPIENT_REMOVED
     return len(transitions.apply_trigger(session, locked, Trigger.REMOVE, note=note, actor=actor))
 

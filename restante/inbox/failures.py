@@ -169,10 +169,17 @@ def leave_quarantine(session: Session, event_ids: Iterable[bytes]) -> None:
 
 
 def delete_lapse_failure(session: Session, event_id: bytes, failed_at: datetime) -> None:
-    """Delete an event's last failure if it is the lapse of that time, unless it is in quarantine."""
+    """Delete an event's last failure if it is the lapse of that time.
+
+    The row stays if it also records that the event is in quarantine or has been replaced.
+    """
     session.execute(
         delete(event_failure).filter_by(
-            event_id=event_id, code=LEASE_EXPIRED.code, failed_at=failed_at, quarantined_at=None
+            event_id=event_id,
+            code=LEASE_EXPIRED.code,
+            failed_at=failed_at,
+            quarantined_at=None,
+            superseded_by=None,
         )
     )
 

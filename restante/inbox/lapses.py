@@ -4,8 +4,8 @@ When a lease lapses, the server cannot tell a worker that sleeps from one that h
 afterwards, because only a living process still knows the claim's ID (see `leasing.resume`).
 
 A lapse on the last attempt quarantines the event. If the claim was `resumable`, the sender learns
-of that only once the quarantine has lasted: after `REPORT_DELAY`, or when it is known that the
-worker will not resume.
+of that only once the quarantine has lasted: after `REPORT_DELAY`, at the event's expiry time, or
+when it is known that the worker will not resume.
 
 Lock an event before you change its lapses.
 """
@@ -50,6 +50,7 @@ def can_resume(row: LockedEvent) -> bool:
 
 def add_lapses(session: Session, events: Iterable[tuple[LockedEvent, bool]], now: datetime) -> None:
     """Record the lapses of claimed events, each with whether its quarantine is reported later."""
+    latest = now + REPORT_DELAY
     values = [
         Lapse(
             row.event_id,
@@ -58,7 +59,7 @@ def add_lapses(session: Session, events: Iterable[tuple[LockedEvent, bool]], now
             not_null(row.claim_ref),
             expired_at=not_null(row.due_at),
             recorded_at=now,
-            report_at=now + REPORT_DELAY if is_reported_later else None,
+            report_at=min(latest, row.expires_at or latest) if is_reported_later else None,
         )._asdict()
         for row, is_reported_later in events
         if can_resume(row)
@@ -98,21 +99,25 @@ def mark_reported(session: Session, event_id: bytes) -> bool:
 
 
 def find_overdue(session: Session, now: datetime) -> Sequence[bytes]:
-    """Return the ids of one batch of events whose quarantine has lasted for `REPORT_DELAY`."""
+    """Return the ids of one batch of events whose quarantine is due to be reported."""
     query = _UNREPORTED.where(lease_lapse.c.report_at <= now).order_by(lease_lapse.c.report_at)
     return session.scalars(query).all()
 
 
-def find_unreported(session: Session, recipient_id: bytes, consumer: str) -> Sequence[bytes]:
-    """Return the ids of one batch of events in an unreported quarantine that a consumer had held."""
+def find_unreported(
+    session: Session, recipient_id: bytes, consumer: str | None = None
+) -> Sequence[bytes]:
+    """Return the ids of one batch of events in an unreported quarantine, of any or one consumer."""
+    query = _UNREPORTED.filter_by(recipient_id=recipient_id)
+    if consumer is None:
+        return session.scalars(query).all()
     entry = select(event_history).filter_by(
         event_id=lease_lapse.c.event_id,
         generation=lease_lapse.c.generation,
         kind=TimelineKind.LEASE_EXPIRED,
         consumer=consumer,
     )
-    query = _UNREPORTED.filter_by(recipient_id=recipient_id).where(entry.exists())
-    return session.scalars(query).all()
+    return session.scalars(query.where(entry.exists())).all()
 
 
 _IS_UNREPORTED = lease_lapse.c.report_at.is_not(None)

@@ -7,7 +7,8 @@ report or failure costs no statement for them.
 
 Assignments and A2A tasks are in higher layers. They receive the same changes through
 `EngineContext.followers` (see `inform_followers`). A task ends with its event. An assignment ends too,
-or moves to its next candidate if the event was quarantined or its agent was removed.
+or moves to its next candidate if the event was quarantined or its agent was removed. They get
+a quarantine that `is_reported_later` a second time if it lasts.
 """
 
 from __future__ import annotations
@@ -95,8 +96,8 @@ class Change(NamedTuple):
 
     @property
     def is_reported_later(self) -> bool:
-        """Whether this is a quarantine that may not last. An assignment moves on at once."""
-        return self.is_provisional and self.state is State.QUARANTINED and not self.row.claim_only
+        """Whether this is a quarantine that may not last."""
+        return self.is_provisional and self.state is State.QUARANTINED
 
 
 def decide(
@@ -191,10 +192,13 @@ def change_states(
     _queue_for_followers(session, changes)
 
 
-def report_quarantines(session: Session, events: Iterable[LockedEvent], now: datetime) -> None:
-    """Send what `change_states` has held back for those locked events whose quarantine has lasted."""
-    changes = _end_holds(session, events)
-    _tell_producers(session, changes, now)
+def report_quarantines(session: Session, event_ids: Sequence[bytes]) -> None:
+    """Lock events, and send what `change_states` has held back for those still in quarantine."""
+    if not event_ids:
+        return
+    locked = locks.lock_events(session, locks.locate_events(session, event_ids))
+    changes = _end_holds(session, locked.rows.values())
+    _tell_producers(session, changes, locked.now)
     _queue_for_followers(session, changes)
 
 
@@ -359,7 +363,13 @@ def _update_lapses(session: Session, changes: Sequence[Change], now: datetime) -
 def _end_holds(session: Session, events: Iterable[LockedEvent]) -> list[Change]:
     """Mark the unreported quarantines among these events as reported, and return them."""
     return [
-        Change(row, Trigger.LEASE_END, State.QUARANTINED, reason=lifecycle.ATTEMPTS_EXHAUSTED)
+        Change(
+            row,
+            Trigger.LEASE_END,
+            State.QUARANTINED,
+            reason=lifecycle.ATTEMPTS_EXHAUSTED,
+            failure=failures.LEASE_EXPIRED,
+        )
         for row in events
         if row.claim_ended_by == ClaimEnd.LEASE_EXPIRED
         and lapses.mark_reported(session, row.event_id)
@@ -458,9 +468,7 @@ def _elapsed(moments: Sequence[datetime | None], now: datetime, unit: timedelta)
 def _queue_for_followers(session: Session, changes: Sequence[Change]) -> None:
     """Queue the changes to the events of assignments (`claim_only`) and A2A tasks."""
     if followed := [change for change in changes if change.row.claim_only or change.row.has_task]:
-        _FOR_FOLLOWERS.setdefault(session, []).extend(
-            c for c in followed if not c.is_reported_later
-        )
+        _FOR_FOLLOWERS.setdefault(session, []).extend(followed)
         before_commit(session, inform_followers)
 
 

@@ -37,7 +37,7 @@ from restante.storage.engine import make_engine
 from restante.storage.mysql.rewind import RewindDetector, SharedMark
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.coordination import assignment
-from restante.storage.tables.inbox import kept_payload
+from restante.storage.tables.inbox import kept_payload, lease_lapse
 from restante.storage.tables.quarantine import triage_job
 from restante.storage.tables.schedules import schedule
 from restante.storage.transaction import Database
@@ -88,7 +88,9 @@ def make_maintenance_jobs(
         on_change("clock", 10.0, clock.run, has_work=clock.has_work),
         job("timers", 1.0, passes.run_inbox_timers, due_columns=TIMER_COLUMNS),
         on_change("retention", 5.0, apply_retention),
-        on_change("pruner", 10.0, prune, due_columns=[kept_payload.c.expires_at]),
+        on_change(
+            "pruner", 10.0, prune, due_columns=[kept_payload.c.expires_at, lease_lapse.c.report_at]
+        ),
         sampled("sampler", SLOT_SECONDS / 3, stats.write_sample, pace=stats.SAMPLER_PACE),
         on_change("quota_usage", MEASURE_SECONDS, measure_usage, pace=stats.USAGE_PACE),
         job("key_rotation", 60.0, passes.rotate_server_keys),

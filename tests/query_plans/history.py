@@ -36,6 +36,7 @@ HISTORY: dict[str, dict[str, Any]] = {
     "event_history": {},
     "idempotency_key": {},
     "inbox_history": {},
+    "lease_lapse": {},
     "memory_entry": {"deleted_at": AT},
     "notification": {"notification_id": None},
     "publication_key": {},

@@ -14,6 +14,7 @@ from restante.inbox.deliver_now import deliver_now
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult, claim
 from restante.inbox.leasing.operator_release import release_leases
+from restante.inbox.leasing.resume import resume_claim
 from restante.inbox.leasing.settle import Ack, Release, Renew, settle_one
 from restante.inbox.publishing.publish import publish
 from restante.inbox.read import ReadRequest, read_page
@@ -33,6 +34,12 @@ def claiming(inbox: AgentInbox, *slugs: str, **members: Any) -> Callable[[Sessio
     projects = tuple(p for p in covered if not slugs or p.slug in slugs)
     request = ClaimOptions(projects=projects, **members)
     return lambda session: claim(session, inbox.agent, request)
+
+
+def resuming(inbox: AgentInbox, claim_id: str, event: Event, **fields: Any) -> Work:
+    projects = inbox.agent.require_any(ScopeAction.CLAIM)
+    request = ClaimOptions(projects=projects, claim_id=claim_id, **fields)
+    return lambda session: resume_claim(session, inbox.agent, request, {event.id: event.generation})
 
 
 def acking(inbox: AgentInbox, event: Event) -> Work:

@@ -6,26 +6,27 @@ any other claim. It keeps its claim ID, so the request is safe to repeat at any 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from datetime import datetime, timedelta
 
 import orjson
 from sqlalchemy import select
 
-from restante.context import MAX_CLAIM_SECONDS
+from restante.context import MAX_CLAIM_SECONDS, context
 from restante.inbox import failures, indexes, lapses, locks, ordering, reports, rows, transitions
 from restante.inbox.cancel import cancel_waiting
 from restante.inbox.lapses import Lapse
 from restante.inbox.leasing.claim import Claim, ClaimOptions, ClaimResult
 from restante.inbox.leasing.claim_id import load_live_events
 from restante.inbox.locks import LockedEvents
+from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.summary import SummaryQuery, refresh_summaries
 from restante.inbox.timeline import TimelineEntry, TimelineKind, add_entries
 from restante.inbox.transitions import Change, NewLease
 from restante.lifecycle import LockedEvent, State, Trigger, has_passed
 from restante.permissions.principal import AnsweredByPeople, Principal
 from restante.session import Session
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, format_timestamp
 from restante.storage.tables.inbox import agent_inbox, event_copy, lease_entry
 from restante.storage.types import not_null
 
@@ -53,16 +54,21 @@ def resume_claim(
     if agent.answered_by_people:
         raise AnsweredByPeople
     claim = Claim(agent, request)
-    query = SummaryQuery(agent.id, request.projects, count_in_flight=True)
-    summary = refresh_summaries(session, [query])[agent.id]
+    # An event that leaves quarantine changes the inbox row, which is first in the lock order.
+    if lock_inboxes(session, [agent.id])[agent.id].closed:
+        return ClaimResult(claim_id=claim.id.text, spent=True)
     locked = _lock_claim(session, claim)
     _end_due_leases(session, claim, locked)
+    # Count only now, so that the claim's own lapsed leases do not use up `max_in_flight`.
+    query = SummaryQuery(agent.id, request.projects, count_in_flight=True)
+    summary = refresh_summaries(session, [query])[agent.id]
     free = summary.max_in_flight - not_null(summary.in_flight)
-    for lapse in lapses.list_lapses(session, *claim.key):
-        if lapse.event_id in locked.rows:
-            # The worker's generation is lower if the response to a resumption was lost.
-            is_held = 0 < held.get(lapse.event_id, 0) <= lapse.generation
-            free -= _undo_lapse(session, claim, lapse, locked.now, may_lease=is_held and free > 0)
+    for lapse in _list_in_claim_order(session, claim, locked):
+        # The worker's generation is lower if the response to a resumption was lost.
+        is_held = 0 < held.get(lapse.event_id, 0) <= lapse.generation
+        free -= _undo_lapse(session, claim, lapse, locked.now, may_lease=is_held and free > 0)
+    if estimates := context(session).in_flight:
+        estimates.record(agent.id, summary.max_in_flight - free, summary.max_in_flight)
     events = load_live_events(
         session, agent.id, request.projects, locked.now, claim_ref=claim.id.ref
     )
@@ -70,15 +76,8 @@ def resume_claim(
 
 
 def report_overdue_quarantines(session: Session) -> None:
-    """Report one batch of the quarantines that no worker has resumed for `lapses.REPORT_DELAY`."""
-    report_lasting_quarantines(session, lapses.find_overdue(session, database_now(session)))
-
-
-def report_lasting_quarantines(session: Session, event_ids: Sequence[bytes]) -> None:
-    """Tell the senders that these events are in quarantine, unless they have just been resumed."""
-    if event_ids:
-        locked = locks.lock_by_id(session, event_ids)
-        transitions.report_quarantines(session, locked.rows.values(), locked.now)
+    """Report one batch of the quarantines that no worker has resumed in time."""
+    transitions.report_quarantines(session, lapses.find_overdue(session, database_now(session)))
 
 
 def _lock_claim(session: Session, claim: Claim) -> LockedEvents:
@@ -108,6 +107,13 @@ def _end_due_leases(session: Session, claim: Claim, locked: LockedEvents) -> Non
     transitions.inform_followers(session)
 
 
+def _list_in_claim_order(session: Session, claim: Claim, locked: LockedEvents) -> list[Lapse]:
+    """Return the lapses of the locked events. A worker has started the first of them first."""
+    order = {row.event_id: (row.rank, row.sequence_number) for row in locked.rows.values()}
+    found = [lapse for lapse in lapses.list_lapses(session, *claim.key) if lapse.event_id in order]
+    return sorted(found, key=lambda lapse: order[lapse.event_id])
+
+
 def _undo_lapse(
     session: Session, claim: Claim, lapse: Lapse, now: datetime, *, may_lease: bool
 ) -> bool:
@@ -121,13 +127,14 @@ def _undo_lapse(
     if _is_untouched(session, row, lapse, locked.keys):
         change = transitions.decide(row, Trigger.RESUME, now)
     elif lapse.report_at is not None:
-        transitions.report_quarantines(session, [row], now)
+        transitions.report_quarantines(session, [row.event_id])
     lapses.delete_lapse(session, lapse)
     if change is not None:
         if change.state is State.CLAIMED:
             unleased = change._replace(state=State.CLAIMABLE)
             change = _add_lease(change, claim, lapse, now) if may_lease else unleased
-        if row.state == State.QUARANTINED and lapse.report_at is None:
+        # An assignment that has ended stays so until an ack, and would send no second report.
+        if row.state == State.QUARANTINED and lapse.report_at is None and not row.claim_only:
             _withdraw_reports(session, lapse)
         transitions.change_states(session, [change], locked.keys, now)
     failures.delete_lapse_failure(session, row.event_id, lapse.recorded_at)
@@ -167,13 +174,14 @@ def _add_lease(change: Change, claim: Claim, lapse: Lapse, now: datetime) -> Cha
 
 
 def _withdraw_reports(session: Session, lapse: Lapse) -> None:
-    """Cancel the reports of the event's quarantine that its sender has not claimed yet."""
+    """Cancel the report of the quarantine that a lapse caused, unless its sender has claimed it."""
     reports.write_follow_ups(session)
     copies = session.scalars(select(event_copy.c.event_id).filter_by(original_id=lapse.event_id))
     report_ids = [
         copy.event_id
         for copy in rows.iter_envelopes(session, copies.all())
-        if orjson.loads(copy.envelope)["type"] == reports.EVENT_TYPE
+        if (envelope := orjson.loads(copy.envelope))["type"] == reports.EVENT_TYPE
+        and envelope["created_at"] >= format_timestamp(lapse.recorded_at)
     ]
     if report_ids:
         cancel_waiting(session, report_ids, actor="restante", reason="event_resumed")

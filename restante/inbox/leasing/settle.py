@@ -16,14 +16,13 @@ from sqlalchemy import bindparam, update
 from restante import lifecycle
 from restante.context import MAX_CLAIM_SECONDS, context
 from restante.errors import NotFound, PayloadTooLarge, RestanteError, StaleClaim
-from restante.inbox import indexes, lapses, ordering, outages, rows, transitions
+from restante.inbox import indexes, lapses, ordering, outages, rows, timers, transitions
 from restante.inbox.answers import AnsweredBy
 from restante.inbox.delays import delay_error
 from restante.inbox.failures import Failure, FailureOutcome
 from restante.inbox.kept_payloads import keep_payloads
 from restante.inbox.leasing import fence, report_locks
 from restante.inbox.leasing.claim_id import claimed_by
-from restante.inbox.leasing.resume import report_lasting_quarantines
 from restante.inbox.locks import LockedEvents
 from restante.inbox.transitions import Change
 from restante.instrumentation import EngineMetric, record_metric_now
@@ -369,7 +368,8 @@ def release_consumer(session: Session, agent: Principal, consumer: str) -> int:
         )
     )
     outcomes = settle_many(session, agent, [Release(*row) for row in held])
-    report_lasting_quarantines(session, lapses.find_unreported(session, agent.id, consumer))
+    timers.run_due(session, agent.id, nowait=True)
+    transitions.report_quarantines(session, lapses.find_unreported(session, agent.id, consumer))
     return sum(not isinstance(outcome, RestanteError) for outcome in outcomes)
 
 
