@@ -15,6 +15,7 @@ from restante.storage.tables.coordination import assignment
 from restante.storage.tables.inbox import (
     blocked_event,
     inbox,
+    lease_lapse,
     ordering_key,
 )
 from restante.storage.tables.quarantine import event_failure
@@ -126,6 +127,11 @@ class Comparison:
                 if row.quarantined_at
             },
             {e.name: (e.reason, e.rerouted) for e in self.model.find("quarantined")},
+        )
+        assert_same(
+            "the quarantines that are held back",
+            {self.names[row.event_id] for row in self._load(lease_lapse) if row.report_at},
+            {name for name, event in self.model.events.items() if event.report_at},
         )
 
     def check_counters(self) -> None:

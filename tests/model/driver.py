@@ -26,7 +26,8 @@ from restante.inbox.failures import Failure
 from restante.inbox.leasing.claim import ClaimOptions
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.exchange import ExchangeRequest, settle_and_claim
-from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlement
+from restante.inbox.leasing.resume import report_overdue_quarantines, resume_claim
+from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlement, release_consumer
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish
 from restante.inbox.read import ReadRequest, read_page
@@ -57,6 +58,7 @@ from tests.model.messages import (
     Claim,
     Claimed,
     Message,
+    Resume,
     Settle,
     Work,
     label_report,
@@ -69,6 +71,7 @@ from tests.support.databases import TestDatabase, empty_tables
 from tests.support.jobs import make_job
 
 REASON = "test"
+CONSUMER = "laptop"
 _EVENTS = select(agent_inbox, event_content.c.payload).where(
     agent_inbox.c.recipient_id == event_content.c.recipient_id,
     agent_inbox.c.sequence_number == event_content.c.sequence_number,
@@ -95,7 +98,7 @@ class Driver:
         self.ids = {name: agent.id for name, agent in self.agents.items()}
         self.names = {agent.id: name for name, agent in self.agents.items()}
         self.tasks: dict[str, Task] = {}
-        self.fences: dict[tuple[str, str, str], int] = {}
+        self.fences: dict[tuple[str, str, str], tuple[int, str, int]] = {}
         self.arrival_order: list[str] = []
         self.usage_job = make_job("quota_usage", self.database)
         self.room = self._run(
@@ -161,11 +164,8 @@ class Driver:
         return list(map(_describe_result, self._exchange(agent, settlements).settled))
 
     def claim(self, agent: str, claim: Claim, *settlements: Settle) -> dict[str, Any]:
-        request = ClaimOptions(
-            projects=tuple(self.tenant.projects[slug] for slug in claim.projects),
-            limit=claim.limit,
-            prefetch=claim.prefetch,
-            lease_seconds=claim.lease,
+        request = self._build_options(
+            claim, limit=claim.limit, prefetch=claim.prefetch, resumable=claim.resumable
         )
         response = self._exchange(agent, settlements, request)
         if settlements:  # The claim can return the reports that they cause.
@@ -175,6 +175,26 @@ class Driver:
             "events": [self._receive(agent, orjson.loads(e)) for e in response.claimed.events],
             "reason": response.claimed.reason,
         }
+
+    def resume(self, agent: str, request: Resume) -> list[Claimed]:
+        held = {self.ids[name]: generation for name, generation in request.held.items()}
+        result = self._run(resume_claim, self.agents[agent], self._build_options(request), held)
+        return [self._receive(agent, orjson.loads(event)) for event in result.events]
+
+    def _build_options(self, request: Claim | Resume, **options: Any) -> ClaimOptions:
+        return ClaimOptions(
+            projects=tuple(self.tenant.projects[slug] for slug in request.projects),
+            lease_seconds=request.lease,
+            claim_id=request.id,
+            consumer=CONSUMER,
+            **options,
+        )
+
+    def restart_worker(self, agent: str) -> int:
+        return self._run(release_consumer, self.agents[agent], CONSUMER)
+
+    def report_overdue(self) -> None:
+        self._run(report_overdue_quarantines)
 
     def load_events(self, session: Session) -> tuple[dict[str, Any], dict[str, Any]]:
         """Name new events. Return all rows, and those in inboxes in sequence order, by name."""
@@ -194,8 +214,10 @@ class Driver:
             assert event["fence"] is None
         else:
             key = (agent, event["project"], event["ordering_key"])
-            assert event["fence"] > self.fences.get(key, 0), f"The fence of {name} did not grow."
-            self.fences[key] = event["fence"]
+            lease = (event["fence"], name, event["claim_generation"])
+            last = self.fences.get(key, (0,))
+            assert lease == last or lease[0] > last[0], f"The fence of {name} did not grow."
+            self.fences[key] = lease
         return Claimed(
             name, event["claim_generation"], event["attempts"], event["ordering_sequence"]
         )

@@ -13,6 +13,7 @@ AGENTS = ("ann", "bob", "cy")
 PROJECTS = ("p", "q")
 MAX_ATTEMPTS = 2
 MAX_RELEASES = 2
+DAY = 86_400
 TICK = 1000
 """Time passes in multiples of this many seconds. Timers fall halfway, so real time has no effect."""
 
@@ -69,10 +70,22 @@ class Settle(Request):
 
 @dataclass(frozen=True, repr=False)
 class Claim(Request):
-    """A claim request."""
+    """A claim request. Without an `id`, it can be neither repeated nor resumed."""
 
     limit: int = 1
     prefetch: int = 0
+    lease: int = 500
+    projects: tuple[str, ...] = PROJECTS
+    id: str | None = None
+    resumable: bool = False
+
+
+@dataclass(frozen=True, repr=False)
+class Resume(Request):
+    """A request to resume a claim. `held` has the generation of each event that the worker lists."""
+
+    id: str
+    held: dict[str, int]
     lease: int = 500
     projects: tuple[str, ...] = PROJECTS
 

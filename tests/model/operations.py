@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from random import Random
 from typing import Any, TypeVar
 
-from tests.model.messages import AGENTS, PROJECTS, TICK, Claim, Message, Settle, Work
+from tests.model.messages import AGENTS, DAY, PROJECTS, TICK, Claim, Message, Resume, Settle, Work
 from tests.model.reference.coordination import OPEN_TASK
 from tests.model.reference.events import ACTIVE, FINAL, Event
 from tests.model.reference.model import Model
@@ -79,7 +80,7 @@ class Chooser:
             supersedes=self.vary("superseding", None, "s", "s", "s", "s", "t"),
             delay=self.vary("scheduling", None, None, 500, 1500),
             expires_in=self.vary("expiry", None, 500, 500, 1500),
-            max_attempts=self.pick(2, 3, 3, 1),
+            max_attempts=self.vary("resuming", self.pick(2, 3, 3, 1), 1),
             report=self.report("quarantined"),
         )
 
@@ -87,11 +88,14 @@ class Chooser:
         return self.vary("reports", (), (*FINAL, failure), (self.pick(*FINAL, failure),))
 
     def claim(self) -> Claim:
+        new_id = f"c{len(self.model.claims) + 1}"
         return Claim(
             limit=self.pick(1, 2, 4, 20),
             prefetch=self.vary("prefetching", 0, 1, 5, 5),
             lease=self.pick(*DURATIONS),
             projects=self.vary("projects", PROJECTS, PROJECTS, ("p",), ("q",)),
+            id=self.vary("resuming", None, *[new_id] * 9),
+            resumable=self.vary("resuming", False, True, True),
         )
 
     def settlements(
@@ -112,6 +116,42 @@ def publish(choose: Chooser) -> Call:
 
 def claim(choose: Chooser) -> Call:
     return "claim", choose.owner(*ACTIVE), choose.claim()
+
+
+def repeat_claim(choose: Chooser) -> Call:
+    agent, claim_id = choose.pick(*[key for key in choose.model.claims if key[0] in choose.agents])
+    return "claim", agent, replace(choose.claim(), id=claim_id)
+
+
+def sleep(choose: Chooser) -> Call:
+    model = choose.model
+    event = choose.pick(*model.find("claimed"))
+    return ("run_timers", event.agent) if model.has_passed(event.until) else ("pass_time", 2 * TICK)
+
+
+def resume(choose: Chooser) -> Call:
+    """Resume a claim, usually a lapsed one, with its first generations or with other ones."""
+    model, options = choose.model, choose.claim()
+    lapsed = [(e.agent, claim_id) for e in model.events.values() for claim_id in e.lapses]
+    lapsed += [(e.agent, e.claim_id) for e in model.find("claimed") if model.has_passed(e.until)]
+    agent, claim_id = choose.pick(*choose.pick(*[lapsed] * 7, model.claims))
+    if claim_id is None or agent not in choose.agents:
+        raise NotApplicable
+    held = {
+        name: choose.pick(*[first, model.events[name].generation] * 4, first + 1)
+        for name, first, *_ in model.claims[agent, claim_id]
+        if choose.random.random() < 0.85
+    }
+    return "resume", agent, Resume(claim_id, held, options.lease, options.projects)
+
+
+def stay_away(choose: Chooser) -> Call:
+    model = choose.model
+    event = choose.pick(*[event for event in model.find("quarantined") if event.report_at])
+    if model.has_passed(event.report_at):
+        return ("report_overdue",)
+    restart = ("restart_worker", choose.owner("quarantined", "claimed"))
+    return choose.pick(("report_overdue",), ("pass_time", (DAY // TICK + 1) * TICK), restart)
 
 
 def settle(choose: Chooser) -> Call:
@@ -288,6 +328,7 @@ FEATURES: dict[str, Weights] = {
     "scheduling": {pass_time: 1},
     "expiry": {pass_time: 1},
     "keys": {set_on_quarantine: 3},
+    "resuming": {sleep: 10, resume: 8, repeat_claim: 1, stay_away: 3},
     "turns": {take_turn: 3},
     "cursors": {commit: 1},
     "cancelling": {cancel: 3, cancel_waiting: 1, cancel_assignment: 1, cancel_task: 1},

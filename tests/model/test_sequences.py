@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.model.machine import replay
-from tests.model.messages import Claim, Message, Settle, Work
+from tests.model.messages import Claim, Message, Resume, Settle, Work
 from tests.support.databases import TestDatabase
 
 HEAD_IS_AMENDED = [
@@ -25,8 +25,89 @@ EXPIRY_IS_DUE = [
     ("publish", "cy", Message("e2", key="k", delay=500, expires_in=500, report=("expired",))),
     ("pass_time", 2000),
 ]
+SLEEP = [("pass_time", 1000), ("run_timers", "ann")]
+RESUMABLE_LAPSE = [("claim", "ann", Claim(id="c", resumable=True)), *SLEEP]
+PLAIN_LAPSE = [("claim", "ann", Claim(id="c")), *SLEEP]
+LAST_ATTEMPT_LAPSES = [("claim", "ann", Claim()), *SLEEP, *RESUMABLE_LAPSE]
+DAY_PASSES = [("pass_time", 87_000), ("report_overdue",)]
+ONE_ATTEMPT = ("publish", "cy", Message("e1", max_attempts=1, report=("quarantined",)))
+ONE_CANDIDATE = ("assign", "cy", Work("a1", ("ann",), report=("unroutable", "completed")))
 
 SEQUENCES = {
+    "assignment_waits_for_its_only_candidate": [
+        ONE_CANDIDATE,
+        *LAST_ATTEMPT_LAPSES,
+        ("resume", "ann", Resume("c", {"a1@ann": 2})),
+        ("settle", "ann", Settle("ack", "a1@ann", 3)),
+    ],
+    "assignment_moves_on_from_a_sleeping_candidate": [
+        ("assign", "cy", Work("a1")),
+        *LAST_ATTEMPT_LAPSES,
+        ("resume", "ann", Resume("c", {"a1@ann": 2})),
+    ],
+    "assignment_waits_only_until_its_deadline": [
+        ("assign", "cy", Work("a1", ("ann",), deadline=2500, report=("expired",))),
+        *LAST_ATTEMPT_LAPSES,
+        *[("report_overdue",), ("pass_time", 1000)] * 2,
+    ],
+    "resumption_keeps_the_report_of_an_ended_assignment": [
+        ONE_CANDIDATE,
+        *LAST_ATTEMPT_LAPSES,
+        *DAY_PASSES,
+        ("resume", "ann", Resume("c", {"a1@ann": 2})),
+        ("settle", "ann", Settle("fail", "a1@ann", 3)),
+    ],
+    "resumption_keeps_the_report_of_an_earlier_quarantine": [
+        ONE_ATTEMPT,
+        ("claim", "ann", Claim()),
+        ("settle", "ann", Settle("reject", "e1@ann")),
+        ("redrive", "e1@ann", "safe"),
+        *PLAIN_LAPSE,
+        ("resume", "ann", Resume("c", {"e1@ann": 2})),
+    ],
+    "resumption_fills_max_in_flight_in_claim_order": [
+        ("publish", "cy", Message("e1"), Message("e2", priority=9)),
+        ("claim", "ann", Claim(limit=2, id="c")),
+        ("set_limit", "ann", "max_in_flight", 1),
+        *SLEEP,
+        ("resume", "ann", Resume("c", {"e1@ann": 1, "e2@ann": 1})),
+    ],
+    "resumed_leases_count_towards_max_in_flight": [
+        ("set_limit", "ann", "max_in_flight", 8),
+        ("publish", "cy", *[Message(f"e{n}", max_attempts=1) for n in range(10)]),
+        ("claim", "ann", Claim(limit=8, id="c")),
+        *SLEEP,
+        ("claim", "ann", Claim()),
+        ("resume", "ann", Resume("c", {f"e{n}@ann": 1 for n in range(8)})),
+        ("claim", "ann", Claim()),
+    ],
+    "task_survives_a_sleep_of_less_than_a_day": [
+        *TASK_HAS_A_SECOND_MESSAGE,
+        *SLEEP,
+        *RESUMABLE_LAPSE,
+        ("resume", "ann", Resume("c", {"m1@ann": 2})),
+        *SLEEP,
+        *DAY_PASSES,
+        ("resume", "ann", Resume("c", {"m1@ann": 3})),
+    ],
+    "removal_reports_a_held_back_quarantine": [
+        ONE_ATTEMPT,
+        *RESUMABLE_LAPSE,
+        ("remove_agent", "ann"),
+        ("run_jobs",),
+    ],
+    "restart_reports_a_lapse_that_no_timer_has_seen": [
+        ONE_ATTEMPT,
+        ("claim", "ann", Claim(resumable=True)),
+        ("pass_time", 1000),
+        ("restart_worker", "ann"),
+    ],
+    "restore_prevents_a_resumption": [
+        ONE_ATTEMPT,
+        *RESUMABLE_LAPSE,
+        ("restore",),
+        ("resume", "ann", Resume("c", {"e1@ann": 1})),
+    ],
     "claim_skips_the_task_that_its_ack_ends": [
         *TASK_HAS_A_SECOND_MESSAGE,
         ("claim", "ann", Claim(), Settle("ack", "m1@ann")),

@@ -8,7 +8,8 @@ from typing import Any
 
 from tests.model.messages import AGENTS, Message, Refused, Settle, Work
 from tests.model.reference.events import ACTIVE, Event
-from tests.model.reference.inboxes import UNLIMITED, Inboxes
+from tests.model.reference.inboxes import UNLIMITED
+from tests.model.reference.resuming import Resuming
 
 OPEN_ASSIGNMENT = ("assigned", "unroutable")
 OPEN_TASK = ("submitted", "working", "input_required")
@@ -49,7 +50,7 @@ class Memory:
         self.entries[key] = (value, self.revision)
 
 
-class Coordination(Inboxes):
+class Coordination(Resuming):
     """The tenant's assignments, tasks and memories, and one room that starts with all agents."""
 
     def __init__(self) -> None:
@@ -68,7 +69,11 @@ class Coordination(Inboxes):
                 if assignment.event in changed:
                     self._update_assignment(assignment, assignment.event)
             for event in changed:
-                if event.task and event in self.tasks[event.task].unanswered:
+                if (
+                    event.task
+                    and not event.report_at
+                    and event in self.tasks[event.task].unanswered
+                ):
                     self._update_task(self.tasks[event.task], event)
 
     # Assignments
@@ -112,6 +117,9 @@ class Coordination(Inboxes):
         elif assignment.state != "assigned" or event.status in ACTIVE:
             return
         elif event.status == "quarantined":
+            if event.report_at and self._waits_for_holder(assignment):
+                return
+            event.report_at = None
             assignment.failed += 1
             if assignment.failed >= assignment.work.max_candidates:
                 self.end_assignment(assignment, "unroutable")
@@ -121,6 +129,12 @@ class Coordination(Inboxes):
             self._route(assignment)
         else:
             self.end_assignment(assignment, event.status)
+
+    def _waits_for_holder(self, assignment: Assignment) -> bool:
+        """Return whether only the sleeping holder can still do the work."""
+        is_last = assignment.failed + 1 >= assignment.work.max_candidates
+        is_alone = is_last or self._choose_candidate(assignment) is None
+        return is_alone and not self.has_passed(assignment.deadline)
 
     def _route(self, assignment: Assignment) -> bool:
         """Send the work to the next candidate and return True, or end the assignment."""

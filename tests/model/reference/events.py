@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
-from tests.model.messages import AGENTS, MAX_RELEASES, Message, label_report, name_event
+from tests.model.messages import AGENTS, DAY, MAX_RELEASES, Message, label_report, name_event
 
 FINAL = ("completed", "cancelled", "expired")
 ACTIVE = ("scheduled", "pending", "claimed")
@@ -23,6 +23,9 @@ class Event:
         reason: Why the event was cancelled or quarantined, or the action that completed it.
         rerouted: The event is quarantined, and another candidate has its assignment.
         subject: For a delivery report, the event that it is about.
+        lapses: The lapses whose attempts can be returned, by claim ID.
+        last_lapse: The lapse that ended the latest lease, if one did.
+        report_at: When the sender will learn of a quarantine that is being held back.
     """
 
     name: str
@@ -50,6 +53,24 @@ class Event:
     task: str | None = None
     key: Key | None = None
     subject: Event | None = None
+    claim_id: str | None = None
+    resumable: bool = False
+    lapses: dict[str | None, Lapse] = field(default_factory=dict)
+    last_lapse: Lapse | None = None
+    report_at: int | None = None
+
+
+@dataclass(eq=False)
+class Lapse:
+    """A lease that ran out.
+
+    Attributes:
+        is_overtaken: Another worker may have had the event's ordering key or the event since.
+        report: The report of the quarantine that it caused.
+    """
+
+    is_overtaken: bool = False
+    report: Event | None = None
 
 
 @dataclass(eq=False)
@@ -129,26 +150,41 @@ class Events:
 
     def append_follow_ups(self, order: Iterable[str]) -> None:
         """Append a request's reports and rerouted work. The server may choose their order."""
-        follow_ups = {event.name for event in self.find("pending") if event.sequence is None}
-        for name in order:
-            if name in follow_ups:
-                self.append(self.events[name])
+        for event in filter(None, map(self.events.get, order)):
+            if event.sequence is None and not event.message.delay:
+                status = event.status  # The same request may have withdrawn a report.
+                self.append(event)
+                event.status = status
 
     def end(self, event: Event, status: str, reason: str | None = None) -> None:
         """Make an event final or quarantine it."""
+        if event.status == "quarantined":
+            self.report_quarantine(event)
         event.status, event.reason, event.until = status, reason, None
         holds_key = status == "quarantined" and self.on_quarantine == "hold"
         if event.key and event.key.head is event and not holds_key:
             waiting = [other for other in self.find("pending") if other.key is event.key]
             event.key.head = min(waiting, key=lambda other: other.sequence, default=None)
-        if status in event.message.report:
-            self.send_report(event.sender, event, status, reason)
+        self._announce(event)
+
+    def report_quarantine(self, event: Event) -> None:
+        """Stop holding back an event's quarantine, because it has lasted."""
+        if event.report_at:
+            event.report_at = None
+            self._announce(event)
+
+    def _announce(self, event: Event) -> None:
+        if event.status in event.message.report and not event.report_at:
+            self.send_report(event.sender, event, event.status, event.reason)
         self.changed.append(event)
 
     def send_report(self, to: str, event: Event, status: str, reason: str | None = None) -> None:
         if not self.agents[to].removed:
             label = label_report(event.name, status, reason)
-            self.create(Message(label, project=event.message.project), to).subject = event
+            report = self.create(Message(label, project=event.message.project), to)
+            report.subject = event
+            if status == "quarantined" and event.last_lapse:
+                event.last_lapse.report = report
 
     def end_lease(self, event: Event, action: str, delay: int = 0) -> None:
         """End a lease without an ack. `action` is `release`, `fail`, `reject` or `timeout`."""
@@ -159,6 +195,8 @@ class Events:
         elif action == "reject":
             self.end(event, "quarantined", "rejected")
         elif action != "release" and event.attempts >= event.message.max_attempts:
+            if action == "timeout" and event.resumable:
+                event.report_at = min(self.now + DAY, event.expires or self.now + DAY)
             self.end(event, "quarantined", "attempts_exhausted")
         elif self.has_passed(event.expires):
             self.end(event, "expired")
@@ -194,8 +232,12 @@ class Events:
                 self.end(event, "expired")
             elif self.has_passed(event.until):
                 event.until = None
-        for event in self.find("claimed", agent=agent):
+        self.end_due_leases(self.find("claimed", agent=agent))
+
+    def end_due_leases(self, claimed: Iterable[Event]) -> None:
+        for event in claimed:
             if self.has_passed(event.until):
+                event.last_lapse = event.lapses[event.claim_id] = Lapse()
                 self.end_lease(event, "timeout")
         self.follow_changes()
 

@@ -20,6 +20,7 @@ class Inboxes(Events):
         super().__init__()
         self.quota = UNLIMITED
         self.usage = 0
+        self.claims: dict[tuple[str, str], list[Claimed]] = {}  # By agent and claim ID.
 
     def publish(self, sender: str, *messages: Message) -> None:
         self.add_events(sender, messages)
@@ -31,7 +32,7 @@ class Inboxes(Events):
         deliveries = [(message, agent) for message in messages for agent in message.to]
         if any(self.agents[agent].removed for _, agent in deliveries):
             raise Refused("RecipientRefused")
-        earlier, backlog = self.find(*ACTIVE), self.find("scheduled", "pending")
+        earlier, backlog = self.find(*ACTIVE, "quarantined"), self.find("scheduled", "pending")
         events = [self._add_event(sender, message, agent) for message, agent in deliveries]
         for event in events:
             self._supersede(earlier, event)
@@ -61,7 +62,7 @@ class Inboxes(Events):
 
         for event in earlier:
             if newer.message.supersedes and get_scope(event) == get_scope(newer):
-                if self.get_status(event) == "claimed":
+                if self.get_status(event) in ("claimed", "quarantined"):
                     event.superseded = True
                 else:
                     self.cancel_at_once(event, "superseded")
@@ -119,6 +120,9 @@ class Inboxes(Events):
         results = self.settle(agent, *settlements)
         self.append_follow_ups(self.arrival_order)
         self.run_timers(agent)
+        if (agent, claim.id) in self.claims:
+            events = self.list_leases(agent, claim.id, claim.projects)
+            return {"results": results, "events": events, "reason": None}
         limits, allowance = self.agents[agent], self._get_allowance(agent)
         room = (limits.max_in_flight or UNLIMITED) - len(self.find("claimed", agent=agent))
         if allowance <= 0 or room <= 0:
@@ -128,7 +132,9 @@ class Inboxes(Events):
         taken, rest = queue[: claim.limit], queue[claim.limit :]
         if not limits.max_claims_per_hour and not any(map(_is_at_risk, taken)):
             taken += takewhile(_can_prefetch, rest[: claim.prefetch])
-        events = [self._start_lease(event, claim.lease) for event in taken]
+        events = [self._start_lease(event, claim) for event in taken]
+        if events and claim.id:
+            self.claims[agent, claim.id] = events
         return {"results": results, "events": events, "reason": None}
 
     def list_claimable(self, agent: str, projects: Sequence[str] = PROJECTS) -> list[Event]:
@@ -138,27 +144,39 @@ class Inboxes(Events):
         events = [
             event
             for event in self.find("pending", agent=agent)
-            if event.sequence and event.message.project in projects
-            if self.get_state(event) == "claimable"
+            if event.sequence and self.get_state(event) == "claimable"
         ]
-        return sorted(events, key=lambda event: (-event.message.priority, event.sequence))
+        return in_claim_order(events, projects)
+
+    def list_leases(self, agent: str, claim_id: str, projects: Sequence[str]) -> list[Claimed]:
+        held = [event for event in self.find("claimed", agent=agent) if event.claim_id == claim_id]
+        return list(map(_describe_lease, in_claim_order(held, projects)))
 
     def _get_allowance(self, name: str) -> int:
         agent = self.agents[name]
         used = 0 if self.has_passed(agent.hour_ends) else agent.claims_in_hour
         return (agent.max_claims_per_hour or UNLIMITED) - used
 
-    def _start_lease(self, event: Event, seconds: int) -> Claimed:
+    def _start_lease(self, event: Event, claim: Claim) -> Claimed:
         agent = self.agents[event.agent]
         if agent.max_claims_per_hour:
             if self.has_passed(agent.hour_ends):
                 agent.claims_in_hour, agent.hour_ends = 0, self.now + HOUR
             agent.claims_in_hour += 1
+        self.grant_lease(event, claim.id, claim.lease, resumable=claim.resumable)
+        return _describe_lease(event)
+
+    def grant_lease(
+        self, event: Event, claim_id: str | None, seconds: int, *, resumable: bool
+    ) -> None:
+        event.claim_id, event.resumable, event.last_lapse = claim_id, resumable, None
+        for other in self.events.values():
+            if other.last_lapse and event.key and other.key is event.key:
+                other.last_lapse.is_overtaken = True
         event.status, event.until, event.was_claimed = "claimed", self.now + seconds, True
         event.generation += 1
         event.attempts += 1
         self.changed.append(event)
-        return Claimed(event.name, event.generation, event.attempts, event.position)
 
     def commit(self, agent: str, cursor: int) -> int:
         self.run_timers(agent)
@@ -188,6 +206,16 @@ class Inboxes(Events):
                 for status in ("pending", "claimed", "quarantined")
             },
         }
+
+
+def in_claim_order(events: Sequence[Event], projects: Sequence[str]) -> list[Event]:
+    """Return those of the events that are in these projects, in claim order."""
+    events = [event for event in events if event.message.project in projects]
+    return sorted(events, key=lambda event: (-event.message.priority, event.sequence))
+
+
+def _describe_lease(event: Event) -> Claimed:
+    return Claimed(event.name, event.generation, event.attempts, event.position)
 
 
 def _is_at_risk(event: Event) -> bool:

@@ -29,6 +29,8 @@ class Model(Coordination):
             return
         event.status, event.reason, event.redriven = "pending", None, True
         event.attempts, event.releases, event.superseded = 0, 0, False
+        event.lapses, event.last_lapse, event.report_at = {}, None, None
+        self.changed.append(event)
         if self.has_passed(event.expires):
             event.expires = None
         if event.key:
@@ -81,7 +83,7 @@ class Model(Coordination):
         if (task := self.tasks.get(family)) and task.state in OPEN_TASK:
             task.state, task.unanswered = "canceled", []
         for event in events:
-            event.erased = True
+            event.erased, event.lapses = True, {}
             self.cancel_at_once(event)
         # An ordering key that no other event has used is deleted, so its positions start again.
         used = {event.key for event in self.events.values() if event.family != family}
@@ -110,6 +112,9 @@ class Model(Coordination):
             for event in self.find(*ACTIVE, agent=agent):
                 self.cancel_at_once(event, "recipient_removed")
             self.follow_changes()
+            for event in self.find("quarantined", agent=agent):
+                self.report_quarantine(event)
+            self.follow_changes()
             for task in self.tasks.values():
                 if (task.agent, task.state) == (agent, "input_required"):
                     task.state = "canceled"
@@ -121,7 +126,9 @@ class Model(Coordination):
             if event.status not in FINAL:
                 event.generation += RESTORE_SKIP
             if event.status == "claimed":
-                event.until = self.now
+                event.until, event.claim_id, event.resumable = self.now, None, False
+            if event.last_lapse:
+                event.last_lapse.is_overtaken = True
         self.pass_time(TICK)
 
     # Settings and measurements
