@@ -1,4 +1,4 @@
-"""Chaos clients for an agent: a consumer that is sometimes late, and a cursor reader."""
+"""Chaos clients for an agent: a consumer that is sometimes late and then resumes, and a cursor reader."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from tests.chaos.client import Answer, Caller
+from tests.chaos.client import Caller
 from tests.chaos.producer import HOT_KEYS, PROJECT, draw_publication, history_entry
 
 LEASE_SECONDS = 1
@@ -36,8 +36,8 @@ def _is_poison(event: dict[str, Any]) -> bool:
     return bool(event["type"] == "chaos.poison")
 
 
-def _build_acks(events: Sequence[dict[str, Any]]) -> tuple[list[Any], list[Any]]:
-    """Return the acks of events as the history records them, and as a request sends them."""
+def _list_leases(events: Sequence[dict[str, Any]]) -> tuple[list[Any], list[Any]]:
+    """Return the leases of events as the history records them, and as a request sends them."""
     acks = [(event["event_id"], event["claim_generation"]) for event in events]
     return (
         [{"event_id": event, "generation": generation} for event, generation in acks],
@@ -60,6 +60,7 @@ class Consumer:
         self._agent_id, self._agents, self._slow_share = agent_id, agents, slow_share
         self._path = f"/api/v1/agents/{agent_id}/inbox"
         self._old: list[tuple[str, int]] = []
+        self._claim_id, self._lease_end = "", 0.0
 
     def work(self) -> None:
         """Run until killed."""
@@ -70,38 +71,60 @@ class Consumer:
             if len(events) > 1 and self._draw.random() < 0.4:
                 self._ack_batch(events)
                 continue
-            for event in events:
-                self._one(event)
+            while events := self._wait(events):
+                self._one(events.pop(0))
+
+    def _wait(self, events: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        """Sometimes sleep until about the end of a lease. Return the events to go on with."""
+        if events and self._draw.random() < self._slow_share:
+            time.sleep(self._draw.uniform(0.85, MOST_HELD_SECONDS) * LEASE_SECONDS)
+        if events and time.monotonic() > self._lease_end and self._draw.random() < 0.6:
+            return self._resume([event for event in events if self._draw.random() < 0.9])
+        return events
+
+    def _resume(self, events: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+        held, listed = _list_leases(events)
+        body = {"resume": {"claim_id": self._claim_id, "events": listed}}
+        if self._draw.random() < 0.3:  # The machine falls asleep before the response arrives.
+            self._lease("resume", {"held": held, "is_discarded": True}, body)
+            time.sleep(self._draw.choice((0, LEASE_SECONDS)))
+        return list(self._lease("resume", {"held": held}, body).get("events", ()))
 
     def _claim(self, acking: Sequence[dict[str, Any]] = ()) -> list[dict[str, Any]]:
+        self._claim_id = f"{self._draw.getrandbits(96):024x}"
         body: dict[str, Any] = {
             "limit": self._draw.choice((1, 3, 6)),
-            "lease_seconds": LEASE_SECONDS,
-            "consumer": self._caller.name,
-            "claim_id": f"{self._draw.getrandbits(96):024x}",
+            "claim_id": self._claim_id,
+            "resumable": self._draw.random() < 0.7,
         }
-        asked = {"claim_id": body["claim_id"], "lease_seconds": LEASE_SECONDS}
+        asked = {}
         if acking:
-            asked["ack"], body["ack"] = _build_acks(acking)
-        answer: Answer = (0, {})
-        for _ in range(TRIES):
-            request = ("POST", f"{self._path}/claim", body)
-            answer = self._caller.call("claim", asked, request, tell=_claimed)
-            if answer[0] == 200:
-                break
-            self._caller.pause(answer)
-        events: list[dict[str, Any]] = answer[1].get("events", []) if answer[0] == 200 else []
-        if not events:
+            asked["ack"], body["ack"] = _list_leases(acking)
+        response = self._lease("claim", asked, body)
+        if response.get("spent"):  # An earlier response was lost, and its leases have lapsed.
+            return self._resume([])
+        if not response.get("events"):
             self._caller.pause((0, {}))
-        return events
+        return list(response.get("events", ()))
+
+    def _lease(self, verb: str, asked: dict[str, Any], body: dict[str, Any]) -> dict[str, Any]:
+        """Send a claim or a resumption until it succeeds. Return the response, which may be empty."""
+        asked = asked | {"claim_id": self._claim_id, "lease_seconds": LEASE_SECONDS}
+        body = body | {"consumer": self._caller.name, "lease_seconds": LEASE_SECONDS}
+        request = ("POST", f"{self._path}/claim", body)
+        self._lease_end = time.monotonic() + LEASE_SECONDS
+        for _ in range(TRIES):
+            status, response = self._caller.call(verb, asked, request, tell=_claimed)
+            if status == 200:
+                return response
+            self._caller.pause((status, response))
+        return {}
 
     def _one(self, event: dict[str, Any]) -> None:
         named = event["event_id"], event["claim_generation"]
         if _is_poison(event):
             self._settle("release", named, error=FAILED)
             return
-        if self._draw.random() < self._slow_share:
-            time.sleep(self._draw.uniform(0.85, MOST_HELD_SECONDS) * LEASE_SECONDS)
         chance = self._draw.random()
         if chance > 0.97:
             self._settle("renew", named, lease_seconds=LEASE_SECONDS)
@@ -116,7 +139,7 @@ class Consumer:
         self._again(named)
 
     def _ack_batch(self, events: list[dict[str, Any]]) -> None:
-        asked, body = _build_acks(events)
+        asked, body = _list_leases(events)
         self._send("settle", {"ack": asked}, ("POST", f"{self._path}/settle", {"ack": body}))
 
     def _turn(self, named: tuple[str, int]) -> None:

@@ -240,7 +240,7 @@ def one_lease_holder(run: Run) -> Iterator[str]:
 def generations_unique(run: Run) -> Iterator[str]:
     """No two claim requests get the same generation of an event."""
     claim_ids: dict[tuple[str, int], str] = {}
-    for call in run.of("claim"):
+    for call in run.of("claim", "resume"):
         for event in call.told.get("events", ()):
             name = event["event_id"], event["generation"]
             if claim_ids.setdefault(name, call.asked["claim_id"]) != call.asked["claim_id"]:
@@ -248,6 +248,21 @@ def generations_unique(run: Run) -> Iterator[str]:
                     f"Claim {name} was issued to two requests: {claim_ids[name]} and "
                     f"{call.asked['claim_id']}."
                 )
+
+
+def resumed_by_last_holder(run: Run) -> Iterator[str]:
+    """A resumption uses no attempt, and no other claim has had the event or its key meanwhile."""
+    for call in run.of("resume"):
+        for event, first, last in claims.list_resumed(call):
+            old, new = run.claims[event, first], run.claims[event, last]
+            for generation in range(first + 1, last):
+                other = run.claims.get((event, generation))
+                if other and other.claim_id != old.claim_id:
+                    yield f"Claim {old.name} was resumed after another consumer had {other.name}."
+            if old.fence is not None and new.fence != old.fence + last - first:
+                yield f"Claim {old.name} was resumed after its ordering key had moved on."
+            if new.attempts > old.attempts:
+                yield f"Claim {old.name} was attempt {old.attempts}, and resumed as {new.attempts}."
 
 
 def keys_in_order(run: Run) -> Iterator[str]:
@@ -418,14 +433,14 @@ def turns_atomic(run: Run) -> Iterator[str]:
 def within_attempts(run: Run) -> Iterator[str]:
     """No event is pending or claimed after it has used up its attempts."""
     for claim in run.claims.values():
-        if claim.attempts > claim.max_attempts:
+        if not 1 <= claim.attempts <= claim.max_attempts:
             yield (
                 f"Claim {claim.name} was attempt {claim.attempts}, but the limit is "
                 f"{claim.max_attempts}."
             )
     for row in run.books.rows:
         open_again = row.status == "pending" and row.attempts >= row.max_attempts
-        if row.attempts > row.max_attempts or open_again:
+        if not 0 <= row.attempts <= row.max_attempts or open_again:
             yield (
                 f"{row.event_id} is {row.status} after {row.attempts} attempts, but the limit is "
                 f"{row.max_attempts}."
@@ -465,6 +480,7 @@ RULES: dict[str, Callable[[Run], Iterator[str]]] = {
     "no_stale_settle": no_stale_settle,
     "one_lease_holder": one_lease_holder,
     "generations_unique": generations_unique,
+    "resumed_by_last_holder": resumed_by_last_holder,
     "keys_in_order": keys_in_order,
     "one_head_per_key": one_head_per_key,
     "superseded_not_started": superseded_not_started,

@@ -58,7 +58,7 @@ def draw_publication(
         "payload": {"text": "für später " * draw.randrange(20)},
         "priority": draw.choice((0, 0, 0, 10)),
         "correlation_id": name,
-        "max_attempts": 2 if poison else 50,
+        "max_attempts": 2 if poison else draw.choice((1, 50, 50, 50)),
         "backoff": {"base_seconds": 0, "max_seconds": 0},
     }
     hot_key = f"hot-{number % HOT_KEYS}"

@@ -24,6 +24,7 @@ from tests.acceptance.seeds import drawn_seed, say
 from tests.chaos import clocks
 from tests.chaos.breaking_off import ABORTED, folder_of_run
 from tests.chaos.checker import Violation, violations
+from tests.chaos.claims import count_resumptions
 from tests.chaos.disk import begin_again_with_mounts
 from tests.chaos.failover import run_failovers
 from tests.chaos.faults import OF_BACKENDS, ON_SMALL_DISKS, inflict, repair
@@ -76,6 +77,7 @@ class Report:
             f"Faults injected: {_format_counts(Counter(f.name for f in self.faults))}",
             *self._outages(),
             *(f"Unfinished fault: {fault}" for fault in self.unfinished),
+            f"Lapsed leases: {_format_counts(count_resumptions(self.calls))}",
             f"Events: {self.events}",
             f"Violations: {_format_counts(Counter(v.rule for v in self.found))}",
             *(f"  {v.rule}: {v.detail}" for v in self.found[:SHOWN]),

@@ -14,7 +14,7 @@ import pytest
 from tests.chaos.books import DatabaseState, Row
 from tests.chaos.broken.sitecustomize import BROKEN
 from tests.chaos.checker import RULES, violations
-from tests.chaos.claims import SECOND
+from tests.chaos.claims import SECOND, count_resumptions
 from tests.chaos.history import Call, Journal, Outcome, calls, read_lines
 
 
@@ -53,6 +53,13 @@ def claim(at: float, number: int, generation: int = 1, *, fence: int, attempts: 
     }
     asked = {"claim_id": f"claim-{number}-{generation}", "lease_seconds": 1}
     return call("claim", at, 200, asked, {"events": [event]})
+
+
+def resume(at: float, number: int, generation: int, **lease: int) -> Call:
+    """Resume the first claim of event `e<number>`, and get this generation."""
+    made, held = claim(at, number, generation, **lease), {"event_id": f"e{number}", "generation": 1}
+    asked = made.asked | {"claim_id": f"claim-{number}-1", "held": [held]}
+    return replace(made, verb="resume", asked=asked)
 
 
 def ack(at: float, number: int, generation: int = 1, *, status: int = 200) -> Call:
@@ -152,6 +159,9 @@ WRONG: dict[str, Callable[[], set[str]]] = {
     "generations_unique": lambda: broken(
         {"c2 again": replace(HISTORY["c2"], asked={"claim_id": "other", "lease_seconds": 1})}, {}
     ),
+    "resumed_by_last_holder": lambda: broken(
+        {"other": claim(5, 2, 2, fence=3), "resume": resume(7, 2, 3, fence=4)}, {}
+    ),
     "one_head_per_key": lambda: broken({}, {}, heads=(2,)),
     "superseded_not_started": lambda: broken(
         {
@@ -221,6 +231,19 @@ def test_acks_of_a_batch_are_checked_one_by_one() -> None:
     assert broken({"a2 stale": call("settle", 3.2, 200, {"ack": acks}, stale)}, {}) == set()
     accepted = call("settle", 3.2, 200, {"ack": acks}, {"results": [{"event_id": "e2"}]})
     assert "no_stale_settle" in broken({"a2 stale": accepted}, {})
+
+
+def test_resumption_may_skip_a_generation_but_no_fence_or_attempt() -> None:
+    lost = replace(resume(5, 2, 2, fence=3), status=0, told={}, answered_at=None)
+
+    def check(resumed: Call) -> set[str]:
+        history = {"lost": lost, "resume": resumed, "a2": ack(7.5, 2, 3)}
+        return broken({**history}, {2: row(2, generation=3)})
+
+    assert check(valid := resume(7, 2, 3, fence=4)) == set()
+    assert +count_resumptions([lost, valid]) == {"resumed": 1, "resumed after a lost response": 1}
+    assert check(resume(7, 2, 3, fence=5)) == {"resumed_by_last_holder"}
+    assert check(resume(7, 2, 3, fence=4, attempts=2)) == {"resumed_by_last_holder"}
 
 
 def test_ineffective_cancel_is_a_violation() -> None:

@@ -111,6 +111,19 @@ def stale_ordering_keys(requests: Any) -> None:
     ordering.lock_or_create_keys, requests.write_batches = as_first_read, write_each
 
 
+def resume_after_takeover(resume: Any) -> None:
+    """Resume an event although another consumer has claimed it since, or still holds it."""
+    from restante.lifecycle import TRANSITIONS, State, Trigger  # noqa: PLC0415 - as above
+
+    is_untouched, allowed = resume._is_untouched, TRANSITIONS[Trigger.RESUME]
+
+    def ignore_later_claims(session: Any, row: Any, lapse: Any, keys: Any) -> Any:
+        TRANSITIONS[Trigger.RESUME] = allowed._replace(sources=(*allowed.sources, State.CLAIMED))
+        return is_untouched(session, row, lapse._replace(generation=row.claim_generation), keys)
+
+    resume._is_untouched = ignore_later_claims
+
+
 def no_rewind_check(rewind: Any) -> None:
     """Keep serving a database that has lost commits."""
     rewind.RewindCheck.verify = lambda *_: None
@@ -119,6 +132,7 @@ def no_rewind_check(rewind: Any) -> None:
 BROKEN = {
     "no_rewind_check": ("restante.storage.mysql.rewind", no_rewind_check),
     "stale_ordering_keys": ("restante.inbox.publishing.requests", stale_ordering_keys),
+    "resume_after_takeover": ("restante.inbox.leasing.resume", resume_after_takeover),
     "no_fence": ("restante.lifecycle", no_fence),
     "commit_before_event": ("restante.inbox.publishing.requests", commit_before_event),
     "expire_without_recheck": ("restante.inbox.timers", expire_without_recheck),
