@@ -107,7 +107,7 @@ class ClaimRequest(SettleRequest):
     resumable: bool = Field(
         default=False,
         description="Set this if the worker sends `resume` after a lease has expired. If an expired "
-        "lease quarantines an event, the server then waits a day before it tells the sender.",
+        "lease quarantines an event, the server then waits up to a day to tell the sender.",
     )
     resume: Resumption | None = Field(
         default=None,

@@ -31,12 +31,13 @@ from restante.storage.tables.notifications import notification
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.tables.search import search_entry
 from testkit.entries import find_wrong_entries
-from testkit.factories import AgentInbox, Tenant, pass_time
+from testkit.factories import AgentInbox, Event, Tenant, pass_time
 from tests.restante.a2a.support import A2ATasks
 from tests.restante.event_states import STATUS_CHANGES, create_event_in_every_state
 from tests.restante.quarantine.factories import work_off
 
 BOOM = Failure("boom", "it broke")
+CLAIM_ID = "the-claim"
 ENDED = FINAL_STATUSES | {Status.QUARANTINED}
 
 
@@ -52,6 +53,11 @@ class PlainEvent:
     @staticmethod
     def supports(_source: Status, _trigger: Trigger) -> bool:
         return True
+
+    @property
+    def had_ended(self) -> bool:
+        """Whether the source status has had its consequences. A resumption comes before them."""
+        return self.source in ENDED and self.trigger is not Trigger.RESUME
 
     def publish(self, **fields: Any) -> bytes:
         delay = 50 if self.source is Status.SCHEDULED else None
@@ -79,7 +85,7 @@ class KeyedEvent(PlainEvent):
         return event_id
 
     def check(self, target: Status) -> None:
-        holds_key = self.source in (Status.PENDING, Status.CLAIMED) and target not in ENDED
+        holds_key = not (self.source is Status.SCHEDULED or self.had_ended or target in ENDED)
         expected = State.WAITING if holds_key else State.CLAIMABLE
         removed = self.trigger is Trigger.REMOVE
         assert self.inbox.state(self.next_id) is (State.CANCELLED if removed else expected)
@@ -91,7 +97,7 @@ class ReportedEvent(PlainEvent):
 
     def check(self, target: Status) -> None:
         reported = [report.told["payload"]["status"] for report in self.producer.take()]
-        assert reported == [status for status in (self.source, target) if status in ENDED]
+        assert reported == [self.source] * self.had_ended + [target] * (target in ENDED)
 
 
 class AwaitedEvent(PlainEvent):
@@ -102,7 +108,7 @@ class AwaitedEvent(PlainEvent):
 
     def check(self, target: Status) -> None:
         woken = self.read(select(notification.c.recipient_id).filter_by(recipient_id=self.id))
-        assert len(woken) == (self.source in ENDED) + (target in ENDED)
+        assert len(woken) == self.had_ended + (target in ENDED)
 
 
 class TaskEvent(PlainEvent):
@@ -123,7 +129,7 @@ class TaskEvent(PlainEvent):
             Status.EXPIRED: "FAILED",
             Status.QUARANTINED: "REJECTED" if self.trigger is Trigger.REJECT else "FAILED",
         }
-        state = "REJECTED" if self.source is Status.QUARANTINED else expected[target]
+        state = "REJECTED" if self.had_ended else expected[target]
         assert self.tasks.load(self.task).state == f"TASK_STATE_{state}"
 
 
@@ -142,8 +148,8 @@ class AssignmentEvent(PlainEvent):
     def check(self, target: Status) -> None:
         expected = target if target in FINAL_STATUSES else "assigned"
         has_failed = (
-            Status.QUARANTINED in (self.source, target) and self.trigger is not Trigger.ERASE
-        )
+            self.had_ended or target is Status.QUARANTINED
+        ) and self.trigger is not Trigger.ERASE
         if has_failed or self.trigger is Trigger.REMOVE:
             expected = "unroutable"
         query = select(assignment.c.state).filter_by(assignment_id=self.assignment_id)
@@ -174,9 +180,21 @@ def prepare(event: PlainEvent, target: Status) -> None:
         inbox.cancel(event.id)
 
 
-def fire(event: PlainEvent) -> None:
+def let_lease_lapse(event: PlainEvent, target: Status) -> None:
+    """Do the work of `prepare` for a resumption."""
+    inbox = event.inbox
+    inbox.take_one(claim_id=CLAIM_ID, resumable=True)
+    event.set_columns(max_attempts=1 if event.source is Status.QUARANTINED else 5)
+    pass_time(inbox.database, 3600)
+    inbox.run_due()
+    expires_at = inbox.run(database_now) if target is Status.EXPIRED else None
+    event.set_columns(superseded=target is Status.CANCELLED, expires_at=expires_at)
+
+
+def fire(event: PlainEvent, target: Status) -> None:
     """Cause the event's trigger through the operation that users call."""
     inbox, admin = event.inbox, event.inbox.tenant.admin
+    held = [] if target is Status.PENDING else [Event(event.id, 1, {})]
 
     def run_timers() -> None:
         pass_time(inbox.database, 60)
@@ -196,6 +214,7 @@ def fire(event: PlainEvent) -> None:
             (Trigger.DUE, Trigger.RETRY, Trigger.LEASE_END, Trigger.EXPIRE), run_timers
         ),
         Trigger.CLAIM: inbox.take_one,
+        Trigger.RESUME: lambda: inbox.resume(CLAIM_ID, *held),
         Trigger.ACK: lambda: inbox.order(Ack(event.id, 1)),
         Trigger.COMMIT: lambda: inbox.run(lambda s: commit_through(s, inbox.agent, 1, None)),
         Trigger.RELEASE: lambda: inbox.order(Release(event.id, 1)),
@@ -225,10 +244,10 @@ def test_transition_has_all_its_consequences(
 ) -> None:
     for kind in (kind for kind in KINDS if kind.supports(source, trigger)):
         event = kind(tenant, source, trigger)
-        prepare(event, target)
+        (let_lease_lapse if trigger is Trigger.RESUME else prepare)(event, target)
         assert STATUS_BY_STATE[event.inbox.state(event.id)] is source
         tenant.database.run(index_all)
-        fire(event)
+        fire(event, target)
         check_derived_rows(event, target)
         event.check(target)
 
