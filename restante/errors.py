@@ -34,7 +34,10 @@ _STALE_CLAIM_DETAILS = {
     ),
     "completed": "The event is already completed. Stop working on it.",
     "cancelled": "The event was cancelled. Stop working on it.",
-    "quarantined": "The event was moved to quarantine. Stop working on it.",
+    "quarantined": (
+        "The event was moved to quarantine. Stop working on it, unless a claim request with "
+        "`resume` returns it."
+    ),
     "expired": "The event has expired. Stop working on it.",
 }
 

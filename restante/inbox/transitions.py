@@ -192,6 +192,13 @@ def change_states(
     _queue_for_followers(session, changes)
 
 
+def return_attempt(session: Session, row: LockedEvent) -> LockedEvent:
+    """Give a locked event one attempt back, in any state, and return the changed row."""
+    statement = rows.update_by_pk().where(*rows.WHERE_PK).values(attempts=row.attempts - 1)
+    session.execute(statement, rows.primary_key(row))
+    return row._replace(attempts=row.attempts - 1)
+
+
 def report_quarantines(session: Session, event_ids: Sequence[bytes]) -> None:
     """Lock events, and send what `change_states` has held back for those still in quarantine."""
     if not event_ids:

@@ -27,7 +27,6 @@ OTHER_COLUMNS = {
     "restante/erasure/events.py": "the content and the ordering key",
     "restante/inbox/cancel.py": "cancel_requested",
     "restante/inbox/deliver_now.py": "the time of a scheduled event",
-    "restante/inbox/leasing/resume.py": "attempts",
     "restante/inbox/leasing/settle.py": "the end of a renewed lease",
     "restante/inbox/publishing/supersede.py": "superseded",
     "restante/inbox/rows.py": "none: it defines update_by_pk",

@@ -51,7 +51,7 @@ def test_claimed_and_completed_have_only_expected_triggers() -> None:
         state: {trigger for trigger, (_, targets) in TRANSITIONS.items() if state in targets}
         for state in State
     }
-    assert into[State.CLAIMED] == {Trigger.CLAIM}
+    assert into[State.CLAIMED] == {Trigger.CLAIM, Trigger.RESUME}
     assert into[State.COMPLETED] == {Trigger.ACK, Trigger.COMMIT}
 
 

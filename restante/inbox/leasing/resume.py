@@ -121,8 +121,7 @@ def _undo_lapse(
     # Read the event again, because ending a lease or undoing another lapse may have changed it.
     locked = locks.lock_events(session, locks.locate_events(session, [lapse.event_id]))
     row = locked.rows[lapse.event_id]
-    session.execute(_RETURN_ATTEMPT, rows.primary_key(row))
-    row = row._replace(attempts=row.attempts - 1)
+    row = transitions.return_attempt(session, row)
     change = None
     if _is_untouched(session, row, lapse, locked.keys):
         change = transitions.decide(row, Trigger.RESUME, now)
@@ -198,8 +197,3 @@ def _write_timeline(
     elif change and change.state is State.CANCELLED:
         entry = entry._replace(kind=TimelineKind.CANCELLED, reason=change.reason)
     add_entries(session, [entry], now)
-
-
-_RETURN_ATTEMPT = (
-    rows.update_by_pk().where(*rows.WHERE_PK).values(attempts=agent_inbox.c.attempts - 1)
-)

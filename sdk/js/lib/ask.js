@@ -64,6 +64,7 @@ class Waiter {
   #pauses = 0;
   #hasSlept = false;
   #wokeAt = -Infinity;
+  #sentAt = -Infinity;
 
   constructor(client, { timeout = DEFAULT_TIMEOUT_SECONDS, signal, requirePerson }) {
     if (typeof timeout !== "number" || !(timeout >= 0)) {
@@ -88,11 +89,15 @@ class Waiter {
   /** Return whether to give up after a request, which may have failed. What was read before a sleep is no reason to. */
   #isOver(error) {
     const now = this.#clock.now();
-    // A process that `listen` has paused sees no step of the clock, but is far too late.
-    if (!this.#hasSlept && now <= this.#retryUntil + WAKE_SECONDS) return now >= (error ? this.#retryUntil : this.#deadline);
-    this.#hasSlept = false;
-    this.#wokeAt = now;
-    return false;
+    if (this.#hasSlept) {
+      this.#hasSlept = false;
+      this.#wokeAt = now;
+      return false;
+    }
+    // A process that `listen` has paused sees no step of the clock, but finds that it is late.
+    const isLate = now > this.#deadline + (error ? 0 : MAX_PAUSE_SECONDS);
+    if (isLate && this.#sentAt < this.#deadline) return false;
+    return now >= (error ? this.#retryUntil : this.#deadline);
   }
 
   /** Run `operation` as a wait of the current handler. Rejects with the signal's reason as soon as it aborts. */
@@ -165,6 +170,7 @@ class Waiter {
   /** Return a client for one attempt, which the server may hold for `waitSeconds`. */
   #createSender(waitSeconds) {
     this.#signal?.throwIfAborted();
+    this.#sentAt = this.#clock.now();
     const readSeconds = Math.min(this.#client.core.readSeconds, Math.max(MIN_READ_SECONDS, this.#remaining - waitSeconds));
     return this.#client.with({ retry: NO_RETRY, readSeconds, signal: this.#signal });
   }

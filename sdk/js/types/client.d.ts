@@ -164,7 +164,7 @@ interface LongPollOptions extends InProject {
   signal?: AbortSignal;
 }
 export interface WaitOptions {
-  /** The seconds to wait, which can be exceeded by up to a second. It may be Infinity. Default: 60. */
+  /** The seconds to wait, or Infinity. A failed last request is repeated once. Default: 60. */
   timeout?: number;
   /** Ends the wait, and the call rejects with the signal's reason. The question is not cancelled. */
   signal?: AbortSignal;

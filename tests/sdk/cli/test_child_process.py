@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import os
+import sys
 from pathlib import Path
 
+import psutil
+
+from restante_agent import StopReason
 from restante_agent.cli.child_process import ChildProcess
 from restante_agent.cli.harness.process import HarnessProcess
 from testkit.processes import is_running
 from testkit.waiting import wait_until
+from tests.sdk.agents import make_delivery
 
 FOREVER = "while :; do sleep 0.1; done"
 
@@ -22,6 +27,20 @@ def test_child_that_ignores_sigterm_is_killed_after_a_graceful_exit() -> None:
     child.terminate()
     assert child.wait(None) is None
     wait_until(lambda: not is_running(pid), "the command's child to be killed")
+
+
+def test_child_in_another_process_group_is_paused_and_terminated() -> None:
+    code = "import os, signal; os.setsid(); print(os.getpid(), flush=True); signal.pause()"
+    child = ChildProcess(
+        ["sh", "-c", '"$0" -c "$1"; :', sys.executable, code], os.environ, stdin=b""
+    )
+    child.follow_lease(delivery := make_delivery())
+    process = psutil.Process(int(wait_until(lambda: child.output_text, "the command to start")))
+    delivery.set_paused(is_paused=True)
+    wait_until(lambda: process.status() == psutil.STATUS_STOPPED, "the child to be paused")
+    delivery.stop(StopReason.CANCEL_REQUESTED)
+    assert child.wait(None) is None
+    wait_until(lambda: not is_running(process.pid), "the child to end")
 
 
 def test_harness_has_no_records_after_it_was_terminated(tmp_path: Path) -> None:

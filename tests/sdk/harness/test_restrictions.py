@@ -164,6 +164,7 @@ def read_error(home: Path, options: str = "", **variables: str) -> str:
     [
         "--prompt-file=shop/a.sh",
         "--only-if='sh shop/a.sh'",
+        "--only-if='sh sho*/later/a.sh; true'",
         "--only-if='cat | sh ~/shop/a.sh'",
         "--only-if='sh $HOME/shop/a.sh'",
         "--only-if='sh -c \"sh shop/a.sh\"'",

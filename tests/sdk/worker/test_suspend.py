@@ -179,6 +179,21 @@ def test_wait_reads_the_result_again_after_a_sleep(machine: Machine, server: Fak
         assert client.wait_for_result("evt_1", timeout=600, project="demo") == 42
 
 
+def test_wait_reads_the_result_again_after_its_process_was_paused(
+    inbox: FakeInbox, client: Client, clock: Any
+) -> None:
+    def respond(_method: str, path: str, _body: object) -> Any:
+        if "/events/" not in path:
+            return None
+        if inbox.count("/evt_1") > 1:
+            return 200, {}, {"event_id": "evt_1", "status": "completed", "result": 42}
+        clock.now += 32
+        return 502, {}, b"<html>"
+
+    inbox.before = respond
+    assert client.wait_for_result("evt_1", timeout=25, project="demo") == 42
+
+
 def test_token_that_expired_during_suspend_is_not_sent(
     machine: Machine, server: FakeServer
 ) -> None:

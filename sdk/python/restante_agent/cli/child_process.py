@@ -9,7 +9,6 @@ import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from functools import partial
 from pathlib import Path
 from threading import Lock, Thread, Timer
 from typing import IO
@@ -18,8 +17,8 @@ from restante_agent import jsontext
 from restante_agent.api_types.leases import Ack, Reject
 from restante_agent.cli.processes import (
     NEW_PROCESS_GROUP,
+    ProcessTree,
     prevent_orphans,
-    signal_process_group,
     start_command,
 )
 from restante_agent.clock import SLICE_SECONDS, Stopwatch
@@ -70,6 +69,7 @@ class ChildProcess:
                 **NEW_PROCESS_GROUP,  # Ctrl-C reaches only the listener, which then drains.
             )
             self._orphan_guard = stack.pop_all()
+        self._tree = ProcessTree(process)
         self._stdout = bytearray()
         self._stderr: deque[bytes] = deque(maxlen=STDERR_TRACE_LINES)
         self._kill_timer: Timer | None = None
@@ -119,12 +119,12 @@ class ChildProcess:
         if timer is None:
             return code
         timer.cancel()
-        signal_process_group(self._process, "SIGKILL")
+        self._tree.send_signal("SIGKILL")
         return None
 
     def terminate(self) -> None:
-        """Send SIGTERM to the process group, and SIGKILL after `KILL_AFTER_SECONDS`."""
-        send = partial(signal_process_group, self._process)
+        """Send SIGTERM to the command and its descendants, and SIGKILL after `KILL_AFTER_SECONDS`."""
+        send = self._tree.send_signal
         with self._signal_lock:
             if not (self.has_exited or self.was_terminated):
                 self._kill_timer = Timer(KILL_AFTER_SECONDS, send, ["SIGKILL"])
@@ -148,7 +148,7 @@ class ChildProcess:
                         "Pausing the command until its lease is resumed pid=%d", self._process.pid
                     )
                 self.running_time.is_paused = is_paused
-                signal_process_group(self._process, "SIGSTOP" if is_paused else "SIGCONT")
+                self._tree.send_signal("SIGSTOP" if is_paused else "SIGCONT")
 
     def read_result(self, event_id: str) -> Ack | Reject:
         """Return an Ack with stdout as its result, or a Reject if stdout cannot be a result."""

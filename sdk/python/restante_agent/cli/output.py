@@ -86,7 +86,7 @@ def exit_with_error(error: RestanteError, *, as_json: bool, hint: str = "") -> N
     elif isinstance(error, AskTimedOut):
         command = "assignment show" if error.assignment_id else "receipt"
         target = error.assignment_id or error.event_id
-        hint = f"To wait again, run `restante-agent {command} {target} --wait 60`."
+        text += f" To wait again, run `restante-agent {command} {target} --wait 60`."
     elif isinstance(error, Outage):
         hint = "Events remain in the inbox because of this outage. Run the command again later."
     elif isinstance(error, ValidationFailed) and any(map(_is_missing_type, error.errors)):

@@ -14,6 +14,8 @@ from contextlib import contextmanager, suppress
 from importlib import import_module
 from typing import Any, Literal
 
+import psutil
+
 from restante_agent.errors import ConfigurationError
 
 try:
@@ -59,22 +61,37 @@ def start_command(argv: Sequence[str], **options: Any) -> subprocess.Popen[bytes
     return subprocess.Popen(argv, **options)  # noqa: S603 - the user's own command
 
 
-def signal_process_group(
-    process: subprocess.Popen[bytes], name: Literal["SIGTERM", "SIGKILL", "SIGSTOP", "SIGCONT"]
-) -> None:
-    """Send a signal to a command and its children. On Windows, SIGTERM kills them at once."""
-    if hasattr(os, "killpg") and hasattr(signal, "SIGKILL"):
-        with suppress(ProcessLookupError, PermissionError):
-            os.killpg(process.pid, getattr(signal, name))
-    elif process.poll() is None:
-        import psutil  # noqa: PLC0415 - installed only on Windows
+class ProcessTree:
+    """A command that leads a process group, and its descendants.
 
+    Programs such as `timeout` and Claude Code put their children into other process groups.
+    """
+
+    def __init__(self, process: subprocess.Popen[bytes]) -> None:
+        self._process = process
+        self._members: set[psutil.Process] = set()  # Kept, because their parent may exit first.
+
+    def send_signal(self, name: Literal["SIGTERM", "SIGKILL", "SIGSTOP", "SIGCONT"]) -> None:
+        """Send a signal to all of the processes. On Windows, SIGTERM kills them at once."""
+        members = {member for member in self._members if member.is_running()}
+        if self._process.poll() is None:
+            with suppress(psutil.Error):
+                leader = psutil.Process(self._process.pid)
+                members |= {leader, *leader.children(recursive=True)}
+        self._members = members
+        if hasattr(os, "killpg") and hasattr(os, "getpgid") and hasattr(signal, "SIGKILL"):
+            groups = {self._process.pid}
+            for member in members:
+                with suppress(OSError):
+                    groups.add(os.getpgid(member.pid))
+            for group in sorted(groups):
+                with suppress(ProcessLookupError, PermissionError):
+                    os.killpg(group, getattr(signal, name))
+            return
         method = {"SIGSTOP": "suspend", "SIGCONT": "resume"}.get(name, "terminate")
-        with suppress(psutil.Error):
-            leader = psutil.Process(process.pid)
-            for member in (leader, *leader.children(recursive=True)):
-                with suppress(psutil.Error):
-                    getattr(member, method)()
+        for member in members:
+            with suppress(psutil.Error):
+                getattr(member, method)()
 
 
 @contextmanager

@@ -76,7 +76,7 @@ def _watch_parent() -> Callable[[], bool]:
     if sys.platform != "win32":
         parent = os.getppid()
         return lambda: os.getppid() != parent
-    import psutil  # noqa: PLC0415 - installed only on Windows
+    import psutil  # noqa: PLC0415 - slow to import, and needed only on Windows
 
     # On Windows, an orphan keeps its parent's ID. Shells and launchers stay between the harness and
     # this process, and each of them repeats this command.

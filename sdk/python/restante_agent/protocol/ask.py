@@ -77,7 +77,7 @@ def ask(
         to: The name or ID of the agent. Give either this or `capability`.
         payload: A JSON object.
         capability: Create an assignment for any agent that has this capability.
-        timeout: The seconds to wait, which can be exceeded by up to a second. None waits forever.
+        timeout: The seconds to wait, or None to wait forever. A failed last request is repeated once.
         project: The default is the only project in which the client may publish.
         type: The default is the payload's ``type`` field, or else ``request``. Only with `to`.
         priority: From -100 to 100. Only with `to`.
@@ -190,6 +190,7 @@ class _Waiter:
         self._session, self._deadline = session, session.monotonic() + self._timeout
         self._pauses, self._require_person = 0, require_person
         self._clock_steps, self._woke_at = count_steps(), -math.inf
+        self._sent_at = -math.inf
 
     @property
     def _remaining(self) -> float:
@@ -202,9 +203,12 @@ class _Waiter:
     def _is_over(self, *, has_failed: bool) -> bool:
         """Return whether to give up. What was read before a sleep is no reason to."""
         now = self._session.monotonic()
-        # A process that `listen` has paused sees no step of the clock, but is far too late.
-        if self._clock_steps != count_steps() or now > self._retry_until + WAKE_SECONDS:
+        if self._clock_steps != count_steps():
             self._clock_steps, self._woke_at = count_steps(), now
+            return False
+        # A process that `listen` has paused sees no step of the clock, but finds that it is late.
+        is_late = now > self._deadline + (0 if has_failed else MAX_PAUSE_SECONDS)
+        if is_late and self._sent_at < self._deadline:
             return False
         return now >= (self._retry_until if has_failed else self._deadline)
 
@@ -264,6 +268,7 @@ class _Waiter:
     def _send_once(self, call: Call[T]) -> Exchange[T]:
         left = max(MIN_READ_SECONDS, self._remaining - call.request.hold_seconds)
         session = replace(self._session, read_seconds=min(self._session.read_seconds, left))
+        self._sent_at = session.monotonic()
         return call.exchange(session)
 
     def _make_pause(self, error: RestanteError | None) -> Pause:

@@ -5,6 +5,7 @@ The listener and its children run as the user, outside the harness's sandbox.
 
 from __future__ import annotations
 
+import glob
 import os
 import re
 import shlex
@@ -27,6 +28,7 @@ _FILE_VARIABLES = re.compile(
     rf"|AWS_CONFIG_FILE|GOOGLE_APPLICATION_CREDENTIALS|{'|'.join(CA_VARIABLES)}"
 )
 """The variables that name code or settings for a program to load."""
+_GLOB = re.compile(r"[*?\[]")
 _MOVE = "Move it out of the folder."
 _INSTALL = "Install it outside the folder, and put that copy first on PATH."
 
@@ -91,6 +93,9 @@ class WritableFolders:
             is_path = word.startswith(("./", "../")) or not self.find(cwd) or Path(word).root
             if is_file or (is_path and not (is_folder and has_script)):
                 self.check_path(f"A file in {what}", path)
+            for pattern in filter(_GLOB.search, map(str, Path(word).parents)):
+                for match in glob.iglob(pattern, root_dir=cwd):  # noqa: PTH207 - it may be absolute
+                    self.check_path(f"A folder that a pattern in {what} matches", cwd / match)
             for name in read_interpreter(Path(program or path)):
                 if found := shutil.which(name, path=search_path):
                     self.check_path(f"An interpreter in {what}", Path(found), _INSTALL)

@@ -170,7 +170,9 @@ class LeaseKeeper:
             try:
                 await self.resume_expired()
                 await self._settle_due()
+                self._awake_time.is_paused = False
             except RestanteError as error:
+                self._awake_time.is_paused = True  # The model cannot use a lease either.
                 log.warning("Cannot renew or release leases error=%s", error)
                 retry_at = elapsed_seconds() + min(
                     self._lease_seconds * RETRY_FRACTION, MAX_RETRY_SECONDS
