@@ -117,6 +117,6 @@ def test_tutorial_reviews_a_trusted_pull_request_and_edits_after_approval(tmp_pa
         assert listener.stop() == 0
 
         # There is no service manager here. tests/sdk/service runs the file that this prints.
-        assert listen.text.removeprefix("restante-agent").rstrip() + " --lease" in install.text
+        assert listen.text.removeprefix("restante-agent").rstrip() in install.text
         printing = replace(install, text=install.text.replace(" -- ", " --print -- "))
         follow(checkout, [printing, Block("", "text", "prepare.py ~/review-demo --trust teammate")])

@@ -41,6 +41,7 @@ from tests.restante.inbox.leasing import (
     test_reject,
     test_release,
     test_renew,
+    test_resume,
     test_settle_many,
 )
 from tests.restante.mutants import in_place_of, mutants
@@ -85,7 +86,13 @@ def expand_parameters(test: Scenario) -> list[Scenario]:
 
 GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
     lifecycle.check_fence: (test_ack, test_timers, test_release, test_renew),
-    lifecycle.next_state: (test_release, test_cancel, test_redrive, test_combined_features),
+    lifecycle.next_state: (
+        test_release,
+        test_resume,
+        test_cancel,
+        test_redrive,
+        test_combined_features,
+    ),
     lifecycle._is_exempt: (test_rechecks_under_lock, test_cancel, test_commit),
     lifecycle._find_ending: (test_release, test_reject, test_combined_features),
     fence.lock_for_settle: (test_ack, test_settle_many, test_exchange),
@@ -95,7 +102,7 @@ GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
     settle._decide: (test_release, test_reject),
     settle._refuse: (test_ack,),
     settle._was_acked_by: (test_ack,),
-    transitions.decide: (test_release, test_timers, test_reject, test_reports),
+    transitions.decide: (test_resume, test_release, test_timers, test_reject, test_reports),
     transitions._build_columns: (test_release, test_redrive, test_operator_actions),
     transitions._advance_keys: (test_ordering_key, test_redrive),
     ordering.advance_keys: (test_ordering_key, test_redrive),

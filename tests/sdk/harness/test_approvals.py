@@ -15,7 +15,7 @@ from uuid import uuid4
 import pytest
 
 from restante.questions.payload import parse_question
-from restante_agent import Delivery
+from restante_agent import ClaimedEvent, Client, Delivery, StaleClaim
 from restante_agent.api_types.inbox import EventDetail
 from restante_agent.cli.harness.approvals import ApprovalInbox, EventApprovals
 from restante_agent.cli.harness.base import PermissionRequest
@@ -34,6 +34,21 @@ EMAIL = "approver@example.com"
 
 def append(word: str) -> ToolCall:
     return "Bash", {"command": f"echo {word} >> calls"}
+
+
+class DeliveryWithoutWorker(Delivery):
+    """A delivery that renews its own lease in order to confirm it."""
+
+    def __init__(self, event: ClaimedEvent, client: Client) -> None:
+        super().__init__(event)
+        self._client = client
+
+    def confirm_lease(self) -> bool:
+        try:
+            self._client.renew(self.event.event_id, self.generation)
+        except StaleClaim:
+            return False
+        return True
 
 
 class Questions:
@@ -242,11 +257,15 @@ def test_two_runs_that_wait_for_one_question_allow_one_call(
     def accept_and_retry() -> bool:
         if not questions.seen:
             questions.answer(questions.wait_for_next(), "accept")
-            EventApprovals(inbox, harness, Delivery(event)).decide(request, lambda: False)
+            EventApprovals(inbox, harness, DeliveryWithoutWorker(event, station.client)).decide(
+                request, lambda: False
+            )
         return False
 
     with patch("restante_agent.cli.harness.approvals.get_handler_context"):
-        EventApprovals(inbox, harness, Delivery(event)).decide(request, accept_and_retry)
+        EventApprovals(inbox, harness, DeliveryWithoutWorker(event, station.client)).decide(
+            request, accept_and_retry
+        )
     assert (allow.call_count, deny.call_count) == (1, 1)
 
 
@@ -281,7 +300,9 @@ def test_accept_after_a_lost_lease_is_left_for_the_retry(
     request = PermissionRequest(*append("one"), allow, Mock())
     for event, calls in ((lost, 0), (held, 1)):
         with patch("restante_agent.cli.harness.approvals.get_handler_context"):
-            EventApprovals(inbox, harness, Delivery(event)).decide(request, accept)
+            EventApprovals(inbox, harness, DeliveryWithoutWorker(event, station.client)).decide(
+                request, accept
+            )
         assert allow.call_count == calls
 
 

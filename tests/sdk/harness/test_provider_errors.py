@@ -159,7 +159,7 @@ def test_sender_does_not_see_the_providers_error(station: Workstation, handle: H
 def test_timeout_of_a_working_model_fails_the_event(handle: Handle) -> None:
     with (
         patch.object(Run, "note_output", autospec=True, side_effect=Run.note_output) as output,
-        patch("restante_agent.cli.harness.handler.time", monotonic=lambda: 999 * output.call_count),
+        patch("restante_agent.clock.Stopwatch.read", lambda _: 999 * output.call_count),
         pytest.raises(AttemptFailed, match="timed out"),
     ):
         handle("Still working.")

@@ -9,6 +9,7 @@ from restante.errors import NotFound, PayloadTooLarge, StaleClaim
 from restante.inbox.kept_payloads import load_kept_payload
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Ack, Release, settle_many
+from restante.inbox.runs import load_run
 from restante.lifecycle import State
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
@@ -48,6 +49,15 @@ def test_ack_drops_the_payload_and_writes_no_history(inbox: AgentInbox) -> None:
     assert sorted(rows, key=lambda row: row.result or b"") == [(None, None), (None, b"{}")]
     for table in (event_history, event_failure):
         assert inbox.run(lambda s, t=table: s.execute(select(t)).all()) == []
+
+
+def test_run_is_saved_only_with_a_settlement_that_succeeds(inbox: AgentInbox) -> None:
+    inbox.publish_many([inbox.publication()] * 3)
+    events, run = inbox.take(), {"denied_tools": ["Write"]}
+    first, second, third = (event.id for event in events)
+    inbox.settle(Ack(first, 1, run=run), Ack(second, 1, b"1" * 2**20, run=run), Ack(third, 1))
+    saved = inbox.run(lambda session: [load_run(session, event.id) for event in events])
+    assert saved == [(first, 1, run), None, None]
 
 
 def test_repeated_ack_returns_the_first_result(inbox: AgentInbox) -> None:

@@ -42,10 +42,9 @@ def take_reports(sender: AgentInbox) -> list[str]:
     return [event.told["payload"]["status"] for event in sender.take(lease_seconds=43_200)]
 
 
-@pytest.fixture
-def sender(tenant: Tenant, inbox: AgentInbox) -> AgentInbox:
-    """An agent that has published an event with one attempt, and wants reports."""
-    agent = tenant.agent()
+def publish_with_reports(inbox: AgentInbox) -> AgentInbox:
+    """Let a new agent publish an event with one attempt and with reports. Return that agent."""
+    agent = inbox.tenant.agent()
     inbox.publish(producer=agent.agent, max_attempts=1, report=("completed", "quarantined"))
     return agent
 
@@ -202,9 +201,8 @@ def test_claim_ends_after_a_day_under_lease_over_all_resumptions(inbox: AgentInb
     assert inbox.row(event.id).attempts == 1
 
 
-def test_sender_keeps_waiting_during_a_quarantine_that_does_not_last(
-    inbox: AgentInbox, sender: AgentInbox
-) -> None:
+def test_sender_keeps_waiting_during_a_quarantine_that_does_not_last(inbox: AgentInbox) -> None:
+    sender = publish_with_reports(inbox)
     event = claim_and_sleep(inbox)
     assert take_reports(sender) == []
     assert inbox.run(lambda s: get_receipt(s, sender.agent, event.id))["resumable"]
@@ -213,9 +211,8 @@ def test_sender_keeps_waiting_during_a_quarantine_that_does_not_last(
     assert take_reports(sender) == ["completed"]
 
 
-def test_resumption_withdraws_a_report_that_was_already_sent(
-    inbox: AgentInbox, sender: AgentInbox
-) -> None:
+def test_resumption_withdraws_a_report_that_was_already_sent(inbox: AgentInbox) -> None:
+    sender = publish_with_reports(inbox)
     event = claim_and_sleep(inbox, resumable=False)
     assert sender.inbox_row().head == 1
     inbox.ack(*inbox.resume(FIRST, event))
@@ -223,9 +220,8 @@ def test_resumption_withdraws_a_report_that_was_already_sent(
 
 
 @pytest.mark.parametrize("proof", ["day", "restart", "discard"])
-def test_quarantine_that_lasts_is_reported_once(
-    inbox: AgentInbox, sender: AgentInbox, proof: str
-) -> None:
+def test_quarantine_that_lasts_is_reported_once(inbox: AgentInbox, proof: str) -> None:
+    sender = publish_with_reports(inbox)
     event, cleanup = claim_and_sleep(inbox, consumer="laptop"), make_job("pruner", inbox.database)
     cleanup.run_once()
     inbox.run(lambda s: release_consumer(s, inbox.agent, "another"))
@@ -242,3 +238,15 @@ def test_quarantine_that_lasts_is_reported_once(
     stay_away(inbox, 24 * HOUR)
     cleanup.run_once()
     assert sender.inbox_row().head == 1
+
+
+@pytest.mark.parametrize("ending", ["failure", "time limit"])
+def test_quarantine_that_cannot_be_undone_is_reported_at_once(
+    inbox: AgentInbox, ending: str
+) -> None:
+    sender = publish_with_reports(inbox)
+    event = inbox.take_one(resumable=True, lease_seconds=HOUR if ending == "failure" else 24 * HOUR)
+    if ending == "failure":
+        inbox.fail(event)
+    stay_away(inbox, 25 * HOUR)
+    assert take_reports(sender) == ["quarantined"]
