@@ -79,7 +79,7 @@ class ProcessTree:
                 leader = psutil.Process(self._process.pid)
                 members |= {leader, *leader.children(recursive=True)}
         self._members = members
-        if hasattr(os, "killpg") and hasattr(os, "getpgid") and hasattr(signal, "SIGKILL"):
+        if sys.platform != "win32" and hasattr(os, "killpg") and hasattr(signal, "SIGKILL"):
             groups = {self._process.pid}
             for member in members:
                 with suppress(OSError):
