@@ -11,7 +11,25 @@
 //     restante-agent outbox relay --database-url "$DATABASE_URL" --until-empty
 
 import { randomUUID } from "node:crypto";
+import { isDeepStrictEqual } from "node:util";
 import pg from "pg";
+
+// Add a row to the outbox. A repeated key is accepted only with an equal publication.
+async function enqueue(client, key, publication) {
+  const text = JSON.stringify(publication);
+  const { rows } = await client.query(
+    "SELECT publication FROM restante_outbox WHERE idempotency_key = $1",
+    [key],
+  );
+  if (rows.length === 0) {
+    await client.query(
+      "INSERT INTO restante_outbox (idempotency_key, publication) VALUES ($1, $2)",
+      [key, text],
+    );
+  } else if (!isDeepStrictEqual(JSON.parse(rows[0].publication), JSON.parse(text))) {
+    throw new Error(`The outbox already has the key ${key} with a different publication.`);
+  }
+}
 
 async function placeOrder(client, item) {
   const id = randomUUID();
@@ -22,10 +40,7 @@ async function placeOrder(client, item) {
     type: "order.placed",
     payload: { order_id: id, item },
   };
-  await client.query(
-    "INSERT INTO restante_outbox (idempotency_key, publication) VALUES ($1, $2)",
-    [`order-placed-${id}`, JSON.stringify(publication)],
-  );
+  await enqueue(client, `order-placed-${id}`, publication);
 }
 
 const client = new pg.Client({ connectionString: process.env.DATABASE_URL });

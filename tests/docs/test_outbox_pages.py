@@ -19,8 +19,8 @@ from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from click.testing import CliRunner
 from sqlalchemy import Engine, NullPool, create_engine, text
-from sqlalchemy.exc import DBAPIError
 
+from restante_agent.errors import IdempotencyKeyReused
 from restante_agent.outbox import enqueue
 from testkit.postgres import PostgresServer
 from testkit.unavailable import had
@@ -66,6 +66,7 @@ def run_outbox_command(database_url: str, *words: str) -> str:
 
 
 def assert_outbox_accepts_a_row(database_url: str) -> None:
+    run_outbox_command(database_url, "check")
     with create_engine(database_url, poolclass=NullPool).begin() as connection:
         enqueue(connection, {"type": "test"})
     assert json.loads(run_outbox_command(database_url, "status", "--json"))["unsent"] == 1
@@ -91,24 +92,19 @@ def connect_with_privileges(database_url: str, privileges: str) -> Iterator[Engi
             connection.execute(text(f"DROP USER {user}"))
 
 
-def test_repeated_key_is_skipped_with_the_documented_privileges(
-    application_backend: str, application_database_url: str
+def test_repeated_key_is_compared_with_the_documented_privileges(
+    application_database_url: str,
 ) -> None:
-    url, is_mysql = application_database_url, application_backend in ("mysql", "mariadb")
-    statement = text(find_snippets("publish-with-an-outbox", "sql")[is_mysql])
-    privileges = "INSERT, SELECT, UPDATE" if is_mysql else "INSERT"
-    run_outbox_command(url, "init")
+    run_outbox_command(application_database_url, "init")
 
-    with connect_with_privileges(url, privileges) as engine:
-        with engine.begin() as connection:
-            for key, publication in [("a", "first"), ("a", "second"), ("b", "third")]:
-                connection.execute(statement, {"key": key, "publication": publication})
-        with pytest.raises(DBAPIError, match="key_length"), engine.begin() as connection:
-            connection.execute(statement, {"key": "k" * 129, "publication": "{}"})
-
-    with create_engine(url, poolclass=NullPool).connect() as connection:
-        stored = connection.scalars(text("SELECT publication FROM restante_outbox ORDER BY id"))
-        assert stored.all() == ["first", "third"]
+    with (
+        connect_with_privileges(application_database_url, "INSERT, SELECT") as engine,
+        engine.begin() as connection,
+    ):
+        enqueue(connection, {"type": "first"}, "a")
+        enqueue(connection, {"type": "first"}, "a")
+        with pytest.raises(IdempotencyKeyReused):
+            enqueue(connection, {"type": "second"}, "a")
 
 
 def test_insert_privilege_is_enough_for_the_application_but_not_for_the_commands(

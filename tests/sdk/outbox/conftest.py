@@ -133,7 +133,6 @@ def drain(worker: Relay) -> None:
 @pytest.fixture(autouse=True)
 def leases_never_expire(monkeypatch: pytest.MonkeyPatch) -> None:
     """Leave the end of leases to `Outbox.expire_leases`, and make retries immediate."""
-    monkeypatch.setattr(relay, "LEASE_SECONDS", 3600.0)
     monkeypatch.setattr(batch, "FULL_INBOX_SECONDS", 3600.0)
     monkeypatch.setattr(relay, "MAX_BACKOFF_SECONDS", 0.001)
 
@@ -183,7 +182,11 @@ def make_relay(
     ) -> Relay:
         client: Client = stack.enter_context(account.client(transport=network, state_dir=tmp_path))
         return Relay(
-            client, source.connect(), poll_seconds=0.001, retention_seconds=retention_seconds
+            client,
+            source.connect(),
+            poll_seconds=0.001,
+            retention_seconds=retention_seconds,
+            lease_seconds=3600.0,
         )
 
     return create

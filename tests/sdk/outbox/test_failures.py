@@ -16,7 +16,7 @@ from restante_agent.outbox import relay
 from restante_agent.outbox.database import Database
 from testkit import postgres
 from testkit.postgres import PostgresServer
-from tests.sdk.outbox.conftest import Inbox, Outbox, RelayFactory, drain
+from tests.sdk.outbox.conftest import Inbox, Network, Outbox, RelayFactory, drain
 from tests.sdk.outbox.test_commands import relay_until_empty, run
 from tests.sdk.real_server import Account
 
@@ -177,10 +177,13 @@ def test_wrong_url_exits_with_2_and_the_remedy(outbox: Outbox, tmp_path: Path) -
 
 
 def test_relay_gives_up_on_a_table_that_stays_wrong(
-    outbox: Outbox, make_relay: RelayFactory
+    outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory
 ) -> None:
-    outbox.execute("ALTER TABLE restante_outbox DROP COLUMN leased_until")
-    with pytest.raises(ConfigurationError, match="outbox init --print"):
+    outbox.add(a=recipient.message("a"))
+    network.on_next_publish(
+        lambda _: outbox.execute("ALTER TABLE restante_outbox DROP COLUMN leased_until")
+    )
+    with pytest.raises(ConfigurationError, match="outbox check"):
         make_relay(outbox).run()
 
 

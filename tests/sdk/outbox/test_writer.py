@@ -7,16 +7,20 @@ import json
 import sqlite3
 import subprocess
 import sys
+import time
+import uuid
 from contextlib import closing
 from typing import Any
 
 import aiosqlite
 import psycopg
 import pytest
+from psycopg.rows import dict_row
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from restante_agent import Publication, caused_by
+from restante_agent.errors import IdempotencyKeyReused
 from restante_agent.outbox import enqueue, enqueue_async
 from testkit.postgres import PostgresServer
 from tests.sdk.outbox.conftest import Outbox
@@ -37,6 +41,7 @@ with transaction.atomic():
     enqueue(connection, {}, "rolled-back")
     transaction.set_rollback(True)
 with transaction.atomic():
+    enqueue(connection, {}, "proxy")
     enqueue(connection, {}, "proxy")
     enqueue(connections["default"], {}, "wrapper")
     enqueue(connection.cursor(), {}, "cursor")
@@ -70,6 +75,9 @@ def test_row_commits_and_rolls_back_with_the_transaction(outbox: Outbox) -> None
             enqueue(target, TEXT, f"{name}-rolled-back")
             owner.rollback()
             assert enqueue(target, TEXT, idempotency_key=name) == name
+            assert enqueue(target, TEXT, name) == name
+            with pytest.raises(IdempotencyKeyReused, match=name):
+                enqueue(target, "{}", name)
             owner.commit()
 
     assert read_publications(outbox) == dict.fromkeys(targets, TEXT)
@@ -91,6 +99,9 @@ async def write_async(**connections: Any) -> None:
         await enqueue_async(connection, TEXT, f"{name}-rolled-back")
         await connection.rollback()
         await enqueue_async(connection, TEXT, idempotency_key=name)
+        await enqueue_async(connection, TEXT, name)
+        with pytest.raises(IdempotencyKeyReused):
+            await enqueue_async(connection, "{}", name)
         await connection.commit()
 
 
@@ -118,12 +129,34 @@ def test_async_psycopg(postgres_server: PostgresServer, stack: Any) -> None:
 
     async def write() -> None:
         url = postgres_server.url + "async_writer"
-        async with await psycopg.AsyncConnection.connect(url) as driver:
+        async with await psycopg.AsyncConnection.connect(url, row_factory=dict_row) as driver:
             await write_async(driver=driver)
 
     asyncio.run(write())
 
     assert read_publications(outbox) == {"driver": TEXT}
+
+
+def test_repeat_is_compared_with_a_row_that_is_newer_than_the_transaction(outbox: Outbox) -> None:
+    with outbox.engine.begin() as connection:
+        connection.exec_driver_sql("SELECT * FROM restante_outbox").all()
+        outbox.add(a={"payload": {"n": 1, "m": 2}, "causation_id": "evt_1"})
+
+        enqueue(connection, '{"causation_id": "evt_2", "payload": {"m": 2, "n": 1}}', "a")
+        with pytest.raises(IdempotencyKeyReused):
+            enqueue(connection, {"payload": {"n": True, "m": 2}}, "a")
+        enqueue(connection, {}, "b")
+
+    assert outbox.list_keys() == ["a", "b"]
+
+
+def test_default_key_is_a_uuid7(sqlite_outbox: Outbox) -> None:
+    before = time.time_ns() // 10**6
+    with sqlite_outbox.engine.begin() as connection:
+        key = uuid.UUID(enqueue(connection, {}))
+
+    assert (key.version, key.variant) == (7, uuid.RFC_4122)
+    assert before <= key.int >> 80 <= time.time_ns() // 10**6
 
 
 def test_unsuitable_connections_raise(sqlite_outbox: Outbox) -> None:

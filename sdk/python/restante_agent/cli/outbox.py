@@ -7,6 +7,7 @@ from __future__ import annotations
 import logging
 import math
 import os
+import secrets
 import signal
 import sys
 from collections.abc import Callable, Iterator
@@ -25,6 +26,7 @@ from restante_agent.cli.options import (
     json_option,
     option_with_default,
     pass_connection,
+    publish_project_option,
 )
 from restante_agent.cli.output import (
     exit_with_error,
@@ -35,7 +37,7 @@ from restante_agent.cli.output import (
 )
 from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.jsontext import format_timestamp
-from restante_agent.outbox.schema import INSTALL_HINT, build_ddl, get_dialect
+from restante_agent.outbox.schema import INSTALL_HINT, MAX_ATTEMPTS, build_ddl, get_dialect
 
 if TYPE_CHECKING:
     from restante_agent.outbox.database import Database
@@ -91,7 +93,7 @@ def outbox() -> None:
     "--print", "print_only", is_flag=True, help="Print the SQL for a migration. Do not connect."
 )
 def init(*, database_url: str, as_json: bool, print_only: bool) -> None:
-    """Create the tables restante_outbox and restante_outbox_poison, unless they exist."""
+    """Create the tables restante_outbox and restante_outbox_poison, or upgrade them."""
     with _report_errors(as_json=as_json):
         if print_only:
             statements = list(chain(*build_ddl(get_dialect(database_url)).values()))
@@ -101,13 +103,77 @@ def init(*, database_url: str, as_json: bool, print_only: bool) -> None:
                 print(*statements, sep=";\n", end=";\n")
             return
         with _open_database(database_url) as database:
-            created = database.create_tables()
+            from restante_agent.outbox.schema_check import check_schema, require_passed
+
+            created, added = database.create_tables(), database.add_columns()
+            require_passed(check_schema(database))
     if as_json:
-        print_json({"created": created})
-    elif created:
+        print_json({"created": created, **({"added_columns": added} if added else {})})
+        return
+    if created:
         print_text(f"Created {' and '.join(created)} in {database.name}.")
-    else:
+    if added:
+        print_text(f"Added {' and '.join(added)} to {database.outbox} in {database.name}.")
+    if not created and not added:
         print_text(f"The outbox tables already exist in {database.name}.")
+
+
+@outbox.command()
+@pass_connection
+@json_option
+@database_option
+@click.option(
+    "--leak-test",
+    is_flag=True,
+    help="Also run writers and crashing relays on scratch tables, and count their events.",
+)
+@click.option(
+    "--to",
+    "recipient",
+    metavar="AGENT",
+    help="Agent that receives the leak test's events, about 70. Use one that is not listening.",
+)
+@publish_project_option
+@click.option("--seed", type=int, help="Repeat the random choices of an earlier leak test.")
+def check(
+    connection: Connection,
+    *,
+    database_url: str,
+    leak_test: bool,
+    recipient: str | None,
+    project: str | None,
+    seed: int | None,
+) -> None:
+    """Check the outbox's tables, and exit with 1 if a check fails.
+
+    Only the leak test needs Restante credentials. It leaves the rows of your outbox alone.
+    """
+    if leak_test and not recipient:
+        raise click.UsageError("--leak-test needs --to AGENT, which receives the test's events.")
+    if not leak_test and (recipient or seed is not None):
+        raise click.UsageError("--to and --seed need --leak-test.")
+    with _open_database(database_url) as database:
+        from restante_agent.outbox.leak_test import run_leak_test
+        from restante_agent.outbox.schema_check import Check, check_schema
+
+        checks = check_schema(database)
+    if recipient and any(item.problems for item in checks):
+        checks.append(Check("Leak test", ["It did not run. Correct the tables first."]))
+    elif recipient:
+        seed = secrets.randbelow(10**6) if seed is None else seed
+        print_text(f"Running the leak test with --seed {seed}.", stderr=connection.as_json)
+        with connection.client() as client:
+            checks += run_leak_test(client, database_url, recipient, project, seed)
+    if connection.as_json:
+        items = [{**item._asdict(), "passed": not item.problems} for item in checks]
+        print_json({"checks": items, "seed": seed})
+    else:
+        for name, problems in checks:
+            print_text(f"{'FAIL' if problems else 'PASS'}  {name}")
+            for problem in problems:
+                print_text(f"      {problem}")
+    if any(item.problems for item in checks):
+        sys.exit(1)
 
 
 @outbox.command()
@@ -135,6 +201,12 @@ def init(*, database_url: str, as_json: bool, print_only: bool) -> None:
     metavar="DAYS",
     help="How long sent rows are kept.",
 )
+@option_with_default(
+    "--max-attempts",
+    type=click.IntRange(1, 100),
+    default=MAX_ATTEMPTS,
+    help="How often a row may fail because of its content before it becomes a poison row.",
+)
 def relay(
     connection: Connection,
     *,
@@ -143,12 +215,14 @@ def relay(
     timeout: float | None,
     poll_interval: float,
     retention_days: float,
+    max_attempts: int,
 ) -> None:
     """Publish the outbox's rows, and mark them as sent.
 
-    Rows that Restante refuses move to restante_outbox_poison. A wrong database URL, privilege or
-    table makes the relay exit with 2. It waits out every other failure. You can run several
-    relays, all with the same client ID. SIGTERM or Ctrl-C stops the relay after its current request.
+    Rows that Restante refuses move to restante_outbox_poison, and so do rows that keep failing
+    because of their content. Outages use no attempts. A wrong database URL, privilege or table
+    makes the relay exit with 2. You can run several relays, all with the same client ID. SIGTERM or
+    Ctrl-C stops the relay after its current request.
     """
     if timeout is not None and not until_empty:
         raise click.UsageError("--timeout needs --until-empty.")
@@ -158,7 +232,11 @@ def relay(
         from restante_agent.outbox.relay import Relay
 
         worker = Relay(
-            client, database, poll_seconds=poll_interval, retention_seconds=retention_days * 86400
+            client,
+            database,
+            poll_seconds=poll_interval,
+            retention_seconds=retention_days * 86400,
+            max_attempts=max_attempts,
         )
         with _stop_on_signal(worker.stop), _stop_after(timeout, worker.stop) as timed_out:
             worker.run(until_empty=until_empty)
@@ -178,7 +256,7 @@ def relay(
     "--all", "include_resolved", is_flag=True, help="Include replayed and dismissed rows."
 )
 def failed(*, database_url: str, as_json: bool, include_resolved: bool) -> None:
-    """List the poison rows: those that Restante has refused, with their errors."""
+    """List the poison rows, which could not be published, with their errors."""
     with _report_errors(as_json=as_json), _open_database(database_url) as database:
         from restante_agent.outbox.poison import list_poison
 

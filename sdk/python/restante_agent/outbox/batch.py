@@ -6,7 +6,6 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Sequence
 
-from restante_agent.client import Client
 from restante_agent.errors import ApiError, InboxFull, RestanteError
 from restante_agent.outbox import poison, sender
 from restante_agent.outbox.database import Database
@@ -35,10 +34,15 @@ class Batch:
     """
 
     def __init__(
-        self, client: Client, database: Database, queue: str, totals: Counter[str]
+        self,
+        client: sender.Publisher,
+        database: Database,
+        queue: str,
+        totals: Counter[str],
+        max_attempts: int,
     ) -> None:
         self._client, self._database, self._queue, self._totals = client, database, queue, totals
-        self._queues = Queues(database)
+        self._queues, self._max_attempts = Queues(database), max_attempts
         self._full_queues: set[str] = set()
         self._blockers: dict[str | None, Placement] = {}  # The first waiting row, by ordering hash.
         self._moves: list[Placement] = []
@@ -49,7 +53,8 @@ class Batch:
         """Send, poison or set aside every row. Return False if `should_stop` ended the work early.
 
         Raises:
-            RestanteError: A failure that says nothing about the rows. They stay where they are.
+            RestanteError: An outage, or the failure of a row that has attempts left. The rows stay
+                where they are.
 
         """
         rows = self._parse(stored)
@@ -116,8 +121,10 @@ class Batch:
                 return False
             if isinstance(error, InboxFull) and error.recipients:
                 self._wait_for_inbox(rows[0], error)
-            elif isinstance(error, ApiError) and sender.is_refusal(error):
+            elif sender.is_refusal(error):
                 self._poison(rows[0].id, rows[0].key, error)
+            elif len(rows) == 1 and sender.is_row_at_fault(self._client, rows[0], error):
+                self._count_failure(rows[0], error)
             else:
                 raise
         else:
@@ -136,11 +143,17 @@ class Batch:
         self._full_queues.add(row.side_queue)
         self._set_aside(row, row.side_queue, write=True)
 
-    def _poison(self, row_id: int, key: str, error: ApiError) -> None:
-        if poison.move_to_poison(self._database, row_id, error):
+    def _count_failure(self, row: Row, error: RestanteError) -> None:
+        """Use one of a row's attempts. Poison the row after the last, or else end the batch."""
+        attempts = poison.count_failure(self._database, row.id, poison.describe_error(error))
+        note = f"Attempt {attempts} of {self._max_attempts} failed because of the row's content. "
+        if attempts >= self._max_attempts:
+            self._poison(row.id, row.key, error, note)
+        elif attempts:
+            raise RestanteError(f"{note}{error}") from error
+
+    def _poison(self, row_id: int, key: str, error: RestanteError, note: str = "") -> None:
+        message = note + poison.describe_error(error)
+        if poison.move_to_poison(self._database, row_id, sender.get_status(error), message):
             self._totals["poison"] += 1
-            log.error(
-                "Row %r is now a poison row: %s",
-                key,
-                poison.describe_refusal(error),
-            )
+            log.error("Row %r is now a poison row: %s", key, message)

@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Self
 
-from sqlalchemy import URL, Connection, Engine, create_engine, event, inspect, text
+from sqlalchemy import URL, Connection, Engine, Inspector, create_engine, event, inspect, text
 from sqlalchemy.exc import ArgumentError, DBAPIError, SQLAlchemyError
 
 from restante_agent.errors import ConfigurationError
@@ -27,6 +27,10 @@ CONNECT_SECONDS = 5
 STATEMENT_SECONDS = 60
 SQLITE_BUSY_SECONDS = 2
 _INIT_LOCK = 0x7265_7374_616E_7465
+_LIMIT_LOCK_WAIT = {
+    POSTGRESQL: "SET LOCAL lock_timeout = '5s'",
+    MYSQL: "SET SESSION lock_wait_timeout = 5",
+}
 
 
 class Database:
@@ -34,13 +38,16 @@ class Database:
 
     Attributes:
         name: The URL without its password and options, for messages.
+        outbox: The name of the outbox table. Only the leak test changes it.
+        poison: The name of the poison table.
 
     Raises:
         ConfigurationError: The URL is invalid, or its driver is not installed.
 
     """
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, outbox: str = schema.OUTBOX) -> None:
+        self.outbox, self.poison = outbox, f"{outbox}_poison"
         self.dialect = schema.get_dialect(url)
         self._url = parse_url(url, self.dialect)
         self.name = self._url.set(drivername=self.dialect.name, query={}).render_as_string()
@@ -55,9 +62,9 @@ class Database:
 
     def create_tables(self) -> list[str]:
         """Create the tables that do not exist yet, and return their names."""
-        ddl = schema.build_ddl(self.dialect)
+        ddl = schema.build_ddl(self.dialect, self.outbox)
         # Even with IF NOT EXISTS, CREATE INDEX would lock out the application's INSERTs.
-        if missing := self._find_missing_tables():
+        if missing := self.find_missing_tables():
             with self.transaction() as connection:
                 if self.dialect is POSTGRESQL:  # Its IF NOT EXISTS fails under concurrency.
                     connection.execute(text(f"SELECT pg_advisory_xact_lock({_INIT_LOCK})"))
@@ -66,9 +73,23 @@ class Database:
                         connection.execute(text(statement.replace(":", r"\:")))
         return missing
 
+    def add_columns(self) -> list[str]:
+        """Upgrade an outbox from an earlier version, and return the names of the new columns."""
+        with self.reflect() as inspector:
+            existing = {column["name"] for column in inspector.get_columns(self.outbox)}
+        missing = [name for name in schema.ADDED_COLUMNS if name not in existing]
+        for column in schema.list_columns(self.dialect)[schema.OUTBOX]:
+            if column.name in missing:
+                with self.transaction() as connection:
+                    # While ALTER TABLE waits for its lock, the application's INSERTs wait too.
+                    if limit := _LIMIT_LOCK_WAIT.get(self.dialect):
+                        connection.execute(text(limit))
+                    connection.execute(text(f"ALTER TABLE {self.outbox} ADD COLUMN {column}"))
+        return missing
+
     def require_tables(self) -> None:
         """Raise ConfigurationError unless `create_tables` has run."""
-        if missing := self._find_missing_tables():
+        if missing := self.find_missing_tables():
             hint = " (for another schema, add ?schema=NAME)" if self.dialect is POSTGRESQL else ""
             raise DatabaseMisconfigured(
                 f"The table {missing[0]} does not exist in {self.name}. Check the URL{hint}, or "
@@ -78,7 +99,7 @@ class Database:
     def check_connection(self) -> None:
         """Drop a connection to a standby or a replaced file, where new rows may never appear."""
         if self.dialect is not SQLITE:
-            self.execute(f"UPDATE {schema.OUTBOX} SET leased_until = NULL WHERE 1 = 0")  # noqa: S608 - a constant
+            self.execute(f"UPDATE {self.outbox} SET leased_until = NULL WHERE 1 = 0")  # noqa: S608 - a constant
             return
         with suppress(OSError):  # A restore may not have put the new file in place yet.
             if (inode := Path(self._url.database or "").stat().st_ino) != self._inode:
@@ -109,13 +130,20 @@ class Database:
                     connection.invalidate()  # Closing the connection rolls back.
                 raise
 
-    def _find_missing_tables(self) -> list[str]:
-        tables = [schema.OUTBOX, schema.POISON]
+    @contextmanager
+    def reflect(self) -> Iterator[Inspector]:
+        """Yield SQLAlchemy's reader of table definitions."""
+        with self._connect() as connection:
+            yield inspect(connection)
+
+    def find_missing_tables(self) -> list[str]:
+        """Return the names of the tables that do not exist."""
+        tables = [self.outbox, self.poison]
         is_file = self.dialect is SQLITE and "uri" not in self._url.query
         if is_file and not Path(self._url.database or "").exists():
             return tables  # Connecting would create the file.
-        with self._connect() as connection:
-            return [table for table in tables if not inspect(connection).has_table(table)]
+        with self.reflect() as inspector:
+            return [table for table in tables if not inspector.has_table(table)]
 
     @contextmanager
     def _connect(self) -> Iterator[Connection]:

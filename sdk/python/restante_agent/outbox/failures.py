@@ -43,8 +43,8 @@ _MISTAKES = (
     _Mistake(
         ("42501", 1044, 1142, 1143),
         r"permission denied for database",
-        f"Grant this database user SELECT, INSERT, UPDATE and DELETE on {OUTBOX} and {POISON}. "
-        "Only `outbox init` also needs CREATE.",
+        f"Grant this database user SELECT, INSERT, UPDATE and DELETE on {OUTBOX}, and all but "
+        f"DELETE on {POISON}. `outbox init` and the leak test also create, alter and drop tables.",
     ),
     _Mistake(
         (1045, 1130, 1698, 1820, 1862, 3118, 4151),
@@ -59,7 +59,7 @@ _MISTAKES = (
     _Mistake(
         ("42P01", "42703", "42804", "42883", 1054, 1146, 1176),
         r"no such (table|column)|has no column named",
-        "Make the tables match the output of `restante-agent outbox init --print`.",
+        "Run `restante-agent outbox check` to see what is wrong with the tables.",
     ),
     _Mistake(
         (),

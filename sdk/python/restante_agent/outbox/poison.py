@@ -1,7 +1,7 @@
-"""The poison table (dead-letter queue): rows that the server has refused.
+"""The poison table (dead-letter queue): rows that the server has refused, or that keep failing.
 
-Each refusal adds a row. A replay copies the row back to the outbox and sets its `replayed_at`.
-Dismissing a row sets its `dismissed_at`.
+Nothing deletes a poison row. A replay copies it back to the outbox and sets its `replayed_at`.
+Dismissing it sets its `dismissed_at`.
 """
 
 # ruff: noqa: S608 - statements interpolate only constants
@@ -15,17 +15,17 @@ from typing import NamedTuple
 
 from sqlalchemy import text
 
-from restante_agent.errors import ApiError, ConfigurationError, InsufficientScope
+from restante_agent.errors import ConfigurationError, InsufficientScope, RestanteError
 from restante_agent.jsontext import escape_controls
 from restante_agent.outbox.database import Database, to_bytes, to_datetime
 from restante_agent.outbox.failures import InvalidRowText
-from restante_agent.outbox.schema import IS_UNRESOLVED, OUTBOX, POISON
+from restante_agent.outbox.schema import IS_UNRESOLVED
 
 MAX_ERROR_LENGTH = 2000
 
 
 class PoisonRow(NamedTuple):
-    """A refused row, without its publication. `status` is the HTTP status of the refusal."""
+    """A poison row without its publication. `status` is the HTTP status, or 0 for no response."""
 
     id: int
     idempotency_key: str
@@ -37,32 +37,48 @@ class PoisonRow(NamedTuple):
     dismissed_at: datetime | None
 
 
-def move_to_poison(database: Database, row_id: int, error: ApiError) -> bool:
+def count_failure(database: Database, row_id: int, message: str) -> int:
+    """Record a failure that a row has caused. Return its attempts, or 0 if it has left the queue."""
+    unsent = "WHERE id = :id AND sent_at IS NULL"
+    database.execute(
+        f"UPDATE {database.outbox} SET attempts = attempts + 1, last_error = :error {unsent}",
+        id=row_id,
+        error=_to_ascii(message),
+    )
+    rows = database.fetch(f"SELECT attempts FROM {database.outbox} {unsent}", id=row_id)
+    return rows[0].attempts if rows else 0
+
+
+def move_to_poison(database: Database, row_id: int, status: int, message: str) -> bool:
     """Move an outbox row to the poison table. Return False if another relay has dealt with it."""
-    message = describe_refusal(error)
     try:
-        return _move(database, id=row_id, status=error.status, error=message)
+        return _move(database, id=row_id, status=status, error=message)
     except InvalidRowText:  # The database's encoding lacks a character of the message.
-        message = message.encode("ascii", "backslashreplace").decode()
-        return _move(database, id=row_id, status=error.status, error=message)
+        return _move(database, id=row_id, status=status, error=_to_ascii(message))
+
+
+def _to_ascii(message: str) -> str:
+    return message.encode("ascii", "backslashreplace").decode()
 
 
 def _move(database: Database, **values: object) -> bool:
     with database.transaction() as connection:
-        lock = f"UPDATE {OUTBOX} SET leased_until = NULL WHERE id = :id AND sent_at IS NULL"
+        lock = (
+            f"UPDATE {database.outbox} SET leased_until = NULL WHERE id = :id AND sent_at IS NULL"
+        )
         if not connection.execute(text(lock), values).rowcount:
             return False
         copy = (
-            f"INSERT INTO {POISON} (outbox_id, idempotency_key, publication, created_at, status, "
-            "error) SELECT id, idempotency_key, publication, created_at, :status, :error "
-            f"FROM {OUTBOX} WHERE id = :id"
+            f"INSERT INTO {database.poison} (outbox_id, idempotency_key, publication, created_at, "
+            "status, error) SELECT id, idempotency_key, publication, created_at, :status, :error "
+            f"FROM {database.outbox} WHERE id = :id"
         )
         connection.execute(text(copy), values)
-        connection.execute(text(f"DELETE FROM {OUTBOX} WHERE id = :id"), values)
+        connection.execute(text(f"DELETE FROM {database.outbox} WHERE id = :id"), values)
     return True
 
 
-def describe_refusal(error: ApiError) -> str:
+def describe_error(error: RestanteError) -> str:
     """Return the error as one line of limited length that every database can store."""
     if isinstance(error, InsufficientScope) and error.required_scope:
         # The server advises requesting the scope, but a relay already requests all that it may.
@@ -81,7 +97,7 @@ def describe_refusal(error: ApiError) -> str:
 def list_poison(database: Database, *, include_resolved: bool = False) -> list[PoisonRow]:
     """Return the poison rows in the order in which they were inserted into the outbox."""
     query = (
-        f"SELECT {', '.join(PoisonRow._fields)} FROM {POISON} "
+        f"SELECT {', '.join(PoisonRow._fields)} FROM {database.poison} "
         f"{'' if include_resolved else f'WHERE {IS_UNRESOLVED}'} ORDER BY outbox_id, id"
     )
     try:
@@ -120,13 +136,16 @@ def replay(database: Database, keys: Collection[str] = ()) -> Iterator[tuple[str
     rows, wanted = list_poison(database, include_resolved=bool(keys)), set(keys)
     _require_keys(rows, wanted)
     mark = (
-        f"UPDATE {POISON} SET replayed_at = {database.dialect.now} "
+        f"UPDATE {database.poison} SET replayed_at = {database.dialect.now} "
         "WHERE id = :id AND replayed_at IS NULL"
     )
-    find = f"SELECT 1 FROM {OUTBOX} JOIN {POISON} AS p USING (idempotency_key) WHERE p.id = :id"
+    find = (
+        f"SELECT 1 FROM {database.outbox} JOIN {database.poison} AS p USING (idempotency_key) "
+        "WHERE p.id = :id"
+    )
     copy = (
-        f"INSERT INTO {OUTBOX} (idempotency_key, publication) "
-        f"SELECT idempotency_key, publication FROM {POISON} WHERE id = :id"
+        f"INSERT INTO {database.outbox} (idempotency_key, publication) "
+        f"SELECT idempotency_key, publication FROM {database.poison} WHERE id = :id"
     )
     newest = {row.idempotency_key: row for row in rows}
     # A key's older rows come last, and then find its newest row in the outbox.
@@ -151,7 +170,7 @@ def dismiss(database: Database, keys: Collection[str]) -> list[str]:
     rows, wanted = list_poison(database, include_resolved=True), set(keys)
     _require_keys(rows, wanted)
     mark = (
-        f"UPDATE {POISON} SET dismissed_at = {database.dialect.now} "
+        f"UPDATE {database.poison} SET dismissed_at = {database.dialect.now} "
         f"WHERE id = :id AND {IS_UNRESOLVED}"
     )
     named = [row for row in rows if row.idempotency_key in wanted]

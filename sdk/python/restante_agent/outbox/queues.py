@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from restante_agent.outbox.database import Database, to_bytes, to_datetime
 from restante_agent.outbox.failures import InvalidRowText
-from restante_agent.outbox.schema import IS_UNRESOLVED, MYSQL, OUTBOX, POISON
+from restante_agent.outbox.schema import IS_UNRESOLVED, MYSQL
 
 MAIN_QUEUE = ""
 MAX_IDS = 999
@@ -72,9 +72,9 @@ class Queues:
     """The unsent rows of an outbox: the main queue, and a side queue for each full inbox."""
 
     def __init__(self, database: Database) -> None:
-        self._database, self._dialect = database, database.dialect
+        self._database, self._dialect, self._table = database, database.dialect, database.outbox
         self._by_id = self._use_index("PRIMARY")
-        self._by_queue = self._use_index(f"{OUTBOX}_queue")
+        self._by_queue = self._use_index(f"{self._table}_queue")
 
     def find_head(self, queue: str = MAIN_QUEUE, *, skip: bool = False) -> Head | None:
         """Return the head of `queue`. If that is empty or `skip` is set, use the next by name."""
@@ -143,8 +143,8 @@ class Queues:
             return []
         names = {f"h{index}": value for index, value in enumerate(hashes)}
         rows = self._database.fetch(
-            f"SELECT id, queue, ordering_hash FROM {OUTBOX} JOIN ("
-            f"SELECT MIN(id) AS first_id FROM {self._use_index(f'{OUTBOX}_ordering_hash')} "
+            f"SELECT id, queue, ordering_hash FROM {self._table} JOIN ("
+            f"SELECT MIN(id) AS first_id FROM {self._use_index(f'{self._table}_ordering_hash')} "
             f"WHERE ordering_hash IN (:{', :'.join(names)}) AND id < {max(batch_ids):d} "
             f"AND id NOT IN ({_join(batch_ids)}) GROUP BY ordering_hash"
             ") AS firsts ON id = first_id",
@@ -188,7 +188,7 @@ class Queues:
     def prune(self, retention_seconds: float) -> int:
         """Delete up to `MAX_IDS` rows that were sent before the retention. Return their number."""
         rows = self._database.fetch(
-            f"SELECT id FROM {self._use_index(f'{OUTBOX}_sent_at')} "
+            f"SELECT id FROM {self._use_index(f'{self._table}_sent_at')} "
             f"WHERE sent_at <= {self._dialect.later} ORDER BY sent_at LIMIT {MAX_IDS}",
             seconds=-retention_seconds,
         )
@@ -196,11 +196,11 @@ class Queues:
             # A DELETE with IN may scan despite the hint, and then waits for uncommitted rows.
             ids = " UNION ALL ".join(f"SELECT {row.id:d} AS old_id" for row in rows)
             self._database.execute(
-                f"DELETE {OUTBOX} FROM ({ids}) AS ids STRAIGHT_JOIN {self._by_id} ON id = old_id"
+                f"DELETE {self._table} FROM ({ids}) AS ids STRAIGHT_JOIN {self._by_id} ON id = old_id"
             )
         elif rows:
             self._database.execute(
-                f"DELETE FROM {OUTBOX} WHERE {_match_ids([row.id for row in rows])}"
+                f"DELETE FROM {self._table} WHERE {_match_ids([row.id for row in rows])}"
             )
         return len(rows)
 
@@ -208,7 +208,7 @@ class Queues:
         """Count the unsent and the poison rows, and measure the age of the oldest unsent row."""
         ((unsent, inbox_full, poison, oldest, now),) = self._database.fetch(
             "SELECT COUNT(*), COUNT(NULLIF(queue, '')), "
-            f"(SELECT COUNT(*) FROM {POISON} WHERE {IS_UNRESOLVED}), "
+            f"(SELECT COUNT(*) FROM {self._database.poison} WHERE {IS_UNRESOLVED}), "
             f"MIN(created_at), {self._dialect.now} FROM {self._by_queue} WHERE queue >= ''"
         )
         age = (to_datetime(now) - to_datetime(oldest or now)).total_seconds()
@@ -216,7 +216,7 @@ class Queues:
 
     def _use_index(self, index: str) -> str:
         """Return the table for a statement. MySQL would scan, and so lock, all of a small table."""
-        return f"{OUTBOX} FORCE INDEX ({index})" if self._dialect is MYSQL else OUTBOX
+        return f"{self._table} FORCE INDEX ({index})" if self._dialect is MYSQL else self._table
 
 
 def _match_ids(ids: Sequence[int]) -> str:

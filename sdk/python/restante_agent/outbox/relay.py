@@ -23,7 +23,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from queue import Empty, SimpleQueue
 
-from restante_agent.client import Client
 from restante_agent.clock import SLICE_SECONDS
 from restante_agent.errors import RestanteError, get_retry_after
 from restante_agent.jsontext import escape_controls
@@ -31,6 +30,9 @@ from restante_agent.outbox.batch import Batch
 from restante_agent.outbox.database import Database
 from restante_agent.outbox.failures import DatabaseMisconfigured, DatabaseUnavailable
 from restante_agent.outbox.queues import MAIN_QUEUE, MAX_IDS, Head, Page, Queues
+from restante_agent.outbox.schema import MAX_ATTEMPTS
+from restante_agent.outbox.schema_check import check_before_relaying
+from restante_agent.outbox.sender import Publisher
 
 log = logging.getLogger("restante_agent")
 
@@ -57,6 +59,8 @@ class Relay:
         database: The application's database.
         poll_seconds: The pause after the relay has found nothing to do.
         retention_seconds: How long sent rows are kept.
+        max_attempts: How often a row may fail for a reason of its own before it is poisoned.
+        lease_seconds: How long other relays leave a queue to this one.
 
     Attributes:
         totals: The numbers of rows that this relay has `sent` and moved to the `poison` table.
@@ -64,10 +68,18 @@ class Relay:
     """
 
     def __init__(
-        self, client: Client, database: Database, *, poll_seconds: float, retention_seconds: float
+        self,
+        client: Publisher,
+        database: Database,
+        *,
+        poll_seconds: float,
+        retention_seconds: float,
+        max_attempts: int = MAX_ATTEMPTS,
+        lease_seconds: float = LEASE_SECONDS,
     ) -> None:
         self._client, self._database, self._queues = client, database, Queues(database)
         self._poll_seconds, self._retention_seconds = poll_seconds, retention_seconds
+        self._max_attempts, self._lease_seconds = max_attempts, lease_seconds
         self._batch_rows = MAX_IDS
         self._last_side_queue = MAIN_QUEUE
         self._prune_at = 0.0
@@ -93,7 +105,7 @@ class Relay:
         while not self._is_stopping:
             try:
                 if not has_tables:
-                    self._database.require_tables()
+                    check_before_relaying(self._database)
                     has_tables = True
                     log.info("Relaying the outbox in %s.", self._database.name)
                 if backoff or time.monotonic() >= check_at:
@@ -149,13 +161,13 @@ class Relay:
 
     def _publish(self, head: Head) -> bool:
         """Lease a queue and publish its first rows. Return False if it is already leased."""
-        if head.is_leased or not self._queues.lease(head.queue, head.id, LEASE_SECONDS):
+        if head.is_leased or not self._queues.lease(head.queue, head.id, self._lease_seconds):
             return False
         is_healthy = head.queue == MAIN_QUEUE and self._batch_rows == MAX_IDS
         try:
             self._publish_batches(head.queue, BATCHES_PER_TURN if is_healthy else 1)
         except RestanteError:
-            self._batch_rows = 1  # The size of the batch may have been the cause.
+            self._batch_rows = 1  # The cause may be the batch's size, or one of its rows.
             raise
         self._batch_rows = min(8 * self._batch_rows, MAX_IDS)
         return True
@@ -174,7 +186,8 @@ class Relay:
                 following = background.submit(
                     self._advance, queue, unmarked, page, read_ahead=page.is_full and limit > 0
                 )
-                batch, is_complete = Batch(self._client, self._database, queue, self.totals), False
+                batch = Batch(self._client, self._database, queue, self.totals, self._max_attempts)
+                is_complete = False
                 try:
                     is_complete = batch.publish(page.rows, lambda: self._is_stopping)
                 except RestanteError:
@@ -194,7 +207,7 @@ class Relay:
         """Move the lease on to the current page, mark the page before it, and read the next."""
         ids = [row.id for row in current.rows]
         if unmarked:
-            read_ahead &= self._queues.lease(queue, ids[0], LEASE_SECONDS)
+            read_ahead &= self._queues.lease(queue, ids[0], self._lease_seconds)
             self._queues.mark_sent(unmarked)
         return self._read(queue, skip=ids) if read_ahead else Page()
 

@@ -6,6 +6,7 @@ An application sets only `idempotency_key` and `publication`. The other columns 
   name of a side queue.
 - `ordering_hash` is the hash of the ordering key while the row is in a side queue.
 - `leased_until` on the first row of a queue tells relays to leave that queue alone until then.
+- `attempts` counts the failures that the row itself has caused, and `last_error` describes the last.
 
 `publication` is text, because JSON column types rewrite numbers and reorder members. The key's
 length is a CHECK, because VARCHAR(128) can truncate a longer key silently.
@@ -13,12 +14,19 @@ length is a CHECK, because VARCHAR(128) can truncate a longer key silently.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from restante_agent.errors import ConfigurationError
 
 OUTBOX = "restante_outbox"
 POISON = "restante_outbox_poison"
+INDEXES = (("queue", "id"), ("ordering_hash", "id"), ("sent_at",))
+"""The columns of each of the relay's indexes. An index is named after its first column."""
+ADDED_COLUMNS = ("attempts", "last_error")
+"""The columns that `outbox init` adds to an outbox from an earlier version."""
+MAX_ATTEMPTS = 5
 IS_UNRESOLVED = "replayed_at IS NULL AND dismissed_at IS NULL"
 """The condition for poison rows that still need an operator."""
 MAX_KEY_LENGTH = 128
@@ -45,7 +53,8 @@ class Dialect:
 
     name: str
     driver: str
-    id_type: str
+    id_type: str = "BIGINT"
+    id_options: str
     key_type: str
     hash_type: str
     text_type: str
@@ -65,11 +74,11 @@ STALLED_TRANSACTION_SECONDS = 5
 POSTGRESQL = Dialect(
     name="postgresql",
     driver="postgresql+psycopg",
-    id_type="BIGINT GENERATED ALWAYS AS IDENTITY PRIMARY KEY",
+    id_options="GENERATED ALWAYS AS IDENTITY PRIMARY KEY",
     key_type='TEXT COLLATE "C"',
     hash_type='TEXT COLLATE "C"',
     text_type="TEXT",
-    time_type="TIMESTAMPTZ",
+    time_type="TIMESTAMP WITH TIME ZONE",
     now="statement_timestamp()",
     later="statement_timestamp() + make_interval(secs => :seconds)",
     raw="convert_to({}, getdatabaseencoding())",
@@ -81,7 +90,7 @@ POSTGRESQL = Dialect(
 MYSQL = Dialect(
     name="mysql",
     driver="mysql+pymysql",
-    id_type="BIGINT NOT NULL AUTO_INCREMENT PRIMARY KEY",
+    id_options="AUTO_INCREMENT PRIMARY KEY",
     # utf8mb4_bin ignores trailing spaces. MySQL runs the first comment, and MariaDB the second.
     key_type="VARCHAR(191) /*!80017 COLLATE utf8mb4_0900_bin */ /*M! COLLATE utf8mb4_nopad_bin */",
     hash_type="VARCHAR(32)",
@@ -96,7 +105,8 @@ MYSQL = Dialect(
 SQLITE = Dialect(
     name="sqlite",
     driver="sqlite+pysqlite",
-    id_type="INTEGER PRIMARY KEY AUTOINCREMENT",  # Without AUTOINCREMENT, ids can be reused.
+    id_type="INTEGER",
+    id_options="PRIMARY KEY AUTOINCREMENT",  # Without AUTOINCREMENT, ids can be reused.
     key_type="TEXT",
     hash_type="TEXT",
     text_type="TEXT",
@@ -128,55 +138,82 @@ def get_dialect(url: str) -> Dialect:
     return _BY_SCHEME[scheme]
 
 
-def build_ddl(dialect: Dialect) -> dict[str, list[str]]:
-    """Return the statements that create each table, by table name. They can be run repeatedly."""
-    created_at = f"{dialect.time_type} NOT NULL DEFAULT ({dialect.now})"
-    key_length = f"{dialect.length_function}(idempotency_key)"
-    outbox = [
-        f"id {dialect.id_type}",
-        f"idempotency_key {dialect.key_type} NOT NULL",
-        f"publication {dialect.text_type} NOT NULL",
-        f"created_at {created_at}",
-        f"sent_at {dialect.time_type}",
-        f"queue {dialect.hash_type} DEFAULT ''",
-        f"ordering_hash {dialect.hash_type}",
-        f"leased_until {dialect.time_type}",
-        f"CONSTRAINT {OUTBOX}_key UNIQUE (idempotency_key)",
-        f"CONSTRAINT {OUTBOX}_key_length CHECK ({key_length} BETWEEN 1 AND {MAX_KEY_LENGTH})",
+class Column(NamedTuple):
+    """A column's definition. `default` is an SQL expression."""
+
+    name: str
+    type: str
+    is_required: bool = False
+    default: str | None = None
+    options: str | None = None
+
+    def __str__(self) -> str:
+        not_null = "NOT NULL" if self.is_required else None
+        default = self.default and f"DEFAULT {self.default}"
+        return " ".join(filter(None, (self.name, self.type, not_null, default, self.options)))
+
+
+def list_columns(dialect: Dialect) -> dict[str, list[Column]]:
+    """Return the columns of `OUTBOX` and `POISON`, by table name."""
+    now = f"({dialect.now})"
+    shared = [
+        Column("id", dialect.id_type, options=dialect.id_options),
+        Column("idempotency_key", dialect.key_type, is_required=True),
+        Column("publication", dialect.text_type, is_required=True),
     ]
-    poison = [
-        f"id {dialect.id_type}",
-        "outbox_id BIGINT NOT NULL",
-        f"idempotency_key {dialect.key_type} NOT NULL",
-        f"publication {dialect.text_type} NOT NULL",
-        f"created_at {dialect.time_type} NOT NULL",
-        f"failed_at {created_at}",
-        "status INTEGER NOT NULL",
-        f"error {dialect.text_type} NOT NULL",
-        f"replayed_at {dialect.time_type}",
-        f"dismissed_at {dialect.time_type}",
-    ]
-    outbox_indexes = [("queue", "id"), ("ordering_hash", "id"), ("sent_at",)]
     return {
-        OUTBOX: _build_table(dialect, OUTBOX, outbox, outbox_indexes),
-        POISON: _build_table(dialect, POISON, poison, []),
+        OUTBOX: [
+            *shared,
+            Column("created_at", dialect.time_type, is_required=True, default=now),
+            Column("sent_at", dialect.time_type),
+            Column("queue", dialect.hash_type, default="''"),
+            Column("ordering_hash", dialect.hash_type),
+            Column("leased_until", dialect.time_type),
+            Column("attempts", "INTEGER", is_required=True, default="0"),
+            Column("last_error", dialect.text_type),
+        ],
+        POISON: [
+            *shared,
+            Column("outbox_id", "BIGINT", is_required=True),
+            Column("created_at", dialect.time_type, is_required=True),
+            Column("failed_at", dialect.time_type, is_required=True, default=now),
+            Column("status", "INTEGER", is_required=True),
+            Column("error", dialect.text_type, is_required=True),
+            Column("replayed_at", dialect.time_type),
+            Column("dismissed_at", dialect.time_type),
+        ],
     }
 
 
-def _build_table(
-    dialect: Dialect, table: str, columns: list[str], indexes: list[tuple[str, ...]]
-) -> list[str]:
-    statements = []
-    for index in indexes:
-        name, keys = f"{table}_{index[0]}", ", ".join(index)
-        if dialect is MYSQL:  # It has neither partial indexes nor CREATE INDEX IF NOT EXISTS.
-            columns = [*columns, f"INDEX {name} ({keys})"]
-        else:
-            statements.append(
-                f"CREATE INDEX IF NOT EXISTS {name} ON {table} ({keys}) WHERE {index[0]} IS NOT NULL"
-            )
-    body = ",\n    ".join(columns)
-    return [
-        f"CREATE TABLE IF NOT EXISTS {table} (\n    {body}\n){dialect.table_options}",
-        *statements,
+def build_ddl(dialect: Dialect, outbox: str = OUTBOX) -> dict[str, list[str]]:
+    """Return the statements that create each table, by table name. They can be run repeatedly."""
+    columns, poison = list_columns(dialect), f"{outbox}_poison"
+    key_length = f"{dialect.length_function}(idempotency_key)"
+    parts = [
+        *map(str, columns[OUTBOX]),
+        f"CONSTRAINT {outbox}_key UNIQUE (idempotency_key)",
+        f"CONSTRAINT {outbox}_key_length CHECK ({key_length} BETWEEN 1 AND {MAX_KEY_LENGTH})",
     ]
+    indexes = []
+    if dialect is MYSQL:  # It has no CREATE INDEX IF NOT EXISTS.
+        parts += [f"INDEX {outbox}_{index[0]} ({', '.join(index)})" for index in INDEXES]
+    else:
+        indexes = [build_index(dialect, outbox, index) for index in INDEXES]
+    return {
+        outbox: [build_table(dialect, outbox, parts), *indexes],
+        poison: [build_table(dialect, poison, map(str, columns[POISON]))],
+    }
+
+
+def build_table(dialect: Dialect, table: str, parts: Iterable[str]) -> str:
+    """Return the statement that creates a table with these columns and constraints."""
+    body = ",\n    ".join(parts)
+    return f"CREATE TABLE IF NOT EXISTS {table} (\n    {body}\n){dialect.table_options}"
+
+
+def build_index(dialect: Dialect, table: str, columns: tuple[str, ...]) -> str:
+    """Return the statement that creates one of `INDEXES`."""
+    index = f"{table}_{columns[0]} ON {table} ({', '.join(columns)})"
+    if dialect is MYSQL:
+        return f"CREATE INDEX {index}"
+    return f"CREATE INDEX IF NOT EXISTS {index} WHERE {columns[0]} IS NOT NULL"

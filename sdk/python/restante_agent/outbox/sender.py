@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Sequence
 from functools import partial
+from typing import Protocol, Self
 
 from restante_agent.auth.signing import KEYS_PATH
 from restante_agent.auth.tokens import TOKEN_PATH
-from restante_agent.client import Client
 from restante_agent.errors import (
     ApiError,
     InboxFull,
     IntermediaryError,
     QuotaExceeded,
     RestanteError,
+    ServerError,
+    TimedOut,
     UnexpectedResponse,
+    Unreachable,
 )
-from restante_agent.messages import NO_RETRY, Request, Response, parse_json_body
+from restante_agent.messages import NO_RETRY, Request, Response, RetryPolicy, parse_json_body
 from restante_agent.outbox.rows import Row
 from restante_agent.protocol.calls.base import Call
 from restante_agent.protocol.calls.publishing import EVENTS_PATH
@@ -25,27 +29,83 @@ READ_SECONDS = 30.0
 _REFUSAL_STATUSES = (400, 403, 413, 422)
 # Damage in transit, or a token that is older than a grant, can cause these refusals.
 _WORTH_ONE_RETRY = ("bad-request", "digest-mismatch", "insufficient-scope")
+_AMBIGUOUS_ERRORS = (UnexpectedResponse, ServerError, Unreachable)
+"""Either an outage or a row's content can cause these errors."""
+_EMPTY_PUBLICATION = (
+    b'{"idempotency_key":"probe","project":"probe","recipients":["probe"],"type":"probe",'
+    b'"payload":{}}'
+)
+_EMPTY_PROBE_COUNTS = (3, 4, 5)
+"""Several probes rule out a flaky route. Their number varies, because a load balancer that takes
+turns could otherwise send every attempt of a row to the same dead backend."""
 
 
-def send_rows(client: Client, rows: Sequence[Row]) -> None:
+class Publisher(Protocol):
+    """The part of `Client` that a relay uses. The leak test wraps it to inject faults."""
+
+    def with_options(self, *, retry: RetryPolicy, read_seconds: float) -> Self: ...
+    def perform(self, call: Call[None]) -> None: ...
+    def forget_tokens(self) -> None: ...
+
+
+def send_rows(client: Publisher, rows: Sequence[Row]) -> None:
     """Publish all of the rows in order, or none. Raises RestanteError unless the answer is 201."""
     content = b",".join([row.body for row in rows])
     if len(rows) > 1:  # A single row stays as it is, so that errors point into its publication.
         content = b'{"events":[%b]}' % content
-    request = Request(method="POST", path=EVENTS_PATH, content=content, scope="granted")
-    call = Call(request, partial(_check_response, sum(row.event_count for row in rows)))
-    client = client.with_options(retry=NO_RETRY, read_seconds=READ_SECONDS)
+    event_count = sum(row.event_count for row in rows)
     try:
-        client.perform(call)
+        _post(client, content, event_count)
     except ApiError as error:
         if len(rows) > 1 or error.slug not in _WORTH_ONE_RETRY:
             raise
         client.forget_tokens()
-        client.perform(call)
+        _post(client, content, event_count)
 
 
-def is_refusal(error: ApiError) -> bool:
+def is_row_at_fault(client: Publisher, row: Row, error: RestanteError) -> bool:
+    """Find out whether a row's content has caused `error`, as opposed to an outage.
+
+    The evidence comes from probes: publish requests that Restante rejects before it stores
+    anything. The row is at fault if empty probes reach Restante, and a probe with the row's content
+    then does not. A server that answers but cannot store events rejects both kinds of
+    probe, so it counts as an outage too.
+    """
+    if not isinstance(error, _AMBIGUOUS_ERRORS):
+        return False
+    # A slow network times out on every large request, so the probes must be as large as the row.
+    is_timeout = isinstance(error, TimedOut) or get_status(error) == 408
+    empty = _EMPTY_PUBLICATION.rjust(len(row.body) if is_timeout else 0)
+    if any(_probe(client, empty) for _ in range(secrets.choice(_EMPTY_PROBE_COUNTS))):
+        return False
+    return isinstance(_probe(client, row.body), _AMBIGUOUS_ERRORS)
+
+
+def get_status(error: RestanteError) -> int:
+    """Return the HTTP status of an error, or 0 if it has none."""
+    return error.status if isinstance(error, ApiError | IntermediaryError) else 0
+
+
+def _probe(client: Publisher, publication: bytes) -> RestanteError | None:
+    """Send a publication with an unknown field. Return the error, unless Restante rejected it."""
+    try:
+        _post(client, publication.rstrip()[:-1] + b',"outbox_probe":true}', 0)
+    except RestanteError as error:
+        if not is_refusal(error):
+            return error
+    return None
+
+
+def _post(client: Publisher, content: bytes, event_count: int) -> None:
+    request = Request(method="POST", path=EVENTS_PATH, content=content, scope="granted")
+    client = client.with_options(retry=NO_RETRY, read_seconds=READ_SECONDS)
+    client.perform(Call(request, partial(_check_response, event_count)))
+
+
+def is_refusal(error: RestanteError) -> bool:
     """Return whether Restante itself has refused a publish request."""
+    if not isinstance(error, ApiError):
+        return False
     # Publishing may first request a token or a signing key. Their errors say nothing about rows.
     is_about_credentials = error.problem.instance.endswith((TOKEN_PATH, KEYS_PATH))
     return error.status in _REFUSAL_STATUSES and not is_about_credentials
@@ -53,11 +113,9 @@ def is_refusal(error: ApiError) -> bool:
 
 def may_accept_fewer(error: RestanteError) -> bool:
     """Return whether a part of the rows may succeed where all of them together have failed."""
-    if isinstance(error, IntermediaryError):
-        return error.status == 413
     if isinstance(error, QuotaExceeded):
         return error.quota in ("pending_events", "stored_bytes")
-    return isinstance(error, InboxFull) or (isinstance(error, ApiError) and is_refusal(error))
+    return isinstance(error, InboxFull | IntermediaryError) or is_refusal(error)
 
 
 def _check_response(event_count: int, response: Response) -> None:

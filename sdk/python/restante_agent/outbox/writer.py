@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import inspect
+import json
 import re
+import secrets
+import time
 import uuid
 from collections.abc import Mapping
 from contextlib import closing
@@ -11,11 +14,16 @@ from typing import Any
 
 from restante_agent import jsontext
 from restante_agent.api_types.publishing import Publication
+from restante_agent.client import run_blocking
+from restante_agent.errors import ConfigurationError, IdempotencyKeyReused, Problem
 from restante_agent.handler_context import get_handler_context
 from restante_agent.outbox.schema import MAX_KEY_LENGTH
 from restante_agent.protocol.calls.publishing import fill_in_cause
 
-_INSERT = "INSERT INTO restante_outbox (idempotency_key, publication) VALUES "
+_INSERT = "INSERT INTO restante_outbox (idempotency_key, publication) VALUES ({}, {})"
+_SELECT = "SELECT publication FROM restante_outbox WHERE idempotency_key = {}"
+_MYSQL_DUPLICATE_KEY = 1062
+_MYSQL_NAMES = frozenset({"mysql", "mariadb", "pymysql", "MySQLdb", "aiomysql", "asyncmy"})
 _VALID_KEY = re.compile(rf"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]{{1,{MAX_KEY_LENGTH}}}")
 _ASYNC_PACKAGES = frozenset({"aiomysql", "aiosqlite", "asyncmy", "asyncpg"})
 
@@ -34,14 +42,15 @@ def enqueue(
         connection: A SQLAlchemy `Session`, `scoped_session` or `Connection`, a Django connection,
             or a connection or cursor of sqlite3, psycopg, psycopg2, PyMySQL or mysqlclient.
         publication: The message, with its project and recipients. JSON text is stored unchanged.
-        idempotency_key: 1 to 128 characters that are unique in the outbox. A repeated key raises
-            your driver's integrity error. The default is the `idempotency_key` of a `Publication`
-            or a dict, or else a random key.
+        idempotency_key: 1 to 128 characters that identify the event. If the outbox already has
+            the key with an equal publication, nothing is added. The default is the
+            `idempotency_key` of a `Publication` or a dict, or else a new UUIDv7.
 
     Returns:
         The row's idempotency key.
 
     Raises:
+        IdempotencyKeyReused: The outbox has the key with a different publication.
         TypeError: The connection is async or not supported.
         ValueError: The key is invalid, JSON cannot represent the publication, or a `Publication`
             lacks its project or recipients.
@@ -54,9 +63,9 @@ def enqueue(
         )
     if callable(getattr(connection, "cursor", None)):
         with closing(connection.cursor()) as cursor:
-            _execute(cursor, key, text)
+            run_blocking(_insert_once(cursor, key, text))
     elif hasattr(connection, "execute"):
-        _execute(connection, key, text)
+        run_blocking(_insert_once(connection, key, text))
     else:
         raise TypeError(
             f"enqueue cannot use {type(connection).__name__}. Pass the session, connection or "
@@ -82,23 +91,103 @@ async def enqueue_async(
             f"enqueue_async cannot use {type(connection).__name__}. Pass the async session or "
             "connection of your transaction, or use `enqueue` for a blocking one."
         )
-    await _execute(connection, key, text)
+    await _insert_once(connection, key, text)
     return key
 
 
-def _execute(target: Any, key: str, text: str) -> Any:
-    """Run the INSERT with the placeholders that the target's library expects."""
+async def _insert_once(target: Any, key: str, text: str) -> None:
+    """Insert the row, or compare it with the stored one. A blocking target never suspends this."""
+    # The second round is for a row that the relay has just removed, or that is newer than MySQL's
+    # snapshot. Only a locking read sees the latter.
+    for lock in ("", " LOCK IN SHARE MODE" if _is_mysql(target) else ""):
+        if await _try_insert(target, key, text):
+            return
+        if (stored := await _fetch_value(target, _SELECT + lock, key)) is None:
+            continue
+        if _normalize(stored) == _normalize(text):
+            return
+        detail = (
+            f"The outbox already has the idempotency_key {key!r} with a different publication. "
+            "Repeat the first publication exactly, or give this one a new key."
+        )
+        raise IdempotencyKeyReused(
+            Problem(slug="idempotency-key-reused", status=422, detail=detail)
+        )
+    raise ConfigurationError(
+        f"The outbox rejects the row {key!r} as a duplicate, but shows no row with that key. Check "
+        "the table's constraints and the sequence of its `id` column."
+    )
+
+
+async def _try_insert(target: Any, key: str, text: str) -> bool:
+    """Insert the row. If its key exists, return False and leave the transaction usable."""
+    if not _is_mysql(target):
+        result = await _execute(target, _INSERT + " ON CONFLICT DO NOTHING", key, text)
+        return bool(result == "INSERT 0 1" if isinstance(result, str) else result.rowcount == 1)
+    try:
+        await _execute(target, _INSERT, key, text)
+    except Exception as error:
+        if getattr(error, "orig", error).args[:1] != (_MYSQL_DUPLICATE_KEY,):
+            raise
+        return False
+    return True
+
+
+async def _fetch_value(target: Any, query: str, key: str) -> Any:
+    """Return the only column of a query's first row, or None if it has no rows."""
+    if "asyncpg" in _list_packages(target):
+        return await target.fetchval(query.format("$1"), key)
+    result = await _execute(target, query, key)
+    for row in await _resolve(result.fetchall()):
+        if isinstance(row, Mapping):
+            return row["publication"]
+        return row if isinstance(row, str) else row[0]
+    return None
+
+
+async def _execute(target: Any, statement: str, *values: str) -> Any:
+    """Run a statement with the library's placeholders. Return its cursor, or asyncpg's status."""
     packages = _list_packages(target)
     if "sqlalchemy" in packages:
         import sqlalchemy  # noqa: PLC0415 - only applications that use it have it
 
-        return target.execute(
-            sqlalchemy.text(_INSERT + "(:key, :text)"), {"key": key, "text": text}
-        )
+        clause = sqlalchemy.text(statement.format(":v0", ":v1"))
+        return await _resolve(target.execute(clause, {f"v{n}": v for n, v in enumerate(values)}))
     if "asyncpg" in packages:
-        return target.execute(_INSERT + "($1, $2)", key, text)
-    placeholders = "(?, ?)" if packages & {"sqlite3", "aiosqlite"} else "(%s, %s)"
-    return target.execute(_INSERT + placeholders, (key, text))
+        return await target.execute(statement.format("$1", "$2"), *values)
+    mark = "?" if packages & {"sqlite3", "aiosqlite"} else "%s"
+    result = await _resolve(target.execute(statement.format(mark, mark), values))
+    return target if hasattr(target, "fetchall") else result
+
+
+async def _resolve(result: Any) -> Any:
+    return await result if inspect.isawaitable(result) else result
+
+
+def _normalize(publication: str | bytes) -> object:
+    """Return a value that is equal for publications that differ only in layout or in their cause."""
+    try:
+        # In tuples, numbers keep their digits, and 1 is not equal to true.
+        fields = json.loads(publication, parse_int=lambda n: (n,), parse_float=lambda n: (n,))
+        return {**fields, "causation_id": None, "idempotency_key": None}
+    except (ValueError, TypeError, RecursionError):
+        return publication
+
+
+def _generate_uuid7() -> uuid.UUID:
+    """Return a UUID that sorts by time, also within a millisecond (RFC 9562, 5.7 and 6.2)."""
+    milliseconds, nanoseconds = divmod(time.time_ns(), 1_000_000)
+    high = milliseconds << 16 | 7 << 12 | nanoseconds * 4096 // 1_000_000
+    return uuid.UUID(int=high << 64 | 0b10 << 62 | secrets.randbits(62))
+
+
+def _is_mysql(target: Any) -> bool:
+    names = _list_packages(target)
+    if "sqlalchemy" in names:
+        names = {(target.get_bind() if hasattr(target, "get_bind") else target).dialect.name}
+    elif "django" in names:
+        names = {target.db.vendor}
+    return bool(names & _MYSQL_NAMES)
 
 
 def _list_packages(target: object) -> set[str]:
@@ -128,7 +217,7 @@ def _build_row(publication: object, key: object) -> tuple[str, str]:
             f"publication must be a Publication, a dict or JSON text, not "
             f"{type(publication).__name__}."
         )
-    key = str(uuid.uuid4()) if key is None else key
+    key = str(_generate_uuid7()) if key is None else key
     if not isinstance(key, str) or not _VALID_KEY.fullmatch(key):
         raise ValueError(
             f"idempotency_key must be a string of 1 to {MAX_KEY_LENGTH} characters without "
