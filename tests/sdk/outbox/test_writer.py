@@ -16,8 +16,10 @@ import aiosqlite
 import psycopg
 import pytest
 from psycopg.rows import dict_row
+from sqlalchemy import Integer, text
+from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy.orm import Session, mapped_column, registry, scoped_session, sessionmaker
 
 from restante_agent import Publication, caused_by
 from restante_agent.errors import IdempotencyKeyReused
@@ -148,6 +150,24 @@ def test_repeat_is_compared_with_a_row_that_is_newer_than_the_transaction(outbox
         enqueue(connection, {}, "b")
 
     assert outbox.list_keys() == ["a", "b"]
+
+
+def test_duplicate_among_the_applications_own_rows_is_not_hidden(outbox: Outbox) -> None:
+    @registry().mapped
+    class Order:
+        __tablename__ = "shop_order"
+        id = mapped_column(Integer, primary_key=True, default=1)
+
+    def place_order(session: Session) -> None:
+        session.add(Order())
+        enqueue(session, {})
+        session.commit()
+
+    with outbox.engine.connect() as connection, Session(connection) as session:
+        session.execute(text("CREATE TEMPORARY TABLE shop_order (id INTEGER PRIMARY KEY)"))
+        place_order(session)
+        with pytest.raises(IntegrityError, match="shop_order"):
+            place_order(session)
 
 
 def test_default_key_is_a_uuid7(sqlite_outbox: Outbox) -> None:

@@ -17,7 +17,7 @@ from restante_agent.api_types.publishing import Publication
 from restante_agent.client import run_blocking
 from restante_agent.errors import ConfigurationError, IdempotencyKeyReused, Problem
 from restante_agent.handler_context import get_handler_context
-from restante_agent.outbox.schema import MAX_KEY_LENGTH
+from restante_agent.outbox.schema import MAX_KEY_LENGTH, OUTBOX
 from restante_agent.protocol.calls.publishing import fill_in_cause
 
 _INSERT = "INSERT INTO restante_outbox (idempotency_key, publication) VALUES ({}, {})"
@@ -127,7 +127,9 @@ async def _try_insert(target: Any, key: str, text: str) -> bool:
     try:
         await _execute(target, _INSERT, key, text)
     except Exception as error:
-        if getattr(error, "orig", error).args[:1] != (_MYSQL_DUPLICATE_KEY,):
+        # A SQLAlchemy session first flushes the application's own rows, which can fail too.
+        is_ours = OUTBOX in (getattr(error, "statement", None) or _INSERT)
+        if not is_ours or getattr(error, "orig", error).args[:1] != (_MYSQL_DUPLICATE_KEY,):
             raise
         return False
     return True
