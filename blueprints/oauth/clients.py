@@ -111,7 +111,7 @@ class ClientCredentials:
     basic: BasicCredentials | None
     assertion: str | None = field(repr=False)
     form_client_id: str | None
-    has_form_secret: bool
+    form_secret: str | None = field(repr=False)
 
     @property
     def method(self) -> ClientAuthMethod:
@@ -120,7 +120,7 @@ class ClientCredentials:
             return ClientAuthMethod.BASIC
         if self.assertion is not None:
             return ClientAuthMethod.ASSERTION
-        return ClientAuthMethod.POST if self.has_form_secret else ClientAuthMethod.NONE
+        return ClientAuthMethod.POST if self.form_secret else ClientAuthMethod.NONE
 
     @property
     def claimed_id(self) -> str | None:
@@ -170,8 +170,8 @@ def _find_credentials_error(http_request: Request) -> str | None:
     has_both = {"client_secret", "client_assertion"} <= form_credentials
     if (authorization and form_credentials) or has_both:
         return (
-            "The request uses more than one client authentication method. Use either the "
-            "Authorization header or client_assertion."
+            "The request uses more than one client authentication method. Use only the "
+            "Authorization header, client_secret or client_assertion."
         )
     if (
         "client_assertion_type" in form_credentials
@@ -204,7 +204,7 @@ def read_credentials(http_request: Request) -> ClientCredentials:
         read_basic(http_request.headers.get("Authorization", "")),
         http_request.form.get("client_assertion"),
         http_request.form.get("client_id") or None,
-        bool(http_request.form.get("client_secret")),
+        http_request.form.get("client_secret") or None,
     )
 
 
@@ -221,13 +221,13 @@ class ClientAuthMethod(StrEnum):
     """A client authentication method (RFC 7591, section 2)."""
 
     BASIC = "client_secret_basic"
+    POST = "client_secret_post"
     ASSERTION = "private_key_jwt"
     NONE = "none"
-    POST = "client_secret_post"
 
 
-CONFIDENTIAL_AUTH_METHODS: list[str] = [ClientAuthMethod.BASIC, ClientAuthMethod.ASSERTION]
 ALL_AUTH_METHODS: list[str] = list(ClientAuthMethod)
+CONFIDENTIAL_AUTH_METHODS = [name for name in ALL_AUTH_METHODS if name != ClientAuthMethod.NONE]
 
 
 class OAuthClient(ClientMixin):
@@ -274,20 +274,21 @@ def verify_credentials(
     audiences: Collection[str],
 ) -> OAuthClient | None:
     """Verify the credentials. Return None for an unknown client and for wrong credentials alike."""
-    authenticated = None
+    method, authenticated = credentials.method, None
     if credentials.basic is not None:
-        method = ClientAuthMethod.BASIC
         basic = credentials.basic
         authenticated = authenticate_client(session, basic.client_id, basic.client_secret)
         if authenticated is not None:
             remember_client(authenticated.tenant_id, authenticated.principal_id)
     elif credentials.assertion is not None:
-        method = ClientAuthMethod.ASSERTION
         authenticated = authenticate_by_assertion(
             session, credentials.assertion, audiences=audiences
         )
-    else:
-        method = ClientAuthMethod.NONE
+    elif credentials.form_client_id and credentials.form_secret:
+        # Admission sees only headers, so `remember_client` would vouch for every request without one.
+        authenticated = authenticate_client(
+            session, credentials.form_client_id, credentials.form_secret
+        )
     if method not in methods:
         return None
     if method is ClientAuthMethod.NONE:

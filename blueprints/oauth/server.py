@@ -116,8 +116,7 @@ class _Server(AuthorizationServer[clients.OAuthClient, Any]):
             client = browser_clients.authenticate(session, known, oauth_request, audiences_here)
         if client is None:
             raise InvalidClientError(
-                "Client authentication failed. Check the client ID and credentials. Agents and "
-                "services must send their secret with HTTP Basic.",
+                "Client authentication failed. Check the client ID and credentials.",
                 status_code=401,
             )
         oauth_request.client = client

@@ -142,18 +142,18 @@ def test_jo_105_metadata_matches_what_the_server_supports(acme: Tenant) -> None:
     for grant in ("password", "implicit", "urn:ietf:params:oauth:grant-type:jwt-bearer"):
         assert grant not in advertised["grant_types_supported"]
         assert one.ask(grant_type=grant).error == "400 unsupported_grant_type"
-    # Authentication methods: two for agents and services, and two more for logins.
-    methods = ["client_secret_basic", "private_key_jwt", "none", "client_secret_post"]
+    # Authentication methods: three for agents and services, and one more for logins.
+    methods = ["client_secret_basic", "client_secret_post", "private_key_jwt", "none"]
     assert advertised["token_endpoint_auth_methods_supported"] == methods
     assert advertised["revocation_endpoint_auth_methods_supported"] == methods
-    assert advertised["introspection_endpoint_auth_methods_supported"] == methods[:2]
+    assert advertised["introspection_endpoint_auth_methods_supported"] == methods[:3]
     posted = one.wire.form(
         "/oauth/token",
         grant_type="client_credentials",
         client_id=one.id,
         client_secret=one.secret,
     )
-    assert posted.error == "401 invalid_client"
+    assert posted.status == 200
     for name, algorithms in advertised.items():
         if "_alg_" in name:
             for_logins = [] if name.startswith("introspection") else ["PS256", "RS256"]

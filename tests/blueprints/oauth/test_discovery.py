@@ -38,10 +38,10 @@ def test_metadata_lists_exactly_the_supported_features(server: Server) -> None:
         "urn:ietf:params:oauth:grant-type:device_code",
         "authorization_code",
     ]
-    methods = ["client_secret_basic", "private_key_jwt", "none", "client_secret_post"]
+    methods = ["client_secret_basic", "client_secret_post", "private_key_jwt", "none"]
     assert reported["token_endpoint_auth_methods_supported"] == methods
     assert reported["revocation_endpoint_auth_methods_supported"] == methods
-    assert reported["introspection_endpoint_auth_methods_supported"] == methods[:2]
+    assert reported["introspection_endpoint_auth_methods_supported"] == methods[:3]
     algorithms = [value for name, value in reported.items() if "_alg_" in name]
     of_agents = ["EdDSA", "ES256", "PS512"]
     assert algorithms == [[*of_agents, "PS256", "RS256"]] * 2 + [of_agents]

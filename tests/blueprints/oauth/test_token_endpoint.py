@@ -9,7 +9,10 @@ import pytest
 
 from restante.auth.rate_limits import MAX_FAILURES
 from restante.errors import Overloaded
+from restante_server.fairness.scheduler import current_ticket
+from restante_server.fairness.semaphore import ANONYMOUS
 from tests.blueprints.oauth.conftest import Server, basic, public_id
+from tests.blueprints.support.world import Caller, World
 
 FORM = {"grant_type": "client_credentials"}
 
@@ -168,11 +171,35 @@ def test_malformed_authorization_returns_invalid_client(server: Server, authoriz
     assert (response.status_code, response.json["error"]) == (401, "invalid_client")
 
 
-def test_secret_in_the_body_does_not_authenticate(server: Server) -> None:
-    bob = server.tenant().agent("bob")
-    form = {**FORM, "client_id": public_id(bob), "client_secret": bob.client_secret}
-    response = server.client.post("/oauth/token", data=form)
-    assert (response.status_code, response.json["error"]) == (401, "invalid_client")
+def test_secret_in_the_body_authenticates_at_every_endpoint(server: Server) -> None:
+    tenant = server.tenant()
+    tenant.project("p1")
+    bob = tenant.agent("bob", "agent:p1:read")
+    form = {"client_id": public_id(bob), "client_secret": bob.client_secret}
+    form["token"] = server.client.post("/oauth/token", data=FORM | form).json["access_token"]
+    assert server.client.post("/oauth/introspect", data=form).json["active"]
+    assert server.client.post("/oauth/revoke", data=form).status_code == 200
+    assert not server.client.post("/oauth/introspect", data=form).json["active"]
+
+
+def test_wrong_credentials_in_the_body_return_invalid_client(server: Server) -> None:
+    tenant = server.tenant()
+    bob, eve = tenant.agent("bob"), tenant.agent("eve")
+    for client_id in (public_id(bob), "", "é", "https://example.com/" + "x" * 100):
+        form = {"client_id": client_id, "client_secret": eve.client_secret, "token": "x"}
+        for path in ("/oauth/token", "/oauth/revoke"):
+            response = server.client.post(path, data=FORM | form)
+            assert (response.status_code, response.json["error"]) == (401, "invalid_client")
+
+
+def test_secret_in_the_body_does_not_admit_strangers_to_the_tenants_lane(
+    world: World, bob: Caller
+) -> None:
+    form = {**FORM, "client_id": bob.id, "client_secret": bob.secret}
+    assert world.client.post("/oauth/token", data=form).status_code == 200
+    with world.app.test_request_context("/oauth/token", method="POST", data=FORM):
+        world.app.preprocess_request()
+        assert current_ticket.get().owner.tenant == ANONYMOUS
 
 
 def test_two_authentication_methods_return_400(server: Server) -> None:
