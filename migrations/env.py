@@ -42,8 +42,15 @@ def compare_type(_context: Any, _found: Any, _column: Any, found: Any, wanted: A
     return None
 
 
-def number_revision(_context: Any, _revision: Any, scripts: list[Any]) -> None:
-    """Give a new migration the next number instead of a random id."""
+def prepare_revision(_context: Any, _revision: Any, scripts: list[Any]) -> None:
+    """Give a new migration the next number, or drop it if autogenerate found no changes."""
+    if (
+        getattr(context.config.cmd_opts, "autogenerate", False)
+        and scripts[0].upgrade_ops.is_empty()
+    ):
+        scripts.clear()
+        context.config.print_stdout("The schema has not changed, so no migration was written.")
+        return
     scripts[0].rev_id = f"{int(migrate.newest(MIGRATIONS)) + 1:04}"
 
 
@@ -63,7 +70,7 @@ def run(connection: sa.Connection) -> None:
         compare_type=compare_type,
         compare_server_default=True,
         render_as_batch=connection.dialect.name == "sqlite",
-        process_revision_directives=number_revision,
+        process_revision_directives=prepare_revision,
         on_version_apply=journal.finish_migration,
     )
     with journal.recording(), context.begin_transaction():

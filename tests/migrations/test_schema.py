@@ -72,6 +72,19 @@ def test_autogenerate_ignores_foreign_tables_and_numbers_the_revision(tmp_path: 
     assert re.findall(r"drop_table\('(\w+)'", script) == ["restante_obsolete"]
 
 
+@pytest.mark.slow
+def test_empty_migration_is_written_only_on_request(tmp_path: Path) -> None:
+    migrations = shutil.copytree(MIGRATIONS, tmp_path / "migrations")
+    engine = make_engine(f"sqlite:///{tmp_path / 'current.db'}")
+    head = upgrade(engine, migrations)
+    with migration_context(engine, migrations):
+        flask_migrate.migrate(message="new")
+        assert not list(migrations.glob("versions/*_new.py"))
+        flask_migrate.revision(message="new")
+    engine.dispose()
+    assert (migrations / "versions" / f"{int(head or 0) + 1:04}_new.py").exists()
+
+
 def test_a_second_upgrade_changes_nothing(migrated: Engine) -> None:
     first = {table.name: parts(migrated, table.name) for table in metadata.sorted_tables}
     upgrade(migrated, MIGRATIONS)
