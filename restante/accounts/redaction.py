@@ -24,8 +24,6 @@ MARK = "\0"
 MAX_RULES = 50
 MAX_RULE_LENGTH = 200
 ANY = "*"
-TRUNCATION_PATHS = ("/truncated", "/head")
-"""The flag and the text of a truncated webhook body. Rules cannot see into text, so any hides it."""
 TOKEN = re.compile(r'"(?>[^"\\]++|\\.)*+"?|\0[^\0]*\0|[\[\]{},:]|[^\s\[\]{},:"\0]+|\0')
 """Matches a JSON token or the placeholder for a redacted value."""
 _TOKENS_PER_CHECKPOINT = 512
@@ -52,6 +50,16 @@ def check_rules(rules: Sequence[str], *, pointer: str) -> tuple[str, ...]:
     return tuple(sorted(set(rules)))
 
 
+def _list_hidden_paths(rules: Sequence[str], *, is_report: bool, is_truncated: bool) -> list[str]:
+    """Return the paths of a payload that an operator may neither read nor write.
+
+    Rules cannot describe the result in a delivery report, or the text of a truncated webhook body.
+    Any rule therefore hides both.
+    """
+    implied = {"/result": is_report, "/head": is_truncated}
+    return [*rules, *(path for path, applies in implied.items() if applies)]
+
+
 def split_pointer(pointer: str) -> tuple[str, ...]:
     """Split a JSON Pointer into its unescaped parts."""
     return tuple(p.replace("~1", "/").replace("~0", "~") for p in pointer.split("/")[1:])
@@ -65,11 +73,13 @@ class RedactedJson:
 
     Attributes:
         path: Where the value is in its event's payload, to which the rules refer.
+        is_report: The value is the payload of a delivery report.
     """
 
     _stored: bytes = field(repr=False)
     rules: tuple[str, ...]
     path: tuple[str, ...] = ()
+    is_report: bool = False
 
     def __len__(self) -> int:
         """Return the stored size in bytes."""
@@ -84,7 +94,9 @@ class RedactedJson:
         if not self.rules:
             return self._stored
         try:
-            rules = (*self.rules, "/head") if _is_truncated(self._stored) else self.rules
+            rules = _list_hidden_paths(
+                self.rules, is_report=self.is_report, is_truncated=_is_truncated(self._stored)
+            )
             root = _Matcher([(rule, split_pointer(rule)) for rule in rules])
             matcher = reduce(_Matcher.enter, self.path, root)
             return _redact(self._stored.decode(), matcher, max_bytes).encode()
@@ -152,13 +164,17 @@ class _Matcher:
 
 
 def find_patched_rule(patch: Any, rules: Sequence[str]) -> str | None:
-    """Return the first rule whose values a merge patch (RFC 7396) could change, or None.
+    """Return the first hidden path whose values a merge patch (RFC 7396) could change, or None.
 
     The patch can write at, above or below the rule's path. An object that is merged into an array
-    replaces the whole array.
+    replaces the whole array. A job applies its patch to events of any kind, so all kinds count.
     """
+    if not rules:
+        return None
+    # Removing the flag of a truncated body would reveal its text.
+    paths = (*_list_hidden_paths(rules, is_report=True, is_truncated=True), "/truncated")
     return next(
-        (rule for rule in rules if _patch_touches(patch, split_pointer(rule), nested=False)), None
+        (path for path in paths if _patch_touches(patch, split_pointer(path), nested=False)), None
     )
 
 

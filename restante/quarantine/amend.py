@@ -22,7 +22,7 @@ import orjson
 from sqlalchemy import insert, select
 
 from restante.accounts.operators import Administrator
-from restante.accounts.redaction import TRUNCATION_PATHS, find_patched_rule
+from restante.accounts.redaction import find_patched_rule
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Actor, ActorKind
 from restante.context import context
@@ -302,8 +302,7 @@ def check_may_write(session: Session, administrator: Administrator, patch: bytes
     Otherwise an "unchanged" result would reveal the redacted value. A `patch` of None stands for a
     replacement of the whole payload, which writes every path.
     """
-    if rules := load_redacted_paths(session, administrator):
-        rules += TRUNCATION_PATHS  # Removing the flag would reveal the text.
+    rules = load_redacted_paths(session, administrator)
     rule = next(iter(rules), None) if patch is None else find_patched_rule(json.loads(patch), rules)
     if rule is not None:
         hint = permission_error(Permission.PAYLOADS_UNREDACTED)

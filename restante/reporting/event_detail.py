@@ -175,8 +175,7 @@ def load_content(
 ) -> EventContent:
     """Return an event's content after redaction by `rules`. The caller audits the read."""
     row, stored = found.row, _load_payload(session, found)
-    rules = extend_rules(row.envelope, rules)
-    payload = None if stored is None else RedactedJson(stored, rules)
+    payload = None if stored is None else redact_payload(stored, row.envelope, rules)
     if rules:
         return EventContent(payload, None, None, rules)
     return EventContent(payload, getattr(row, "result", None), getattr(row, "progress", None))
@@ -213,9 +212,9 @@ def read_patched(
     found = rows.find_tenant_event(session, administrator.tenant_id, event_id)
     before: bytes = found.row.payload or b""
     after = patch_payload(before, patch, max_bytes=context(session).limits.max_payload_bytes)
-    rules = extend_rules(found.row.envelope, load_redacted_paths(session, administrator))
+    envelope, rules = found.row.envelope, load_redacted_paths(session, administrator)
     _audit_read(session, administrator, found, before)
-    return RedactedJson(before, rules), RedactedJson(after, rules)
+    return redact_payload(before, envelope, rules), redact_payload(after, envelope, rules)
 
 
 def _load_payload(session: Session, found: rows.LocatedEvent) -> bytes | None:
@@ -233,11 +232,10 @@ def _load_trace(session: Session, found: rows.LocatedEvent) -> str | None:
     return trace
 
 
-def extend_rules(envelope: bytes, rules: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the redaction rules for an event. With any rule, a report's result is withheld too."""
-    if rules and orjson.loads(envelope)["type"] == reports.EVENT_TYPE:
-        return (*rules, "/result")
-    return rules
+def redact_payload(payload: bytes, envelope: bytes, rules: tuple[str, ...]) -> RedactedJson:
+    """Return an event's payload as a reader with these rules may see it."""
+    is_report = orjson.loads(envelope)["type"] == reports.EVENT_TYPE
+    return RedactedJson(payload, rules, is_report=is_report)
 
 
 def _audit_read(

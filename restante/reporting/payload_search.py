@@ -22,7 +22,7 @@ from restante.inbox.rows import join_content, select_by_event_id
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.reporting import event_search
-from restante.reporting.event_detail import extend_rules
+from restante.reporting.event_detail import redact_payload
 from restante.reporting.event_filter import EventFilter, EventKey
 from restante.reporting.payload_query import PayloadQuery
 from restante.session import Session
@@ -170,7 +170,7 @@ def _load_batch(
     keys = fit_page(keys, lambda key: size_by_id.get(key.event_id, 0))
     listed = table.c.event_id.in_([key.event_id for key in keys])
     payloads = {
-        row.event_id: RedactedJson(row.payload, extend_rules(row.envelope, rules))
+        row.event_id: redact_payload(row.payload, row.envelope, rules)
         for row in session.execute(contents.where(listed))
         if row.payload not in (None, b"null")  # Erasing a scheduled event leaves a JSON null.
     }

@@ -245,8 +245,9 @@ def test_caller_cannot_patch_values_redacted_for_them(inbox: AgentInbox) -> None
             assert "/customer/iban" in refused.value.detail
             assert "You need the tenant admin role to" in refused.value.detail
         inbox.run(lambda s, w=wanted: jobs.preview_job(s, admin_of(inbox.tenant), w))
-    unmarking = patch_of(EVERYTHING, b'{"truncated":null}')
-    with pytest.raises(PermissionDenied, match="/truncated"):
-        inbox.run(lambda s: jobs.preview_job(s, operator, unmarking))
+    for name in ("truncated", "head", "result"):
+        implied = patch_of(EVERYTHING, b'{"%b":"guess"}' % name.encode())
+        with pytest.raises(PermissionDenied, match=f"/{name}"):
+            inbox.run(lambda s, w=implied: jobs.preview_job(s, operator, w))
     beside = patch_of(EVERYTHING, b'{"customer":{"name":"x"}}')
     assert inbox.run(lambda s: jobs.preview_job(s, operator, beside)).fit.fits == 1
