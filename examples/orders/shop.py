@@ -104,3 +104,18 @@ def place_order(
     )
     publish(session, producer_of(session, service), [event])
     return order
+
+
+def change_address(
+    session: Session, number: int, address: str, *, request: str, service: str, warehouse: str
+) -> None:
+    """Tell the warehouse where to send an order. `request` is the caller's idempotency key."""
+    event = message(
+        [warehouse],
+        project="shop",
+        type="address_changed",
+        ordering_key=f"order-{number}",  # Only an event with an ordering key has a fence.
+        idempotency_key=request,
+        payload={"work_id": request, "order": number, "address": address},
+    )
+    publish(session, producer_of(session, service), [event])

@@ -1,4 +1,4 @@
-"""Run examples/orders: the shop in this process, and the mailer as an agent.
+"""Run examples/orders: the shop in this process, and the mailer and the warehouse as agents.
 
 These tests also check that streams are notified when the publishing process has no hub.
 """
@@ -41,7 +41,7 @@ def load(name: str) -> ModuleType:
     return module
 
 
-shop, mailer = load("shop"), load("mailer")
+shop, mailer, warehouse = load("shop"), load("mailer"), load("warehouse")
 
 
 @dataclass
@@ -165,3 +165,34 @@ def test_reused_idempotency_key_with_new_payload_is_rejected(example: OrdersExam
         publish(session, producer_of(session, example.deployment.producer["client_id"]), [changed])
     example.work()
     assert example.sent() == 1
+
+
+def test_warehouse_refuses_stale_fences_and_repeated_work(example: OrdersExample) -> None:
+    warehouse.WarehouseBase.metadata.create_all(example.mails)
+    sessions, who = sessionmaker(example.mails), example.deployment.agent
+    route = {"service": example.deployment.producer["client_id"], "warehouse": who["agent_id"]}
+    with Session(example.engine) as session, session.begin():
+        shop.change_address(session, 103, "Old Street", request="move-1", **route)
+        shop.change_address(session, 103, "New Street", request="move-2", **route)
+
+    def write(event: dict[str, Any], **changes: str) -> Any:
+        with sessions.begin() as session:
+            return warehouse.set_address(session, event["payload"] | changes, event["fence"])
+
+    with Client(example.deployment.served.url, who["client_id"], who["client_secret"]) as client:
+        (stalled,) = example.deployment.claim(lease_seconds=600)
+        client.reject(stalled["event_id"], stalled["claim_generation"], reason="stalled")
+        (newer,) = example.deployment.claim(lease_seconds=600)
+        assert [write(newer), write(newer)] == [True, False]
+        with pytest.raises(warehouse.ConflictingChange):
+            write(newer, address="Other Street")
+        with pytest.raises(warehouse.StaleFence):
+            write(stalled)
+        client.release(newer["event_id"], newer["claim_generation"])
+    # The redelivery is a duplicate, but its fence ends the authority of the earlier claim.
+    example.work(warehouse.make_handler(sessions))
+    with pytest.raises(warehouse.StaleFence):
+        write(newer)
+    with sessions() as session:
+        assert session.get_one(warehouse.Parcel, 103).address == "New Street"
+        assert session.scalars(select(warehouse.AppliedChange.work_id)).all() == ["move-2"]
