@@ -6,8 +6,7 @@ to copy. An erased event keeps its row, which lets a repeated publish or ack fin
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Any
 
@@ -27,14 +26,12 @@ from restante.inbox import (
     failures,
     lapses,
     locks,
-    ordering,
     reports,
     rows,
     search_index,
     timeline,
     transitions,
 )
-from restante.inbox.archive import retire_keys
 from restante.inbox.failures import Failure
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.publication import hash_key
@@ -119,7 +116,6 @@ def erase(
     erased = sorted(copies.events)
     for event_id in erased:
         _erase_event(session, tenant_id, copies.events[event_id], actor)
-    _erase_ordering_keys(session, copies.events.values())
     for recipient_id in {e.recipient_id for e in (copies.events | copies.notices).values()}:
         statement = update(inbox_tables.inbox).filter_by(recipient_id=recipient_id)
         session.execute(statement.values(erasures=inbox_tables.inbox.c.erasures + 1))
@@ -127,28 +123,6 @@ def erase(
         statement = update(inbox_tables.inbox_outage).filter_by(recipient_id=recipient_id)
         session.execute(statement.values(reason=None))
     return erased
-
-
-def _erase_ordering_keys(session: Session, erased: Iterable[rows.LocatedEvent]) -> None:
-    """Detach finished events from their ordering keys, and delete the keys that only they used.
-
-    The last event of a key that stays keeps its hash, because archiving it lets the key be pruned.
-    """
-    users = defaultdict(list)
-    for event in erased:
-        if event.table == "agent_inbox" and event.row.key_hash is not None:
-            users[event.recipient_id, event.project_id, event.row.key_hash].append(event.row)
-    keys = ordering.lock_keys(session, users)
-    detach = rows.update_by_pk().where(*rows.WHERE_PK).values(key_hash=None)
-    for key_id, key_rows in users.items():
-        key = keys.get(key_id)
-        positions = {row.ordering_sequence for row in key_rows}
-        if key is not None and key.ordering_sequence == len(positions):
-            retire_keys(session, key.recipient_id, [key])
-            key = None
-        for row in key_rows:
-            if key is None or row.ordering_sequence != key.ordering_sequence:
-                session.execute(detach, rows.primary_key(row))
 
 
 def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, actor: str) -> None:
@@ -159,8 +133,9 @@ def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, a
         locked = locks.lock_by_id(session, [event_id])
         transitions.apply_trigger(session, locked, Trigger.ERASE, note=ERASED, actor=actor)
     if event.table == "agent_inbox":
+        # The ordering key keeps its counters, but nothing links it to this event any more.
         session.execute(
-            rows.update_by_pk().where(*rows.WHERE_PK).values(payload_bytes=0),
+            rows.update_by_pk().where(*rows.WHERE_PK).values(payload_bytes=0, key_hash=None),
             rows.primary_key(event.row),
         )
     lapses.delete_lapses(session, [event_id])

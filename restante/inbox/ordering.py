@@ -6,6 +6,8 @@ Lock keys with `lock_keys` before locking any events.
 
 An event's position in its key is its `ordering_sequence`. Do not compare sequence numbers instead:
 an amended copy has a new sequence number, but can take over the position of its original.
+
+A key's row stays as long as its inbox can receive events, so its positions and fences never restart.
 """
 
 from __future__ import annotations
@@ -17,12 +19,13 @@ from datetime import datetime
 from functools import cache
 from typing import Any, NamedTuple
 
-from sqlalchemy import Subquery, bindparam, delete, select, union_all, update
+from sqlalchemy import Subquery, bindparam, select, union_all, update
 
 from restante.inbox import indexes
 from restante.lifecycle import LockedEvent, State
 from restante.session import Session
 from restante.storage.mysql.statements import BulkDelete, BulkInsert, CompiledStatement
+from restante.storage.numbering import Numbering
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import (
     agent_inbox,
@@ -34,12 +37,14 @@ from restante.storage.tables.inbox import (
 from restante.storage.types import not_null
 
 
-class FirstFenceRow(NamedTuple):
-    """The two numbers of an inbox above which the fences of a new key start."""
+class KeyStartRow(NamedTuple):
+    """The numbers of an inbox that decide where the counters of a new key start."""
 
     recipient_id: bytes
     oldest_cursor: int
     fence_floor: int
+    head: int
+    skips: str | None
 
 
 class BlockedEventRow(NamedTuple):
@@ -131,18 +136,22 @@ def lock_or_create_keys(
     """Lock these keys, and create those that are missing.
 
     The caller must hold the locks of the inbox rows, so that no other transaction creates the same
-    keys. A new key's fences start above the inbox's oldest cursor. A restore raises that cursor,
-    because the key may have existed and issued fences in the history that was lost. They also start
-    above the fences of every key that was pruned.
+    keys. After a restore, a new key's counters start above the skipped numbers, because the key may
+    have existed in the history that was lost.
     """
     keys = lock_keys(session, ids)
     if missing := [OrderingKey(*id_) for id_ in sorted(set(ids) - keys.keys())]:
         recipient_ids = list({key.recipient_id for key in missing})
-        rows = _FIRST_FENCES.rows(session, {"recipients": recipient_ids})
-        fences = {row.recipient_id: max(row.oldest_cursor, row.fence_floor) for row in rows}
+        rows = _KEY_STARTS.rows(session, {"recipients": recipient_ids})
+        inboxes = {row.recipient_id: row for row in rows}
         for key in missing:
-            key.fence, keys[key.id] = fences[key.recipient_id], key
-        _INSERT_KEYS.defer(session, [(*key.id, key.fence) for key in missing])
+            row = inboxes[key.recipient_id]
+            key.fence = max(row.oldest_cursor, row.fence_floor)
+            key.ordering_sequence = Numbering(row.head, row.skips).count_skipped()
+            keys[key.id] = key
+        _INSERT_KEYS.defer(
+            session, [(*key.id, key.fence, key.ordering_sequence) for key in missing]
+        )
     return keys
 
 
@@ -158,17 +167,6 @@ def save_keys(session: Session, keys: Iterable[OrderingKey]) -> None:
         for key in keys
     ]
     _SAVE.defer_merged(session, values)
-
-
-def mark_idle(session: Session, keys: Iterable[OrderingKey], since: datetime | None) -> None:
-    """Record since when the last event of each locked key has been archived. None clears it."""
-    values = [{**_identify(key), "since": since, "ordering": key.ordering_sequence} for key in keys]
-    _MARK_IDLE.defer_merged(session, values)
-
-
-def delete_keys(session: Session, keys: Iterable[OrderingKey]) -> None:
-    """Delete locked keys. The caller must raise the inbox's `fence_floor` to their fences."""
-    _DELETE_KEY.defer_merged(session, [_identify(key) for key in keys])
 
 
 def block_events(session: Session, events: Iterable[Any]) -> None:
@@ -233,7 +231,7 @@ def select_open_positions(
 ) -> Subquery:
     """Select `key_hash` and `ordering_sequence` of the events of some keys that are not final.
 
-    Every other position, up to the key's own `ordering_sequence`, is settled.
+    Every other position, up to the key's own `ordering_sequence`, is settled or was skipped.
     """
     event, blocked, key = agent_inbox.c, blocked_event.c, ordering_key.c
     is_head = (event.recipient_id == key.recipient_id) & (
@@ -279,7 +277,9 @@ def _lock_statement(*, nowait: bool, skip_locked: bool) -> CompiledStatement[tup
     )
 
 
-_INSERT_KEYS = BulkInsert(ordering_key, "recipient_id", "project_id", "key_hash", "fence")
+_INSERT_KEYS = BulkInsert(
+    ordering_key, "recipient_id", "project_id", "key_hash", "fence", "ordering_sequence"
+)
 _INSERT_BLOCKED = BulkInsert(blocked_event, *blocked_event.c.keys())
 _DELETE_BLOCKED = BulkDelete(blocked_event)
 _NEXT_BLOCKED = CompiledStatement(
@@ -295,27 +295,24 @@ _NEXT_BLOCKED = CompiledStatement(
     .with_for_update(),
     BlockedEventRow,
 )
-_FIRST_FENCES = CompiledStatement(
-    select(*(inbox.c[name] for name in FirstFenceRow._fields))
+_KEY_STARTS = CompiledStatement(
+    select(*(inbox.c[name] for name in KeyStartRow._fields))
     .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
     # These rows are already locked. A locking read sees their current values under REPEATABLE READ.
     .with_for_update(skip_locked=True),
-    FirstFenceRow,
+    KeyStartRow,
 )
 _IS_KEY = (
     ordering_key.c.recipient_id == bindparam("recipient"),
     ordering_key.c.project_id == bindparam("project"),
     ordering_key.c.key_hash == bindparam("key"),
 )
-_DELETE_KEY = CompiledStatement(delete(ordering_key).where(*_IS_KEY))
-_UPDATE_KEY = update(ordering_key).where(*_IS_KEY)
 _SAVE = CompiledStatement(
-    _UPDATE_KEY.values(
+    update(ordering_key)
+    .where(*_IS_KEY)
+    .values(
         head_sequence=bindparam("head"),
         fence=bindparam("new_fence"),
         ordering_sequence=bindparam("ordering"),
     )
-)
-_MARK_IDLE = CompiledStatement(
-    _UPDATE_KEY.values(idle_since=bindparam("since"), idle_sequence=bindparam("ordering"))
 )

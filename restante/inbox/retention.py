@@ -140,7 +140,7 @@ def archive(session: Session, recipient_id: bytes) -> int:
     current = [pending.get(row.event_id, row) for row in free]
     final = {e.sequence_number for e in current if effective_state(e, locked.now) in FINAL_STATES}
     if moved := sorted(expired | final):
-        _move_to_archive(session, recipient_id, moved, expired, keys, locked.now)
+        _move_to_archive(session, recipient_id, moved, expired, locked.now)
     return len(moved)
 
 
@@ -243,7 +243,6 @@ def _move_to_archive(
     recipient_id: bytes,
     numbers: Sequence[int],
     unsettled: set[int],
-    keys: ordering.LockedKeys,
     now: datetime,
 ) -> None:
     rows = session.execute(
@@ -271,9 +270,6 @@ def _move_to_archive(
             for row in rows
         ],
     )
-    with_key = [(r, keys.get(ordering.key_id(r))) for r in rows if r.key_hash]
-    idle = [key for row, key in with_key if key and key.ordering_sequence == row.ordering_sequence]
-    ordering.mark_idle(session, idle, now)
     indexes.delete_entries(session, rows)
     search_index.delete_entries(session, recipient_id, [row.event_id for row in rows])
     for table in (event_content, agent_inbox):

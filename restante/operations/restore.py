@@ -28,7 +28,7 @@ from restante.lifecycle import State
 from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
 from restante.storage.ids import new_id
-from restante.storage.numbering import Numbering, load_numbering
+from restante.storage.numbering import SKIP_SIZE, Numbering, load_numbering
 from restante.storage.tables.accounts import (
     credential,
     oidc_transaction,
@@ -45,7 +45,6 @@ from restante.storage.tables.coordination import agent_memory, memory_entry, roo
 from restante.storage.tables.inbox import agent_inbox, inbox, ordering_key, scheduled_event
 from restante.storage.tables.notifications import node, notification, open_stream, subscribe_ticket
 
-SKIP_SIZE = 2**20
 BATCH_SIZE = 50
 
 
@@ -94,7 +93,10 @@ def _restore_inbox(session: Session, recipient_id: bytes, offset: int) -> None:
         )
     )
     session.execute(
-        _update_inbox_rows(ordering_key, recipient_id).values(fence=ordering_key.c.fence + offset)
+        _update_inbox_rows(ordering_key, recipient_id).values(
+            fence=ordering_key.c.fence + offset,
+            ordering_sequence=ordering_key.c.ordering_sequence + offset,
+        )
     )
     # No claim can be resumed, because another worker may have had the event in the lost history.
     session.execute(

@@ -122,6 +122,7 @@ class TriageJob:
         continued_as: The job that took over the remaining events.
         agent_id: The removed agent whose events the job cancels or erases.
         inboxes: In a dry run, pairs of agent id and event count, largest count first.
+        outcomes: In a dry run, pairs of a `FailureOutcome` and its number of matching events.
         first_event_id: In a dry run, the event that would be processed first.
         fit: In a dry run, the result of trying the patch on the first events.
     """
@@ -155,6 +156,7 @@ class TriageJob:
     continued_as: bytes | None = None
     agent_id: bytes | None = None
     inboxes: tuple[tuple[str, int], ...] = ()
+    outcomes: tuple[tuple[str, int], ...] = ()
     first_event_id: str | None = None
     fit: PatchPreview | None = None
 
@@ -222,6 +224,7 @@ def preview_job(
             (encode_id(Prefix.AGENT, id_), total) for id_, total in by_inbox.most_common()
         ),
         first_event_id=encode_id(Prefix.EVENT, event_ids[0]) if event_ids else None,
+        outcomes=tuple(sorted(selection.outcomes.items(), reverse=True)),
         fit=preview,
     )
 

@@ -10,7 +10,7 @@ from restante.inbox.envelope import reset_hops
 from restante.inbox.publishing.append import lock_inboxes
 from restante.lifecycle import State, Trigger
 from restante.session import Session
-from restante.storage.numbering import load_numbering
+from restante.storage.numbering import count_positions, load_numbering
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import event_content
 
@@ -115,7 +115,7 @@ def check_safe_to_rerun(
 def _count_settled_after(session: Session, key: ordering.OrderingKey, position: int) -> int:
     unsettled = ordering.select_open_positions(key.recipient_id, key.project_id, [key.key_hash])
     query = select(func.count()).where(unsettled.c.ordering_sequence > position)
-    return key.ordering_sequence - position - session.execute(query).scalar_one()
+    return count_positions(position, key.ordering_sequence) - session.execute(query).scalar_one()
 
 
 def find_quarantined(session: Session, tenant_id: bytes, event_id: bytes) -> rows.LocatedEvent:

@@ -7,7 +7,7 @@ forgotten it and could process it twice. Events of removed agents are never run 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -22,7 +22,7 @@ from restante.lifecycle import State
 from restante.quarantine.redrive import DEDUP_HORIZON
 from restante.session import Session
 from restante.storage.clock import CLOCK_TOLERANCE, database_now
-from restante.storage.numbering import Numbering
+from restante.storage.numbering import Numbering, count_positions
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox, event_content, inbox, ordering_key
 from restante.storage.tables.quarantine import event_failure
@@ -68,6 +68,7 @@ class SelectedEventRow(Protocol):
     ordering_sequence: int | None
     claim_only: bool
     superseded_by: bytes | None
+    outcome: str
     head: int
     skips: str | None
     agent_status: str
@@ -151,6 +152,7 @@ class TriageSelection:
         recipients: The recipient id of each event.
         assigned: Events that belong to assignments.
         removed: Events that would run again, but whose agent was removed.
+        outcomes: The number of events for each `FailureOutcome` of their last failures.
     """
 
     events: list[bytes]
@@ -160,6 +162,7 @@ class TriageSelection:
     recipients: Mapping[bytes, bytes] = field(default_factory=dict)
     assigned: frozenset[bytes] = frozenset()
     removed: frozenset[bytes] = frozenset()
+    outcomes: Mapping[str, int] = field(default_factory=dict)
 
     def eligible_ids(self, *, force: bool, amended: bool) -> list[bytes]:
         """Return the ids of the events that the job can process, in order."""
@@ -224,6 +227,7 @@ def _select_quarantined(tenant_id: bytes) -> Select[Any]:
         select(
             event_failure.c.event_id,
             event_failure.c.superseded_by,
+            event_failure.c.outcome,
             agent_inbox.c.recipient_id,
             agent_inbox.c.project_id,
             agent_inbox.c.sequence_number,
@@ -273,6 +277,7 @@ def _build_selection(
         {r.event_id: r.recipient_id for r in rows},
         frozenset(r.event_id for r in rows if r.claim_only) - removed,
         removed,
+        Counter(r.outcome for r in rows),
     )
 
 
@@ -299,7 +304,7 @@ def _find_late_events(
         positions = sorted(unsettled[key.key_hash])
         for row in by_key[recipient_id, project_id, key.key_hash]:
             after = len(positions) - bisect_right(positions, row.ordering_sequence)
-            if key.ordering_sequence - row.ordering_sequence > after:
+            if count_positions(row.ordering_sequence, key.ordering_sequence) > after:
                 late.add(row.event_id)
     return late
 

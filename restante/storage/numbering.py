@@ -14,6 +14,9 @@ from sqlalchemy import select
 from restante.session import Session
 from restante.storage.tables.inbox import inbox
 
+SKIP_SIZE = 2**20
+"""A restore raises the counters of inboxes and ordering keys by a multiple of this."""
+
 
 @dataclass(frozen=True, slots=True)
 class Numbering:
@@ -38,6 +41,10 @@ class Numbering:
     def count(self, after: int = 0) -> int:
         """Return how many of the used numbers are greater than `after`."""
         return sum(map(len, self.list_ranges(after)))
+
+    def count_skipped(self) -> int:
+        """Return how many numbers all restores have skipped."""
+        return self.counter - self.count()
 
     def advance(self, after: int, steps: int) -> int:
         """Return the number that is `steps` used numbers past `after`, or at most the counter."""
@@ -67,3 +74,12 @@ def load_numbering(session: Session, recipient_id: bytes) -> Numbering:
     """Return the sequence numbers that an inbox has used."""
     query = select(inbox.c.head, inbox.c.skips).where(inbox.c.recipient_id == recipient_id)
     return Numbering(*session.execute(query).one())
+
+
+def count_positions(after: int, last: int) -> int:
+    """Return how many positions an ordering key has used above `after`, up to `last`.
+
+    The result is exact for fewer than `SKIP_SIZE` events, which far exceeds the deduplication
+    horizon within which a redrive relies on it.
+    """
+    return (last - after) % SKIP_SIZE

@@ -14,7 +14,7 @@ from restante.coordination.memory_changes import (
 )
 from restante.errors import RestanteError
 from restante.inbox import retention
-from restante.inbox.archive import BATCH_SIZE, find_idle_keys, prune_archive, prune_keys
+from restante.inbox.archive import BATCH_SIZE, prune_archive
 from restante_server.jobs.base import Job, JobResult, log_failure
 
 INBOXES_PER_PASS = 50
@@ -44,7 +44,6 @@ def apply_retention(job: Job) -> JobResult:
             failed += 1
             _log_failure(recipient_id, error)
     pruned = _prune_archive(job, recipients)
-    pruned_keys = _prune_keys(job, recipients)
     is_last_page = len(recipients) < INBOXES_PER_PASS
     job.cursors[b""] = b"" if is_last_page else recipients[-1]
     scheduled = job.database.run(retention.prune_scheduled) if is_last_page else 0
@@ -55,11 +54,10 @@ def apply_retention(job: Job) -> JobResult:
         "inboxes": len(recipients),
         "archived": archived,
         "pruned": pruned,
-        "ordering_keys": pruned_keys,
         "scheduled": scheduled,
         "tombstones": deleted_tombstones,
         "failed": failed,
-        "more": int(not is_last_page or max(pruned, pruned_keys) >= MAX_PRUNED_PER_PASS),
+        "more": int(not is_last_page or pruned >= MAX_PRUNED_PER_PASS),
     }
 
 
@@ -69,23 +67,6 @@ def _prune_archive(job: Job, recipients: Sequence[bytes]) -> int:
         deleted = job.database.run(partial(prune_archive, recipient_ids=recipients))
         total += deleted
         if deleted < BATCH_SIZE:
-            break
-    return total
-
-
-def _prune_keys(job: Job, recipients: Sequence[bytes]) -> int:
-    total = 0
-    for _ in range(MAX_BATCHES_PER_INBOX if recipients else 0):
-        found = job.database.run(partial(find_idle_keys, recipient_ids=recipients))
-        for recipient_id, key_ids in found.items():
-            try:
-                total += job.database.run(
-                    partial(prune_keys, recipient_id=recipient_id, key_ids=key_ids)
-                )
-            except (RestanteError, SQLAlchemyError) as error:
-                _log_failure(recipient_id, error)
-                return total
-        if sum(map(len, found.values())) < BATCH_SIZE:
             break
     return total
 

@@ -6,7 +6,7 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
-from restante.operations.restore import SKIP_SIZE
+from restante.storage.numbering import SKIP_SIZE
 from testkit.serving import RestanteCommand
 
 

@@ -7,10 +7,11 @@ from functools import partial
 import pytest
 
 from blueprints.console.inboxes import rooms
-from restante.operations.restore import SKIP_SIZE, restore_inboxes, restore_memory, restore_rooms
+from restante.operations.restore import restore_inboxes, restore_memory, restore_rooms
 from restante.permissions.roles import Role
 from restante.reporting.stats.arrivals import count_arrivals
 from restante.reporting.stats.usage import UsageMeter
+from restante.storage.numbering import SKIP_SIZE
 from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.a2a import settle

@@ -20,6 +20,7 @@ TABLES = {table.name.removeprefix(TABLE_PREFIX): table for table in metadata.sor
 
 MAY_GROW = {
     "audit_entry": "The audit log is a hash chain, and is never pruned.",
+    "ordering_key": "The counters of a key must never start again.",
 }
 MAY_STAY_EMPTY = {
     "oidc_transaction": "It needs an identity provider.",

@@ -290,7 +290,7 @@ inbox = Table(
     Column("scheduled_total", types.Number, nullable=False, server_default="0"),
     # When the inbox last received an event.
     Column("changed_at", types.Instant, nullable=True),
-    # The highest fence of the ordering keys that were pruned. New keys start above it.
+    # The fences of new ordering keys start above this. A restore raises it.
     Column("fence_floor", types.Number, nullable=False, server_default="0"),
     # Increases when events are erased, so that the inbox's size is measured again.
     Column("erasures", types.Number, nullable=False, server_default="0"),
@@ -317,11 +317,9 @@ ordering_key = Table(
     Column("fence", types.Number, nullable=False, server_default="0"),
     # The last position that was assigned within this key.
     Column("ordering_sequence", types.Number, nullable=False, server_default="0"),
-    # When the key's last event was archived, and that event's position. Publishing leaves both
-    # unchanged, so the key is idle only while idle_sequence equals ordering_sequence.
+    # These two columns and their index are unused. Only a new minor version may drop them.
     Column("idle_since", types.Instant, nullable=True),
     Column("idle_sequence", types.Number, nullable=True),
-    # Finds the keys of one inbox to prune.
     Index(None, "recipient_id", "idle_since"),
     **types.TABLE_OPTIONS,
 )

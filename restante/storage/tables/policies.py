@@ -294,7 +294,9 @@ POLICIES: Mapping[Table, Policy] = {
     inbox.queue_entry: Policy(_RECIPIENT, Job.RETENTION, SHORT_ROWS),
     inbox.lease_entry: Policy(_RECIPIENT, Job.TIMERS, SHORT_ROWS),
     inbox.timer_entry: Policy(_RECIPIENT, Job.TIMERS, SHORT_ROWS),
-    inbox.ordering_key: Policy(_RECIPIENT, Job.RETENTION, SHORT_ROWS),
+    inbox.ordering_key: Policy(
+        _RECIPIENT, NotPruned("The counters of a key must never start again."), SHORT_ROWS
+    ),
     inbox.blocked_event: Policy(_RECIPIENT, Job.RETENTION, SHORT_ROWS),
     inbox.inbox_outage: Policy(_RECIPIENT, _ONE_PER_AGENT, SHORT_ROWS, exported=True),
     inbox.presence: Policy(_RECIPIENT, _ONE_PER_AGENT, SHORT_ROWS, exported=True),

@@ -7,13 +7,14 @@ from functools import partial
 from typing import Any
 
 import pytest
-from sqlalchemy import Engine, LargeBinary, String
+from sqlalchemy import Engine, LargeBinary, String, select
 
 from blueprints.mcp.resources import PENDING_URI
 from restante.erasure import agents
 from restante.quarantine.runner import BatchConflict, run_batch
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables import metadata
+from restante.storage.tables.inbox import agent_inbox
 from restante.storage.types import TABLE_PREFIX
 from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.support.a2a import A2AClient, get_state, settle, turn_on_a2a
@@ -289,15 +290,18 @@ def test_erasing_a_claimed_event_fences_its_holder_and_promotes_the_next(
     assert audited(world, by=admin) == [("event.erase", event["event_id"], WHY["reason"])] * 2
 
 
-def test_ordering_key_of_one_erased_event_is_deleted_without_reusing_its_fences(
+def test_counters_of_a_key_continue_after_its_only_event_is_erased(
     world: World, admin: Caller, alice: Caller, bob: Caller
 ) -> None:
     bob.publish(alice, ordering_key="k")
     first = claim_one(alice)
     erase(admin, first)
-    assert dump_tables(world.state.database)["ordering_key"] == []
+    hashes = select(agent_inbox.c.key_hash)
+    assert world.state.database.run(lambda session: session.scalars(hashes).all()) == [None]
     bob.publish(alice, ordering_key="k")
-    assert claim_one(alice)["fence"] > first["fence"]
+    second = claim_one(alice)
+    assert second["fence"] > first["fence"]
+    assert second["ordering_sequence"] == 2
 
 
 def test_erasing_a_completed_event_keeps_its_report_its_ack_and_other_recipients(
@@ -391,16 +395,6 @@ def apply_retention(world: World, *, after_days: int) -> None:
     world.pass_time(after_days * 86_400)
     for name in ("retention", "pruner"):
         make_job(name, world.state.database).run_once()
-
-
-def test_ordering_key_is_pruned_although_its_last_event_was_erased(
-    world: World, admin: Caller, alice: Caller, bob: Caller
-) -> None:
-    bob.publish(alice, ordering_key="k")
-    erase(admin, bob.publish(alice, ordering_key="k")[0])
-    apply_retention(world, after_days=31)
-    apply_retention(world, after_days=366)
-    assert dump_tables(world.state.database)["ordering_key"] == []
 
 
 def test_agent_erasure_finds_a_report_that_has_outlived_its_event(

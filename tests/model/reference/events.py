@@ -78,7 +78,7 @@ class Key:
     """An ordering key in one project of one inbox."""
 
     head: Event | None = None
-    last_position: int = 0
+    positions: list[int] = field(default_factory=list)
 
 
 @dataclass
@@ -87,6 +87,7 @@ class Agent:
 
     head: int = 0
     oldest_cursor: int = 0
+    skipped: int = 0
     removed: bool = False
     max_pending: int | None = None
     max_in_flight: int | None = None
@@ -144,8 +145,8 @@ class Events:
         event.status, event.until, event.sequence = "pending", None, agent.head
         if event.message.key and not event.key and not event.erased:
             event.key = self.keys[event.agent, event.message.project, event.message.key]
-            event.key.last_position += 1
-            event.position = event.key.last_position
+            event.position = self.agents[event.agent].skipped + len(event.key.positions) + 1
+            event.key.positions.append(event.position)
             event.key.head = event.key.head or event
 
     def append_follow_ups(self, order: Iterable[str]) -> None:

@@ -66,7 +66,7 @@ class Model(Coordination):
         if mode == "force" or not event.key:
             return True
         unsettled = {e.position for e in self.find(*ACTIVE, "quarantined") if e.key is event.key}
-        return unsettled.issuperset(range(event.position, event.key.last_position + 1))
+        return unsettled.issuperset(p for p in event.key.positions if p >= event.position)
 
     def cancel_waiting(self, agent: str) -> None:
         for event in self.find(*ACTIVE, agent=agent):
@@ -85,10 +85,6 @@ class Model(Coordination):
         for event in events:
             event.erased, event.lapses = True, {}
             self.cancel_at_once(event)
-        # An ordering key that no other event has used is deleted, so its positions start again.
-        used = {event.key for event in self.events.values() if event.family != family}
-        for key_id in [key_id for key_id, key in self.keys.items() if key not in used]:
-            del self.keys[key_id]
         return self.get_status(self.events[name])
 
     def _find_copies(self, family: str) -> list[Event]:
@@ -122,6 +118,7 @@ class Model(Coordination):
     def restore(self) -> None:
         for agent in self.agents.values():
             agent.head = agent.oldest_cursor = agent.head + RESTORE_SKIP
+            agent.skipped += RESTORE_SKIP
         for event in self.events.values():
             if event.status not in FINAL:
                 event.generation += RESTORE_SKIP

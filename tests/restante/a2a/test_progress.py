@@ -15,16 +15,13 @@ from restante.a2a.retention import prune_tasks
 from restante.a2a.tasks import KEPT_RETRY_ENTRIES
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Ack, Reject
-from restante.inbox.publishing.publication import hash_key
 from restante.lifecycle import State
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
-from restante.storage.tables.inbox import ordering_key
 from testkit.factories import AgentInbox, make_tenant, pass_time, set_rules
 from tests.blueprints.support.a2a import get_state, get_text
 from tests.restante.a2a.support import ASK_FOR_INPUT, A2ATasks
 from tests.support.databases import TestDatabase
-from tests.support.jobs import make_job
 
 Ending = Callable[[AgentInbox, bytes], object]
 
@@ -260,12 +257,9 @@ def test_only_idle_tasks_are_pruned_after_the_retention_period(
         assert inbox.run(lambda s, count=count: s.execute(count).scalar()) == 0
 
 
-def list_key_hashes(inbox: AgentInbox) -> set[bytes]:
-    query = select(ordering_key.c.key_hash).where(ordering_key.c.recipient_id == inbox.id)
-    return inbox.run(lambda session: set(session.scalars(query)))
-
-
-def test_ordering_key_is_pruned_with_the_archive(inbox: AgentInbox, tasks: A2ATasks) -> None:
+def test_task_is_pruned_a_day_after_its_event_is_archived(
+    inbox: AgentInbox, tasks: A2ATasks
+) -> None:
     tasks.send()
     event = inbox.take_one()
     inbox.ack(event)
@@ -274,21 +268,3 @@ def test_ordering_key_is_pruned_with_the_archive(inbox: AgentInbox, tasks: A2ATa
     inbox.retain()
     pass_time(inbox.database, days=1)
     assert inbox.run(prune_tasks) == 1
-    pass_time(inbox.database, days=365)
-    make_job("retention", inbox.database).run_once()
-    assert list_key_hashes(inbox) == set()
-
-
-def test_ordering_key_is_kept_while_the_inbox_has_an_event_with_it(
-    inbox: AgentInbox, tasks: A2ATasks
-) -> None:
-    shared, rejected = tasks.send(), tasks.send()
-    inbox.ack(inbox.take_one())
-    inbox.reject(inbox.take_one())
-    pass_time(inbox.database, days=32)
-    inbox.retain()
-    inbox.publish(ordering_key=shared.public_id)
-    assert inbox.run(prune_tasks) == 2
-    pass_time(inbox.database, days=366)
-    make_job("retention", inbox.database).run_once()
-    assert list_key_hashes(inbox) == {hash_key(rejected.public_id), hash_key(shared.public_id)}

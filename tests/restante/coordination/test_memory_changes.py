@@ -8,8 +8,9 @@ from sqlalchemy import select, update
 from restante.coordination import memory_changes
 from restante.coordination.memory_changes import advance_oldest_revision, delete_tombstones
 from restante.errors import CursorGone, InsufficientScope
-from restante.operations.restore import SKIP_SIZE, restore_memory
+from restante.operations.restore import restore_memory
 from restante.permissions.scopes import ScopeAction
+from restante.storage.numbering import SKIP_SIZE
 from restante.storage.tables.coordination import agent_memory
 from testkit.factories import AgentInbox, Tenant, pass_time, set_rules
 from tests.restante.coordination.memory_helpers import (

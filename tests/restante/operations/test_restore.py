@@ -6,7 +6,10 @@ import pytest
 
 from restante.errors import CursorGone, StaleClaim
 from restante.lifecycle import State
-from restante.operations.restore import SKIP_SIZE, restore_inboxes
+from restante.operations.restore import restore_inboxes
+from restante.quarantine.redrive import LaterSettled
+from restante.quarantine.selection import select_by_ids
+from restante.storage.numbering import SKIP_SIZE
 from testkit.factories import AgentInbox, Tenant, pass_time, set_rules
 
 
@@ -77,6 +80,30 @@ def test_new_ordering_key_fence_starts_above_lost_range(inbox: AgentInbox) -> No
     restore(inbox)
     inbox.publish(ordering_key="first used in the lost time")
     assert inbox.take_one().told["fence"] > SKIP_SIZE
+
+
+@pytest.mark.parametrize("in_backup", [0, 1])
+def test_ordering_sequence_skips_lost_range(inbox: AgentInbox, in_backup: int) -> None:
+    if in_backup:
+        inbox.publish(ordering_key="k")
+        inbox.ack(inbox.take_one())
+    restore(inbox)
+    restore(inbox)
+    inbox.publish(ordering_key="k")
+    assert inbox.take_one().told["ordering_sequence"] == in_backup + 2 * SKIP_SIZE + 1
+
+
+def test_skipped_positions_do_not_count_as_settled_events(inbox: AgentInbox) -> None:
+    event_id = inbox.publish(ordering_key="k").event_id
+    inbox.reject(inbox.take_one())
+    restore(inbox)
+    assert not inbox.run(lambda s: select_by_ids(s, inbox.tenant.id, [event_id], to_run=True)).late
+    inbox.redrive(event_id)
+    inbox.reject(inbox.take_one())
+    inbox.publish(ordering_key="k")
+    inbox.ack(inbox.take_one())
+    with pytest.raises(LaterSettled):
+        inbox.redrive(event_id)
 
 
 def test_scheduled_event_generation_skips_lost_range(

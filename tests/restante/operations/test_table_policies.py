@@ -13,7 +13,7 @@ from restante.notifications import tailer
 from restante.operations.export_records import list_exported_columns
 from restante.reporting.stats.segments import SEGMENT_KINDS
 from restante.storage.tables import metadata
-from restante.storage.tables.inbox import agent_inbox, archived_event, ordering_key
+from restante.storage.tables.inbox import agent_inbox, archived_event
 from restante.storage.tables.policies import POLICIES, SHORT_ROWS, Counted, Job, NotPruned
 from restante.storage.tables.quarantine import event_failure, event_history
 from restante.webhooks.scheduler import Capacity, lease_callbacks
@@ -111,7 +111,6 @@ def test_the_job_that_a_policy_names_deletes_the_tables_rows(
         query = select(table.c.event_id)
         left = database.run(lambda s, query=query: set(s.scalars(query)))
         assert left == {full.quarantined_id}, table.name
-    assert before[ordering_key] == 1
 
 
 def test_jobs_leave_a_suspended_tenant_alone_until_it_is_resumed(database: TestDatabase) -> None:
