@@ -19,7 +19,7 @@ from restante.inbox import failures, rows, timeline
 from restante.inbox.answers import load_answered_by
 from restante.inbox.envelope import SerializableEventRow, serialize_event
 from restante.inbox.read_marks import Mark
-from restante.inbox.summary import check_cursor, refresh_summary
+from restante.inbox.summary import check_cursor, next_poll_ms, refresh_summary
 from restante.lifecycle import FINAL_STATES, State, effective_state
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
@@ -113,7 +113,9 @@ def read_page(session: Session, agent: Principal, request: ReadRequest) -> ReadR
         has_more=has_more,
         claimable=claimable,
         epoch=summary.epoch.hex(),
-        next_poll_ms=summary.next_poll_ms(claimable),
+        next_poll_ms=next_poll_ms(
+            session, agent.id, summary, has_events=bool(events or has_more or claimable)
+        ),
         marks=marks,
         cursor_marks=mark(after),
     )

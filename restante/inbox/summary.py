@@ -8,7 +8,7 @@ doorbell stream.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import lru_cache
@@ -30,7 +30,6 @@ from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.numbering import load_numbering
 from restante.storage.tables import inbox as inbox_tables
 from restante.storage.tables.accounts import principal
-from restante.storage.tables.notifications import node, open_stream
 from restante.storage.types import Number
 
 COUNT_CAP = 100
@@ -40,34 +39,13 @@ IN_FLIGHT_CAP = 10_000
 """Claimed events are counted up to this number. No agent may have more in flight."""
 
 MAX_POLL_MS = 300_000
-"""The longest poll interval, which also applies while the agent has a stream open."""
+MIN_IDLE_POLL_MS = 10_000
 BUSY_POLL_MS = 1_000
+MIN_TIMER_POLL_MS = 100
+"""Keeps an agent from spinning while an overdue timer is locked."""
 BUSY_WINDOW = timedelta(seconds=10)
 STREAM_TIMEOUT = timedelta(seconds=30)
 """A stream counts as open while the process that serves it was seen within this time."""
-
-
-def next_poll_ms(
-    *,
-    claimable: int,
-    idle: timedelta | None,
-    streaming: bool,
-    uniform: Callable[[float, float], float],
-) -> int:
-    """Return how long an agent should wait before it polls again, with 20% jitter either way.
-
-    The interval is 5 minutes while a stream is open. It is 1 second while events are claimable or
-    the inbox changed in the last 10 seconds. Otherwise it is half the idle time, between 10 seconds
-    and 5 minutes.
-    """
-    if streaming:
-        interval: float = MAX_POLL_MS
-    elif claimable or (idle is not None and idle < BUSY_WINDOW):
-        interval = BUSY_POLL_MS
-    else:
-        half_idle_ms = MAX_POLL_MS if idle is None else idle.total_seconds() * 500
-        interval = min(MAX_POLL_MS, max(10_000, half_idle_ms))
-    return int(interval * uniform(0.8, 1.2))
 
 
 class InboxStateRow(NamedTuple):
@@ -84,7 +62,6 @@ class InboxStateRow(NamedTuple):
     claims_in_hour: int
     claim_hour_ends_at: datetime | None
     in_flight: int | None
-    stream_seen_at: datetime | None
     now: datetime
     due_recipient_id: bytes | None
     counts: tuple[int, ...]
@@ -122,7 +99,6 @@ class InboxSummary(NamedTuple):
     max_in_flight: int
     throttle: Throttle
     in_flight: int | None
-    streaming: bool
     claimable_count: int
     claimable_projects: tuple[Project, ...]
 
@@ -137,17 +113,29 @@ class InboxSummary(NamedTuple):
             return 0
         return max(0, min(COUNT_CAP, self.claimable_count - taken))
 
-    def next_poll_ms(self, claimable: int) -> int:
-        """Return how long the agent should wait before it polls again."""
-        if (until := self.throttled_until) is not None:
-            # Not the whole hour, because an administrator may raise the limit.
-            return min(MAX_POLL_MS, BUSY_POLL_MS + (until - self.now) // timedelta(milliseconds=1))
-        return next_poll_ms(
-            claimable=claimable,
-            idle=None if self.changed_at is None else self.now - self.changed_at,
-            streaming=self.streaming,
-            uniform=random.uniform,
-        )
+
+def next_poll_ms(
+    session: Session, recipient_id: bytes, summary: InboxSummary, *, has_events: bool
+) -> int:
+    """Return how long an agent should wait before it polls again, with 20% jitter either way.
+
+    The interval is 1 second if events were delivered or are claimable (`has_events`), or if the
+    inbox changed in the last 10 seconds. Otherwise it is half the idle time, between 10 seconds and
+    5 minutes, and ends at the inbox's next timer. Open streams have no effect, because only the
+    agent knows whether its stream works.
+    """
+    millisecond, now = timedelta(milliseconds=1), summary.now
+    if (until := summary.throttled_until) is not None:
+        # Not the whole hour, because an administrator may raise the limit.
+        return min(MAX_POLL_MS, BUSY_POLL_MS + (until - now) // millisecond)
+    jitter = random.uniform(0.8, 1.2)  # noqa: S311 - Jitter is not a secret.
+    idle = timedelta.max if summary.changed_at is None else now - summary.changed_at
+    if has_events or idle < BUSY_WINDOW:
+        return int(BUSY_POLL_MS * jitter)
+    interval = int(min(MAX_POLL_MS, max(MIN_IDLE_POLL_MS, idle / millisecond / 2)) * jitter)
+    if (due_at := timers.find_next_due(session, recipient_id)) is None:
+        return interval
+    return min(interval, max(MIN_TIMER_POLL_MS, (due_at - now) // millisecond))
 
 
 def refresh_summary(
@@ -215,7 +203,6 @@ def _build_summary(
         max_in_flight=min(row.max_in_flight or server_limit, server_limit),
         throttle=Throttle(row.max_claims_per_hour, row.claims_in_hour, row.claim_hour_ends_at),
         in_flight=row.in_flight,
-        streaming=row.stream_seen_at is not None and now - row.stream_seen_at < STREAM_TIMEOUT,
         claimable_count=sum([count for _, count in counts]),
         claimable_projects=tuple([project for project, count in counts if count]),
     )
@@ -289,12 +276,6 @@ def _count_lost_unsettled(session: Session, recipient_id: bytes, after: int, thr
 @lru_cache(maxsize=128)
 def _summary_statement(count_columns: int) -> CompiledStatement[tuple[Any, ...]]:
     """Return the summary query with this many counts. Each count is for one inbox and project."""
-    streams = (
-        select(func.max(node.c.seen_at))
-        .select_from(open_stream)
-        .join(node, node.c.node_id == open_stream.c.node_id)
-        .where(open_stream.c.recipient_id == inbox_tables.inbox.c.recipient_id)
-    )
     leases = select(func.count()).where(
         inbox_tables.lease_entry.c.recipient_id == inbox_tables.inbox.c.recipient_id
     )
@@ -324,7 +305,6 @@ def _summary_statement(count_columns: int) -> CompiledStatement[tuple[Any, ...]]
             principal.c.max_in_flight,
             *THROTTLE_COLUMNS,
             case((is_counting, leases.scalar_subquery())).label("in_flight"),
-            streams.scalar_subquery().label("stream_seen_at"),
             utc_now().label("now"),
             _select_due_recipient().label("due_recipient_id"),
             *(count.scalar_subquery().label(f"count_{i}") for i, count in enumerate(counts)),

@@ -12,7 +12,7 @@ import pytest
 
 from restante_agent import Client
 from restante_agent.messages import NO_RETRY
-from restante_agent.worker import leases, prefetch, settler
+from restante_agent.worker import backoff, leases, prefetch, settler
 from tests.sdk.agents import ManualFetcher
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET, Reply, problem
@@ -76,6 +76,13 @@ def live_inbox() -> FakeInbox:
 def server(live_inbox: FakeInbox) -> Iterator[FakeServer]:
     with served(live_inbox) as fake:
         yield fake
+
+
+@pytest.fixture
+def polls_are_rare(live_inbox: FakeInbox, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Poll only every five minutes, so that a poll cannot hide a missing wake-up."""
+    live_inbox.next_poll_ms = 300_000
+    monkeypatch.setattr(backoff, "MIN_POLL_SECONDS", 300.0)
 
 
 @pytest.fixture

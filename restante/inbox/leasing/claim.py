@@ -22,7 +22,7 @@ from restante.inbox.leasing.in_flight import summarize_for_claims
 from restante.inbox.leasing.prefetch import trim_prefetched
 from restante.inbox.page_size import fit_page
 from restante.inbox.rows import is_listed
-from restante.inbox.summary import COUNT_CAP, InboxSummary, SummaryQuery, check_cursor
+from restante.inbox.summary import COUNT_CAP, InboxSummary, SummaryQuery, check_cursor, next_poll_ms
 from restante.inbox.timeline import TimelineEntry, TimelineKind
 from restante.inbox.transitions import Change, NewLease, change_states
 from restante.instrumentation import EngineMetric, record_metric
@@ -183,7 +183,7 @@ def _serve(session: Session, claims_by_inbox: dict[bytes, list[Claim]]) -> None:
     for inbox in inboxes:
         _record_empty_claims(session, inbox)
         _count_against_throttle(session, inbox)
-        _complete_results(inbox)
+        _complete_results(session, inbox)
 
 
 def _split_into_rounds(claims: Sequence[Claim]) -> Iterator[dict[bytes, list[Claim]]]:
@@ -373,7 +373,7 @@ def _count_against_throttle(session: Session, inbox: _Inbox) -> None:
         save_throttle(session, inbox.agent_id, inbox.summary.throttle)
 
 
-def _complete_results(inbox: _Inbox) -> None:
+def _complete_results(session: Session, inbox: _Inbox) -> None:
     """Tell each claim what is left, and when to ask again."""
     summary = inbox.summary
     for item in inbox.claims:
@@ -384,7 +384,8 @@ def _complete_results(inbox: _Inbox) -> None:
         result.claim_id = item.id.text if result.events or result.spent else item.id.unused_text
         if not summary.paused:
             result.claimable = min(summary.claimable(inbox.taken), item.request.count_cap)
-        result.next_poll_ms = summary.next_poll_ms(result.claimable)
+        has_events = bool(result.events or result.claimable)
+        result.next_poll_ms = next_poll_ms(session, inbox.agent_id, summary, has_events=has_events)
 
 
 class _ContentRow(NamedTuple):

@@ -348,7 +348,8 @@ export class Worker {
       const key = finished !== null && result === "acked" ? "known" : result;
       this.#logEvent(`Finished event_id=${event.event_id} outcome=${key}`);
       this.#summary[key] += 1;
-      if (mustPoll || delivery.stopReason !== null) this.schedule.pollNow();
+      // After a release, the response to a claim says when the retry is due.
+      if (mustPoll || result === "released" || delivery.stopReason !== null) this.schedule.pollNow();
     });
     this.#supervise(settled);
     if (!this.settler.isQueued(delivery)) await settled; // An outcome with its own request keeps the slot.

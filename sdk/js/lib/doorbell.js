@@ -93,7 +93,7 @@ export class Doorbell {
     this.#backoff = new ReconnectBackoff(worker.random);
   }
 
-  /** Run until the worker closes or a fatal error occurs. `onFrame` gets each frame, and {kind: "lost"} after each stream. */
+  /** Run until the worker closes. `onFrame` gets each frame, and {kind: "lost"} after each stream. */
   async run(onFrame = () => {}) {
     while (!this.worker.closed) {
       const delay = await this.#listen(onFrame).catch((error) => this.#handleError(error));
@@ -129,7 +129,7 @@ export class Doorbell {
     return this.#backoff.afterDisconnect({ retryMs: stream.retryMs });
   }
 
-  /** Return the seconds to wait before reconnecting, or null to give up. */
+  /** Return the seconds to wait before reconnecting, or null if the worker has closed. */
   #handleError(error) {
     const { worker } = this;
     if (!(error instanceof errors.RestanteError)) throw error;
@@ -139,11 +139,8 @@ export class Doorbell {
       worker.logAccessDenied(ACTIVITY, error);
       return this.#backoff.afterDenial();
     }
-    if (errors.isAccessError(error) || error instanceof errors.NotFound) {
-      worker.fail(error);
-      return null;
-    }
-    // A proxy may block only the stream, so the next claim decides whether this is server downtime.
+    // A proxy may break only the stream, even by dropping its token or changing its path. So the next claim decides
+    // whether this is server downtime or a fatal error.
     const isNews = error instanceof errors.IntermediaryError && !worker.downtime.isOngoing;
     if (isNews) worker.log.warn(`Stream lost: ${error.message}`);
     return this.#backoff.afterDisconnect({ error });
@@ -151,6 +148,8 @@ export class Doorbell {
 
   applyFrame(frame) {
     const { worker } = this;
+    if (frame.kind === "reconnect") worker.schedule.streamLost(worker.clock.now(), { announced: true });
+    else worker.schedule.frameReceived(worker.clock.now());
     // `ready` does not reset the backoff, because a proxy may cut every stream right after its first bytes.
     if (frame.kind === "heartbeat" || frame.kind === "inbox_updated") this.#backoff.reset();
     if (frame.kind === "ready") {
@@ -158,7 +157,7 @@ export class Doorbell {
       this.#epoch = frame.epoch ?? "";
       worker.logAccessRestored(ACTIVITY);
       worker.downtime.recordSuccess();
-      worker.hasAuthenticated = worker.schedule.hasStream = true;
+      worker.hasAuthenticated = true;
       this.#updateHead(frame.head, frame.claimable);
     } else if (frame.kind === "inbox_updated") {
       this.#updateHead(frame.cursor_hint, true);

@@ -77,6 +77,8 @@ export const NO_RETRY = { ...DEFAULT_RETRY, attempts: 1 };
 const MIN_POLL_SECONDS = 1;
 const MAX_POLL_SECONDS = 300;
 const MAX_BACKOFF_SECONDS = 60;
+/** A stream is trusted once a frame arrives this long after its first. A proxy may stall it earlier. */
+const STREAM_TRIAL_SECONDS = 10;
 
 /** Return a number between `low` and `high`. `random` works like Math.random. */
 export const uniform = (random, low, high) => low + random() * (high - low);
@@ -100,12 +102,14 @@ export function requestRetryDelay(policy, attempt, error, { waitedSeconds, rando
 /**
  * Decides when a worker sends its next claim.
  *
- * While the stream is open, notifications trigger claims, and a poll every few minutes covers a lost notification.
- * Without a stream, the interval starts at 1 second, doubles up to 5 minutes while the inbox is empty, and resets after
- * an event. A poll never comes before the server's `next_poll_ms`, and no claim comes before its `Retry-After`.
+ * With a trusted stream, notifications trigger claims, and a poll every few minutes covers a lost notification.
+ * Otherwise the interval starts at 1 second, doubles up to 5 minutes while the inbox is empty, and resets after
+ * an event. The server's `next_poll_ms` shortens the interval, as for a retry. No claim comes before `Retry-After`.
  */
 export class PollSchedule {
   hasStream = false;
+  #trustsStream = false;
+  #streamOpenedAt = 0;
   #random;
   #nextPollAt;
   #interval = MIN_POLL_SECONDS;
@@ -129,10 +133,18 @@ export class PollSchedule {
     this.#pollNow = true;
   }
 
-  /** Poll soon, because a notification may have been lost with the stream. */
-  streamLost(now) {
+  /** Record that the stream is open and has delivered a frame. */
+  frameReceived(now) {
+    if (!this.hasStream) this.#streamOpenedAt = now;
+    this.hasStream = true;
+    this.#trustsStream ||= now - this.#streamOpenedAt >= STREAM_TRIAL_SECONDS;
+  }
+
+  /** Poll soon, because a notification may be lost. After an `announced` end, trust carries over. */
+  streamLost(now, { announced = false } = {}) {
     if (!this.hasStream) return;
     this.hasStream = false;
+    this.#trustsStream &&= announced;
     this.#interval = MIN_POLL_SECONDS;
     this.#nextPollAt = Math.min(this.#nextPollAt, now + this.#addJitter(MIN_POLL_SECONDS));
   }
@@ -150,10 +162,13 @@ export class PollSchedule {
     const isContended = !count && !claim.spent && claim.claimable && !claim.reason;
     if (count || isContended) this.#interval = MIN_POLL_SECONDS;
     if (count ? claim.claimable || count >= limit : claim.spent) this.#pollNow = true;
-    let delay = Math.max(this.#interval, serverDelay);
-    if (this.hasStream && isContended) delay = MIN_POLL_SECONDS;
-    else if (this.hasStream && !serverDelay) delay = MAX_POLL_SECONDS;
-    this.#nextPollAt = now + this.#addJitter(delay);
+    // No frame announces the end of a race, a throttle or a quota's refusal.
+    const needsPoll = isContended || ["throttled", "quota"].includes(claim.reason);
+    let delay;
+    if (this.hasStream && this.#trustsStream && !needsPoll) delay = this.#addJitter(MAX_POLL_SECONDS);
+    else if (claim.reason && serverDelay) delay = serverDelay;
+    else delay = Math.min(this.#addJitter(this.#interval), serverDelay || Infinity);
+    this.#nextPollAt = now + delay;
     if (!count && !isContended) this.#interval = Math.min(MAX_POLL_SECONDS, this.#interval * 2);
   }
 
@@ -178,7 +193,7 @@ export class PollSchedule {
     return this.#failures > 0 && this.dueAt() > this.#failingSince + seconds;
   }
 
-  /** Jitter only lengthens a delay, because the server's delays are minimums. */
+  /** Jitter only lengthens a delay, because `Retry-After` is a minimum. */
   #addJitter(seconds) {
     return seconds * uniform(this.#random, 1, 1.2);
   }

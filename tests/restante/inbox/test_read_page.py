@@ -180,9 +180,9 @@ def test_retention_during_a_read_is_detected(
     assert raised
 
 
-def test_poll_interval_grows_when_idle_or_streaming(inbox: AgentInbox) -> None:
+def test_poll_interval_grows_when_idle_and_ignores_streams(inbox: AgentInbox) -> None:
     def within(low: int, high: int) -> bool:
-        return low * 0.8 <= inbox.page().next_poll_ms <= high * 1.2
+        return low * 0.8 <= inbox.page(after_cursor=1).next_poll_ms <= high * 1.2
 
     inbox.publish()
     assert within(1000, 1000)
@@ -204,6 +204,25 @@ def test_poll_interval_grows_when_idle_or_streaming(inbox: AgentInbox) -> None:
     inbox.publish()
     assert within(1000, 1000)
     inbox.run(stream)
-    assert within(300_000, 300_000)
-    pass_time(inbox.database, 31)
-    assert within(1000, 1000)
+    assert within(1000, 1000)  # The stream may be another worker's, or end at a proxy.
+
+
+def test_poll_interval_is_one_second_after_delivering_an_old_event(inbox: AgentInbox) -> None:
+    inbox.publish()
+    pass_time(inbox.database, 83)
+    assert 800 <= inbox.claim().next_poll_ms <= 1200
+    assert 800 <= inbox.page().next_poll_ms <= 1200
+
+
+@pytest.mark.parametrize("timer", ["retry", "lease", "scheduled"])
+def test_poll_interval_ends_at_the_next_timer(inbox: AgentInbox, timer: str) -> None:
+    inbox.publish()
+    pass_time(inbox.database, 10_000)
+    event = inbox.take_one(lease_seconds=1000 if timer == "lease" else 5000)
+    if timer == "retry":
+        inbox.fail(event, delay=1000)
+    elif timer == "scheduled":
+        inbox.publish(delay_seconds=1000)
+    pass_time(inbox.database, 800)
+    assert 1200 < inbox.claim().next_poll_ms <= 200_000
+    assert 1200 < inbox.page(after_cursor=1).next_poll_ms <= 200_000

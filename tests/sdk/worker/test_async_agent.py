@@ -80,9 +80,9 @@ def test_concurrent_events_are_handled_in_key_order(server: FakeServer, tmp_path
 
 
 @pytest.mark.usefixtures("renewals_start_early")
+@pytest.mark.usefixtures("polls_are_rare")
 def test_async_agent_wakes_renews_and_stops(server: FakeServer, tmp_path: Path) -> None:
     inbox = server.inbox
-    inbox.next_poll_ms = 300_000
 
     async def handle(delivery: Delivery) -> None:
         event_id = delivery.event.event_id

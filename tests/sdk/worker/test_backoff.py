@@ -42,19 +42,35 @@ def test_poll_interval_doubles_from_one_second_to_five_minutes() -> None:
     assert 1.0 <= schedule.due_at() - now <= 1.2
 
 
-@given(st.integers(0, 300_000), st.integers(0, 12), st.integers(0, 2**32))
-def test_next_poll_ms_is_a_minimum(next_poll_ms: int, idle: int, seed: int) -> None:
+@given(st.integers(1, 300_000), st.integers(0, 12), st.integers(0, 2**32))
+def test_poll_is_never_later_than_next_poll_ms(next_poll_ms: int, idle: int, seed: int) -> None:
     schedule = PollSchedule(random=Random(seed), now=0.0)
     for _ in range(idle + 1):
         schedule.claim_started()
         schedule.claim_succeeded(make_claim(next_poll_ms=next_poll_ms), limit=1, now=0.0)
-    assert schedule.due_at() >= next_poll_ms / 1000
-    assert schedule.due_at() <= max(300.0, next_poll_ms / 1000) * 1.2
+    assert min(2**idle, next_poll_ms / 1000) <= schedule.due_at() <= next_poll_ms / 1000
+    assert schedule.due_at() <= 2**idle * 1.2
+
+
+def test_polling_continues_until_the_stream_outlasts_its_first_frames() -> None:
+    schedule = PollSchedule(random=Random(1), now=0.0)
+
+    def polls_after_frame(now: float, **members: object) -> bool:
+        schedule.frame_received(now)
+        schedule.claim_succeeded(make_claim(next_poll_ms=60_000, **members), limit=1, now=now)
+        return schedule.due_at() < now + 300
+
+    assert [polls_after_frame(now) for now in (0, 1, 30)] == [True, True, False]
+    assert polls_after_frame(31, reason="throttled")
+    schedule.stream_lost(40, announced=True)
+    assert not polls_after_frame(41)
+    schedule.stream_lost(50)
+    assert polls_after_frame(51)
 
 
 def test_wake_triggers_exactly_one_claim() -> None:
     schedule = PollSchedule(random=Random(1), now=0.0)
-    schedule.is_streaming = True
+    schedule.is_streaming = schedule.trusts_stream = True
     schedule.claim_started()
     schedule.claim_succeeded(make_claim(next_poll_ms=300_000), limit=1, now=0.0)
     assert schedule.due_at() >= 300.0
@@ -96,7 +112,7 @@ def test_paused_inbox_is_polled_slowly() -> None:
 
 def test_lost_stream_resumes_polling_within_a_second() -> None:
     schedule = PollSchedule(random=Random(1), now=0.0)
-    schedule.is_streaming = True
+    schedule.is_streaming = schedule.trusts_stream = True
     schedule.claim_started()
     schedule.claim_succeeded(make_claim(next_poll_ms=300_000), limit=1, now=0.0)
     schedule.stream_lost(10.0)

@@ -24,11 +24,11 @@ def test_agent_polls_without_a_stream(server: FakeServer, tmp_path: Path) -> Non
     assert server.streams_opened == 0
 
 
+@pytest.mark.usefixtures("polls_are_rare")
 def test_stream_reopens_after_reconnect_frame_and_after_silence(
     live_inbox: FakeInbox, server: FakeServer, tmp_path: Path
 ) -> None:
     server.heartbeat_seconds = 0.2
-    live_inbox.next_poll_ms = 300_000
     with running(make_agent(server, noop_handler, tmp_path)):
         wait_until(lambda: is_streaming(server), "open")
         server.say("reconnect", reason="shutdown", retry_after_ms=10)

@@ -141,10 +141,10 @@ async def test_async_handler_can_block_on_a_thread_that_waits(
 
 @pytest.mark.usefixtures("handlers_count_as_fast")
 @pytest.mark.parametrize("concurrency", [1, 4])
+@pytest.mark.usefixtures("polls_are_rare")
 def test_lone_event_is_acknowledged_without_waiting_for_a_batch(
     server: FakeServer, tmp_path: Path, concurrency: int
 ) -> None:
-    server.inbox.next_poll_ms = 600_000
     with running(make_agent(server, lambda _: "answer", tmp_path, concurrency=concurrency)):
         wait_until(lambda: is_streaming(server), "the stream is open")
         for _ in range(3):

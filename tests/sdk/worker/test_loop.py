@@ -25,6 +25,7 @@ from tests.sdk.fake_responses import Reply, problem
 from tests.sdk.fake_server import ConnectionBroken, FakeServer
 
 
+@pytest.mark.usefixtures("polls_are_rare")
 def test_idle_agent_handles_a_published_event(server: FakeServer, tmp_path: Path) -> None:
     inbox, seen = server.inbox, []
 
@@ -33,7 +34,6 @@ def test_idle_agent_handles_a_published_event(server: FakeServer, tmp_path: Path
         assert 0 < delivery.lease_remaining_ms <= 60_000
         return {"done": delivery.event.payload["n"]}
 
-    inbox.next_poll_ms = 300_000
     with running(make_agent(server, handle, tmp_path)) as run:
         wait_until(lambda: is_streaming(server), "the stream is open")
         wait_until(lambda: inbox.count("/claim") >= 1, "the first look")

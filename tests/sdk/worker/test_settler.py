@@ -152,8 +152,8 @@ def test_ack_does_not_wait_for_a_claim_that_hangs(
         proceed.set()
 
 
+@pytest.mark.usefixtures("polls_are_rare")
 def test_idle_worker_acks_without_waiting_for_the_timer(server: FakeServer, tmp_path: Path) -> None:
-    server.inbox.next_poll_ms = 300_000
     server.inbox.publish()
     with running(make_agent(server, lambda _: None, tmp_path, concurrency=2, stream=False)):
         wait_until(server.inbox.all_completed, "the event is acknowledged")

@@ -208,6 +208,7 @@ def get_states(agent: object) -> list[WorkerState]:
     return [run.state for (_, owner), run in list(_runs.items()) if owner is agent]
 
 
+@pytest.mark.usefixtures("polls_are_rare")
 def test_poll_pause_counts_the_suspend(
     machine: Machine, server: FakeServer, tmp_path: Path
 ) -> None:

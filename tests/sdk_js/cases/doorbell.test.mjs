@@ -80,7 +80,7 @@ test("a silent stream is reopened after 2.5 heartbeats, and a notification trigg
   const summary = await agent.run({ handleSignals: false });
   assert.equal(summary.acked, 1);
   assert.ok(opened[1] - opened[0] >= 5 && opened[1] - opened[0] <= 6.1, `${opened}`);
-  assert.ok(clock.now() - opened[1] < 4, "The claim must not wait for a poll.");
+  assert.ok(clock.now() - opened[1] < 3.1, "The claim must not wait for a poll.");
 });
 
 test("a ready frame does not reset the reconnect backoff, but a heartbeat does", async () => {

@@ -30,11 +30,13 @@ test("the poll interval doubles from 1 s to 5 min and resets after an event", ()
   assert.equal(schedule.dueAt(), 5001);
 });
 
-test("next_poll_ms and Retry-After are minimum delays", () => {
+test("next_poll_ms is a maximum delay, and Retry-After is a minimum", () => {
   for (const random of [lowest, highest]) {
     const schedule = new PollSchedule({ random, now: 0 });
     schedule.claimSucceeded(claim({ next_poll_ms: 20_000 }), { limit: 1, now: 0 });
-    assert.ok(schedule.dueAt() >= 20 && schedule.dueAt() <= 24);
+    assert.ok(schedule.dueAt() >= 1 && schedule.dueAt() <= 1.2);
+    schedule.claimSucceeded(claim({ next_poll_ms: 500 }), { limit: 1, now: 0 });
+    assert.equal(schedule.dueAt(), 0.5);
     schedule.claimFailed(rateLimited(30), 100);
     schedule.pollNow();
     assert.ok(schedule.dueAt() >= 130 && schedule.dueAt() <= 136, "A notification does not override Retry-After.");
@@ -43,7 +45,8 @@ test("next_poll_ms and Retry-After are minimum delays", () => {
 
 test("a notification makes a claim due now, and a lost stream makes it due soon", () => {
   const schedule = new PollSchedule({ random: lowest, now: 0 });
-  schedule.hasStream = true;
+  schedule.frameReceived(-30);
+  schedule.frameReceived(0);
   schedule.claimStarted();
   schedule.claimSucceeded(claim(), { limit: 1, now: 0 });
   assert.equal(schedule.dueAt(), 300);
@@ -53,6 +56,21 @@ test("a notification makes a claim due now, and a lost stream makes it due soon"
   assert.equal(schedule.dueAt(), 300);
   schedule.streamLost(10);
   assert.equal(schedule.dueAt(), 11);
+});
+
+test("polling continues until the stream outlasts its first frames", () => {
+  const schedule = new PollSchedule({ random: lowest, now: 0 });
+  const pollsAfterFrame = (now, fields) => {
+    schedule.frameReceived(now);
+    schedule.claimSucceeded(claim({ next_poll_ms: 60_000, ...fields }), { limit: 1, now });
+    return schedule.dueAt() < now + 300;
+  };
+  assert.deepEqual([pollsAfterFrame(0), pollsAfterFrame(1), pollsAfterFrame(30)], [true, true, false]);
+  assert.ok(pollsAfterFrame(31, { reason: "throttled" }));
+  schedule.streamLost(40, { announced: true });
+  assert.ok(!pollsAfterFrame(41));
+  schedule.streamLost(50);
+  assert.ok(pollsAfterFrame(51));
 });
 
 test("failed claims back off for up to a minute", () => {

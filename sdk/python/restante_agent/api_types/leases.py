@@ -36,7 +36,7 @@ class Claim:
     Attributes:
         results: One result for each of the request's settlements.
         claimable: How many more events can be claimed. With settlements, it is a lower bound.
-        next_poll_ms: The minimum wait before the next poll.
+        next_poll_ms: The suggested wait before the next poll.
         reason: Why the server returned no events, such as ``paused`` or ``throttled``.
         throttled_until: When a throttled agent can claim again.
         spent: This `claim_id` was used before, and all its leases have ended.

@@ -155,7 +155,9 @@ class WakeWatcher:
         """Sleep until the doorbell rings, the stream opens or closes, or the next count is due."""
         schedule = self._state.schedule
         was_streaming = schedule.is_streaming
-        seconds = STREAMING_POLL_SECONDS if was_streaming else POLL_SECONDS
+        seconds = (
+            STREAMING_POLL_SECONDS if was_streaming and schedule.trusts_stream else POLL_SECONDS
+        )
         if self._previous is not None and self._previous[1]:
             # Claims do not ring the doorbell. Look for them, less often as the pause grows.
             seconds = min(seconds, max(1.0, self._pauses.pause_seconds / FIRST_PAUSE_SECONDS))

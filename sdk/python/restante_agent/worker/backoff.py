@@ -29,6 +29,8 @@ log = logging.getLogger("restante_agent")
 MIN_POLL_SECONDS = 1.0
 MAX_POLL_SECONDS = 300.0
 MAX_BACKOFF_SECONDS = 60.0
+STREAM_TRIAL_SECONDS = 10.0
+"""A stream is trusted once a frame arrives this long after its first. A proxy may stall it earlier."""
 
 
 def get_backoff_ceiling(failures: int, base_seconds: float = 1.0) -> float:
@@ -39,13 +41,14 @@ def get_backoff_ceiling(failures: int, base_seconds: float = 1.0) -> float:
 class PollSchedule:
     """Decides when the next claim is due. Times are monotonic seconds.
 
-    With a stream, the doorbell triggers claims, and a poll every five minutes covers a lost frame.
-    Without one, the interval doubles from one second to five minutes while the inbox is empty.
-    The server's `next_poll_ms` and `Retry-After` are minimum waits.
+    With a trusted stream, the doorbell triggers claims, and a poll every five minutes covers a lost
+    frame. Otherwise the interval doubles from one second to five minutes while the inbox is empty.
+    The server's `next_poll_ms` shortens the interval, as for a retry. `Retry-After` is a minimum.
     """
 
     def __init__(self, *, random: Random, now: float) -> None:
-        self.is_streaming = False
+        self.is_streaming = self.trusts_stream = False
+        self._stream_opened_at = now
         self._random = random
         self._poll_at, self._interval = now, MIN_POLL_SECONDS
         self._woken = False
@@ -61,10 +64,17 @@ class PollSchedule:
         """Make a claim due now, or at the end of the backoff after a failure."""
         self._woken = True
 
-    def stream_lost(self, now: float) -> None:
-        """Poll soon, because frames may have been lost with the stream."""
+    def frame_received(self, now: float) -> None:
+        """Record that the stream is open and has delivered a frame."""
+        if not self.is_streaming:
+            self.is_streaming, self._stream_opened_at = True, now
+        self.trusts_stream |= now - self._stream_opened_at >= STREAM_TRIAL_SECONDS
+
+    def stream_lost(self, now: float, *, announced: bool = False) -> None:
+        """Poll soon, because frames may be lost. After an `announced` end, trust carries over."""
         if self.is_streaming:
             self.is_streaming = False
+            self.trusts_stream &= announced
             self._interval = MIN_POLL_SECONDS
             self._poll_at = min(self._poll_at, now + self._add_jitter(MIN_POLL_SECONDS))
 
@@ -75,23 +85,22 @@ class PollSchedule:
     def claim_succeeded(self, claim: Claim, *, limit: int, now: float) -> None:
         """Schedule the next claim after one that asked for `limit` events."""
         self._failures = 0
-        requested = (claim.next_poll_ms or 0) / 1000
-        if claim.events:
+        lost_race = claim.claimable and not (claim.events or claim.spent or claim.reason)
+        if claim.events or lost_race:
             self._interval = MIN_POLL_SECONDS
-            if claim.claimable or len(claim.events) >= limit:
-                self._woken = True
-        elif claim.spent:
+        if (claim.claimable or len(claim.events) >= limit) if claim.events else claim.spent:
             self._woken = True
-        elif claim.claimable and claim.reason is None:  # The claim lost a race. Retry soon.
-            self._interval = MIN_POLL_SECONDS
-            delay = MIN_POLL_SECONDS if self.is_streaming else max(MIN_POLL_SECONDS, requested)
-            self._poll_at = now + self._add_jitter(delay)
-            return
-        delay = max(self._interval, requested)
-        if self.is_streaming and not requested:
-            delay = MAX_POLL_SECONDS
-        self._poll_at = now + self._add_jitter(delay)
-        if not claim.events:
+        suggested = (claim.next_poll_ms or 0) / 1000
+        # No frame announces the end of a race, a throttle or a quota's refusal.
+        needs_poll = lost_race or claim.reason in ("throttled", "quota")
+        if self.is_streaming and self.trusts_stream and not needs_poll:
+            delay = self._add_jitter(MAX_POLL_SECONDS)
+        elif claim.reason and suggested:
+            delay = suggested
+        else:
+            delay = min(self._add_jitter(self._interval), suggested or math.inf)
+        self._poll_at = now + delay
+        if not (claim.events or lost_race):
             self._interval = min(MAX_POLL_SECONDS, self._interval * 2)
 
     def claim_failed(self, error: RestanteError, *, now: float) -> None:

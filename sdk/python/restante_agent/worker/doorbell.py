@@ -14,13 +14,7 @@ from restante_agent.api_types.stream import (
     Revoked,
 )
 from restante_agent.client import AsyncApi, FrameStream
-from restante_agent.errors import (
-    ACCESS_ERRORS,
-    InsufficientScope,
-    IntermediaryError,
-    NotFound,
-    RestanteError,
-)
+from restante_agent.errors import InsufficientScope, IntermediaryError, RestanteError
 from restante_agent.messages import NO_RETRY
 from restante_agent.storage import Position
 from restante_agent.worker.backoff import AccessLog, ReconnectBackoff, is_downtime
@@ -53,10 +47,9 @@ class DoorbellListener:
         self._silent_at: float | None = None
 
     async def run(self) -> None:
-        """Keep a stream open until the worker is closed or the error is permanent."""
+        """Keep a stream open until the worker is closed."""
         state = self._state
         while not state.closed:
-            delay: float | None
             try:
                 delay = await self._read_stream()
             except RestanteError as error:
@@ -65,8 +58,6 @@ class DoorbellListener:
                 self._stream = self._silent_at = None
                 state.schedule.stream_lost(state.clock.monotonic())
                 state.changed.notify_all()
-            if delay is None:
-                return
             await state.sleep(delay)
 
     async def watch_silence(self) -> None:
@@ -91,6 +82,9 @@ class DoorbellListener:
             self._stream = stream
             async for frame in stream:
                 if isinstance(frame, Reconnect):
+                    with self._state.changed:
+                        now = self._state.clock.monotonic()
+                        self._state.schedule.stream_lost(now, announced=True)
                     delay = self._backoff.after_reconnect_frame(frame)
                     log.debug("Reconnecting the stream in %.1f s reason=%s", delay, frame.reason)
                     return delay
@@ -108,6 +102,7 @@ class DoorbellListener:
     def _on_frame(self, frame: Frame) -> None:
         state, head = self._state, None
         with state.changed:
+            state.schedule.frame_received(state.clock.monotonic())
             if isinstance(frame, Ready):
                 level = logging.DEBUG if self._epoch else logging.INFO  # Reconnecting is routine.
                 log.log(level, "Stream is ready head=%d claimable=%d", frame.head, frame.claimable)
@@ -116,7 +111,7 @@ class DoorbellListener:
                 self._epoch, head = frame.epoch, frame.head
                 if frame.heartbeat_seconds > 0:
                     self._silence_seconds = frame.heartbeat_seconds * SILENT_HEARTBEATS
-                state.has_authenticated = state.schedule.is_streaming = True
+                state.has_authenticated = True
                 if frame.claimable:
                     state.schedule.wake()
             elif isinstance(frame, InboxUpdated):
@@ -130,18 +125,16 @@ class DoorbellListener:
             self._silent_at = state.clock.monotonic() + self._silence_seconds
             state.changed.notify_all()
 
-    def _on_error(self, error: RestanteError) -> float | None:
-        """Return the seconds to wait before reconnecting, or None to stop listening."""
+    def _on_error(self, error: RestanteError) -> float:
+        """Return the seconds to wait before reconnecting."""
         if self._state.closed:
-            return None
+            return 0.0
         # An agent that may claim but not read has no stream, and relies on polling.
         if isinstance(error, InsufficientScope) or self._state.should_wait_for_access(error):
             self._access.denied(error)
             return self._backoff.after_denial()
-        if isinstance(error, (*ACCESS_ERRORS, NotFound)):
-            self._state.fail(error)
-            return None
-        # A proxy may block only the stream, so the next claim decides whether this is server downtime.
+        # A proxy may break only the stream, even by dropping its token or changing its path. So the
+        # next claim decides whether this is server downtime or a fatal error.
         is_news = isinstance(error, IntermediaryError) and not self._state.downtime.is_ongoing
         level = logging.DEBUG if is_downtime(error) else logging.INFO
         log.log(logging.WARNING if is_news else level, "Stream lost: %s", error)
