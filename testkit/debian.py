@@ -167,6 +167,11 @@ promtool: Callable[[], list[str]] = partial(program, "promtool", "prometheus")
 ntfy: Callable[[], list[str]] = partial(program, "ntfy", "ntfy")
 
 
+def gnome_keyring() -> Path:
+    """Return the folder that has GNOME Keyring and D-Bus, for `command`."""
+    return unpacked("gnome-keyring", "gnome-keyring", suite="stable")
+
+
 def systemd_analyze() -> list[str]:
     """Return the command prefix for systemd-analyze, either installed or from Debian's package."""
     if own := on_path("systemd-analyze"):

@@ -16,6 +16,8 @@ from typing import Protocol
 import psutil
 
 PR_SET_PDEATHSIG = 1  # prctl(2)
+NO_KEYCHAIN = {"PYTHON_KEYRING_BACKEND": "keyring.backends.fail.Keyring"}
+"""Keeps a program away from the developer's keychain, also in an otherwise empty environment."""
 
 
 def die_with_parent(parent: int | None = None) -> Callable[[], None] | None:
@@ -88,7 +90,7 @@ class Process:
                 stdin=subprocess.DEVNULL,
                 stdout=sink,
                 stderr=sink,
-                env=None if env is None else dict(env),
+                env=None if env is None else {**NO_KEYCHAIN, **env},
                 cwd=cwd,
                 start_new_session=True,  # a Ctrl-C is for the test run, which ends it in order
                 preexec_fn=die_with_parent() if tied else None,

@@ -22,6 +22,7 @@ from restante.storage.engine import make_engine
 from restante_server.logs import make_formatter
 from testkit import postgres
 from testkit.factories import AgentInbox, Tenant, make_tenant
+from testkit.processes import NO_KEYCHAIN
 from testkit.servers import Server, start
 from testkit.serving import RestanteCommand, Served
 from testkit.unavailable import had
@@ -51,6 +52,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 _soft, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
 resource.setrlimit(resource.RLIMIT_NOFILE, (max(_soft, min(_hard, 10_240)), _hard))
 os.environ["OBJC_DISABLE_INITIALIZE_FORK_SAFETY"] = "YES"  # Tests fork, as `restante serve` does.
+os.environ.update(NO_KEYCHAIN)
 gc.set_threshold(50_000)  # new objects between two collections; Python's own is 700
 
 hypothesis.settings.register_profile("default", max_examples=50, deadline=None)

@@ -47,6 +47,7 @@ TOOLS: dict[str, Callable[[], object]] = {
     "Tinyproxy": debian.tinyproxy,
     "promtool": debian.promtool,
     "ntfy": debian.ntfy,
+    "GNOME Keyring": debian.gnome_keyring,
     "systemd-analyze": debian.systemd_analyze,
     "libfaketime": clocks.install_faketime,
     "axe-core": axe_core.script,

@@ -190,7 +190,6 @@ class Laptop:
             "RESTANTE_CLIENT_ID": simulation.account.client_id,
             "RESTANTE_STATE_DIR": str(get_state_dir(self.home)),
             "PYTHONPATH": str(Path(__file__).with_name("clock")),
-            "PYTHON_KEYRING_BACKEND": "keyring.backends.fail.Keyring",
             "LAPTOP_CLOCK_FILE": str(simulation.clock_file),
             "LAPTOP_HOST_NAME": "at-home",
         }

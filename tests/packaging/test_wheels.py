@@ -151,7 +151,7 @@ def test_wheels_work_with_the_newest_allowed_dependencies(
     wheels: list[str], tmp_path: Path
 ) -> None:
     """The lock is not used: this is what `pip install` gives a user."""
-    requirements = [f"{wheels[0]}[server,otel]", f"{wheels[1]}[keyring,otel]"]
+    requirements = [f"{wheels[0]}[server,otel]", f"{wheels[1]}[otel]"]
     folder = unavailable.had(lambda: install_from_index(requirements, tmp_path))
     exercise(folder, tmp_path)
 

@@ -81,7 +81,7 @@ class TimedOut(Unreachable):
 
 
 class LoginBusy(Unreachable):
-    """Another process has held the lock on the saved login for too long."""
+    """The saved login's keychain is locked, or another process has held its lock for too long."""
 
 
 class AskTimedOut(RestanteError, TimeoutError):

@@ -5,9 +5,7 @@ from __future__ import annotations
 import json
 import os
 import stat
-import sys
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import pytest
@@ -15,6 +13,7 @@ import pytest
 from restante_agent import ConfigurationError
 from restante_agent.auth.encryption import Keychain, KeychainError, KeySource, system_keychain
 from restante_agent.auth.store import SavedLogin, StoredTokens, find_login
+from restante_agent.errors import LoginBusy
 from tests.sdk.auth.fake_oauth_server import no_keychain
 from tests.sdk.fake_responses import AGENT
 
@@ -210,7 +209,7 @@ def test_missing_or_wrong_key_is_explained(tmp_path: Path) -> None:
     backend = MemoryKeyring()
     save(open_store(tmp_path, keychain=lambda: Keychain(backend)))
     backend.broken = "get"
-    with pytest.raises(ConfigurationError, match=r"RuntimeError.*Unlock the keychain") as raised:
+    with pytest.raises(LoginBusy, match=r"RuntimeError.*Unlock the keychain") as raised:
         open_store(tmp_path, keychain=lambda: Keychain(backend)).read()
     assert "hunter2" not in str(raised.value)
     backend.broken = ""
@@ -239,6 +238,27 @@ def test_broken_keychain_falls_back_to_a_key_file(tmp_path: Path, broken: str) -
     assert login.place() is KeySource.FILE
     assert "in-memory keyring" in location
     assert "hunter2" not in location
+
+
+def test_logout_keeps_the_keychain_entry_of_another_state_directory(tmp_path: Path) -> None:
+    keychain = Keychain(MemoryKeyring())
+    for name in "ab":
+        save(open_store(tmp_path / name, keychain=lambda: keychain))
+    open_store(tmp_path / "a", keychain=lambda: keychain).forget()
+    moved = (tmp_path / "b").rename(tmp_path / "moved")
+    assert open_store(moved, keychain=lambda: keychain).read() == TOKENS
+
+
+def test_login_that_names_no_keychain_entry_is_still_read(tmp_path: Path) -> None:
+    keychain = Keychain(MemoryKeyring())
+    save(login := open_store(tmp_path, keychain=lambda: keychain))
+    document = json.loads(login.path.read_text())
+    entry = document.pop("keychain_entry")
+    keychain.set(f"{AGENT} at {URL}", str(keychain.get(entry)))
+    keychain.delete(entry)
+    login.path.write_text(json.dumps(document))
+    open_store(tmp_path, keychain=lambda: keychain).write(TOKENS)
+    assert open_store(tmp_path, keychain=lambda: keychain).read() == TOKENS
 
 
 def test_lock_is_exclusive(tmp_path: Path) -> None:
@@ -274,17 +294,11 @@ def test_find_login_requires_exactly_one_match(tmp_path: Path) -> None:
         find(tmp_path, URL, "svc_1")
 
 
-def make_keyring_module(default: object) -> ModuleType:
-    module = ModuleType("keyring")
-    module.get_keyring = lambda: default  # type: ignore[attr-defined]  # a fake module
-    return module
-
-
 @pytest.mark.parametrize(
     "default", [MemoryKeyring(), ChainedKeyring(FailKeyring(), MemoryKeyring())]
 )
 def test_secure_backend_is_used(monkeypatch: pytest.MonkeyPatch, default: object) -> None:
-    monkeypatch.setitem(sys.modules, "keyring", make_keyring_module(default))
+    monkeypatch.setattr("keyring.core.get_keyring", lambda: default)
     assert system_keychain().name == "in-memory keyring"
 
 
@@ -293,12 +307,6 @@ def test_secure_backend_is_used(monkeypatch: pytest.MonkeyPatch, default: object
     [PlaintextKeyring(), FailKeyring(), ChainedKeyring(PlaintextKeyring(), FailKeyring())],
 )
 def test_insecure_backend_is_refused(monkeypatch: pytest.MonkeyPatch, default: object) -> None:
-    monkeypatch.setitem(sys.modules, "keyring", make_keyring_module(default))
+    monkeypatch.setattr("keyring.core.get_keyring", lambda: default)
     with pytest.raises(KeychainError, match="no secure keychain"):
-        system_keychain()
-
-
-def test_missing_keyring_package_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "keyring", None)
-    with pytest.raises(KeychainError, match=r"keyring package is not installed"):
         system_keychain()

@@ -10,7 +10,7 @@ import ssl
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -77,6 +77,8 @@ class Machine:
 
     server: Server
     folder: Path
+    variables: dict[str, str] = field(default_factory=dict)
+    command: tuple[str, ...] = tuple(COMMAND)
 
     @property
     def environment(self) -> dict[str, str]:
@@ -84,14 +86,14 @@ class Machine:
         return {
             **inherited,
             "RESTANTE_STATE_DIR": str(self.folder / "state"),
-            "PYTHON_KEYRING_BACKEND": "keyring.backends.null.Keyring",
+            **self.variables,
         }
 
     def start(self, *args: str) -> Process:
         log = self.folder / "login.log"
         log.unlink(missing_ok=True)
         url = self.server.served.url
-        return Process([*COMMAND, "login", "--url", url, *args], log=log, env=self.environment)
+        return Process([*self.command, "login", "--url", url, *args], log=log, env=self.environment)
 
     def read_code(self, login: Process) -> str:
         found = wait_until(lambda: CODE.search(login.log.read_text()), "the code")
@@ -102,7 +104,7 @@ class Machine:
 
     def run(self, *args: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            [*COMMAND, *args],
+            [*self.command, *args],
             input=stdin,
             capture_output=True,
             text=True,

@@ -8,16 +8,17 @@ from __future__ import annotations
 
 import base64
 import hmac
-import importlib
+import os
 import secrets
+import sys
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
-from restante_agent.errors import ConfigurationError
+from restante_agent.errors import ConfigurationError, LoginBusy
 from restante_agent.files import read_private, write_private
 
 KEY_VARIABLE = "RESTANTE_AGENT_KEY"
@@ -67,21 +68,50 @@ class Keychain:
 
 
 def system_keychain() -> Keychain:
-    """Return the system keychain, or raise KeychainError if there is no secure one."""
+    """Return the system keychain, or raise KeychainError if it is missing, insecure or locked."""
     try:
-        keyring = importlib.import_module("keyring")
-    except ImportError:
-        raise KeychainError("the keyring package is not installed") from None
-    try:
-        default = keyring.get_keyring()
-        # A chained backend would write to any of its members, including insecure ones.
-        members = getattr(default, "backends", None)
-        secure = list(filter(_is_secure, [default] if members is None else members))
+        backend = _find_secure_backend()
+        is_locked = _is_locked(backend)
     except Exception as error:
-        raise KeychainError(f"keyring: {type(error).__name__}") from error
-    if not secure:
+        raise KeychainError(f"no keychain is available: {type(error).__name__}") from error
+    if backend is None:
         raise KeychainError("no secure keychain is available to this user")
-    return Keychain(secure[0])
+    if is_locked:
+        raise KeychainError("the keychain is locked")
+    return Keychain(backend)
+
+
+def _find_secure_backend() -> Any:
+    from keyring import core  # noqa: PLC0415 - It is slow to import, and only logins need it.
+    from keyring.backends import SecretService, fail  # noqa: PLC0415 - as above
+
+    default = core.get_keyring()
+    if isinstance(default, fail.Keyring) and not (core.load_env() or core.load_config()):
+        # keyring searches only once, but a service can start before the desktop session does.
+        secret_service: Any = SecretService.Keyring
+        return secret_service() if secret_service.viable else None
+    # A chained backend would write to any of its members, including insecure ones.
+    return next(filter(_is_secure, getattr(default, "backends", [default])), None)
+
+
+def _is_locked(backend: Any) -> bool:
+    """Ask a Secret Service directly, because keyring would open a dialog and wait without a limit."""
+    if sys.platform == "linux" and type(backend).__module__ == "keyring.backends.SecretService":
+        import secretstorage  # noqa: PLC0415 - It is installed only on Linux.
+
+        path = getattr(backend, "preferred_collection", secretstorage.collection.DEFAULT_COLLECTION)
+        with closing(secretstorage.dbus_init()) as connection:
+            return secretstorage.Collection(connection, path).is_locked()
+    return False
+
+
+def _restore_session_bus() -> None:
+    """Set the address of the user's D-Bus session, which cron and most MCP clients do not pass on."""
+    if sys.platform == "linux" and not os.environ.get("DBUS_SESSION_BUS_ADDRESS"):
+        bus = Path(os.environ.get("XDG_RUNTIME_DIR") or f"/run/user/{os.getuid()}", "bus")
+        with suppress(OSError):
+            if bus.stat().st_uid == os.getuid():
+                os.environ["DBUS_SESSION_BUS_ADDRESS"] = f"unix:path={bus}"
 
 
 def _is_secure(backend: Any) -> bool:
@@ -93,9 +123,10 @@ def _is_secure(backend: Any) -> bool:
 
 @dataclass
 class EncryptionKeys:
-    """The keys of one login. `account` is its name in the keychain, and `path` is its key file."""
+    """The keys of one login. `entry` is its name in the keychain, and `path` is its key file."""
 
     account: str
+    entry: str
     path: Path
     environ: Mapping[str, str] = field(repr=False)
     keychain: Callable[[], Keychain]
@@ -103,28 +134,28 @@ class EncryptionKeys:
 
     def __reduce__(self) -> tuple[object, ...]:
         environ = {name: value for name, value in self.environ.items() if name == KEY_VARIABLE}
-        return EncryptionKeys, (self.account, self.path, environ, self.keychain)
+        return EncryptionKeys, (self.account, self.entry, self.path, environ, self.keychain)
 
-    def ensure_key(self) -> tuple[KeySource, str]:
+    def ensure_key(self, *, use_keychain: bool) -> tuple[KeySource, str]:
         """Return the most secure source and its description, creating a key there if it has none."""
         if self.environ.get(KEY_VARIABLE):
             self._cache[KeySource.ENVIRONMENT] = self._derive_from_environment()
             return KeySource.ENVIRONMENT, KEY_VARIABLE
+        if not use_keychain:
+            return KeySource.FILE, self._ensure_key_file()
         try:
             keychain = self.keychain()
-            key = _decode_key(keychain.get(self.account))
+            key = _decode_key(keychain.get(self.entry))
             if key is None:
                 key = secrets.token_bytes(_KEY_BYTES)
-                keychain.set(self.account, base64.b64encode(key).decode())
+                keychain.set(self.entry, base64.b64encode(key).decode())
         except KeychainError as error:
-            if _decode_key(read_private(self.path)) is None:
-                write_private(self.path, base64.b64encode(secrets.token_bytes(_KEY_BYTES)))
-            return KeySource.FILE, f"{self.path} ({error})"
+            return KeySource.FILE, f"{self._ensure_key_file()} ({error})"
         self._cache[KeySource.KEYCHAIN] = key
-        return KeySource.KEYCHAIN, keychain.name
+        return KeySource.KEYCHAIN, f"the system's keychain ({keychain.name})"
 
     def get(self, source: KeySource) -> bytes:
-        """Return the key from `source`, or raise ConfigurationError if it is unavailable."""
+        """Return the key from `source`. Raises ConfigurationError, or LoginBusy if it is locked."""
         key = self._cache.get(source)
         if key is None:
             key = self._cache[source] = self._load(source)
@@ -139,18 +170,26 @@ class EncryptionKeys:
             self.path.unlink(missing_ok=True)
         elif source is KeySource.KEYCHAIN:
             with suppress(KeychainError):
-                self.keychain().delete(self.account)
+                self.keychain().delete(self.entry)
+
+    def _ensure_key_file(self) -> str:
+        if _decode_key(read_private(self.path)) is None:
+            write_private(self.path, base64.b64encode(secrets.token_bytes(_KEY_BYTES)))
+        return str(self.path)
 
     def _load(self, source: KeySource) -> bytes:
         if source is KeySource.ENVIRONMENT:
             return self._derive_from_environment()
         in_file = source is KeySource.FILE
+        if not in_file:
+            _restore_session_bus()
         try:
-            encoded = read_private(self.path) if in_file else self.keychain().get(self.account)
+            encoded = read_private(self.path) if in_file else self.keychain().get(self.entry)
         except KeychainError as error:
-            raise ConfigurationError(
-                f"The login's key cannot be read from the keychain ({error}). Unlock the"
-                " keychain, or log in again."
+            raise LoginBusy(
+                f"The login's key cannot be read ({error}). Unlock the keychain, or run"
+                " `restante-agent login --no-keychain` to keep the key in a private file.",
+                may_have_happened=False,
             ) from error
         if (key := _decode_key(encoded)) is None:
             location = self.path if in_file else "the keychain"

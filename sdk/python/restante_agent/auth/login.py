@@ -54,6 +54,10 @@ log = logging.getLogger("restante_agent")
 LOCK_TIMEOUT_SECONDS = 30.0
 _TIMEOUT_SECONDS = 15.0
 _MAX_POLL_SECONDS = 60.0
+_NOT_REVOKED = (
+    "The previous login may still be valid. Revoke it on the agent's Credentials tab in the"
+    " console. Cause: %s"
+)
 _DEVICE_ERRORS = {
     "access_denied": "The login was denied, or its approval was cancelled.",
     "expired_token": "The code expired before the login was complete. Log in again.",
@@ -102,6 +106,7 @@ def log_in(
     wall: Callable[[], float],
     random: Random,
     agent_name: str | None = None,
+    use_keychain: bool = True,
 ) -> Exchange[NewLogin]:
     """Log in as `client_id`, store the tokens in `open_store(agent_id)`, and revoke the previous ones.
 
@@ -138,18 +143,14 @@ def log_in(
     yield from _acquire_lock(store, random)
     try:
         previous = _read_if_possible(store)
-        key_location = store.begin(tokens)
+        key_location = store.begin(tokens, use_keychain=use_keychain)
     finally:
         store.unlock()
     if previous is not None:
         try:
             yield from _revoke(endpoints, previous)
         except (OAuthError, *TRANSIENT_ERRORS) as error:
-            log.warning(
-                "The previous login may still be valid. Revoke it on the agent's Credentials tab in"
-                " the console. Cause: %s",
-                error,
-            )
+            log.warning(_NOT_REVOKED, error)
     return NewLogin(store, tokens, key_location)
 
 
@@ -321,7 +322,7 @@ def refresh_login(
 
     Raises:
         LoginExpired: The login has expired, or was revoked or deleted.
-        LoginBusy: Another process holds the store's lock.
+        LoginBusy: Another process holds the store's lock, or the keychain is locked.
 
     """
     attempt, waited = 0, 0.0
@@ -394,7 +395,8 @@ def _acquire_lock(store: SavedLogin, random: Random) -> Exchange[None]:
 def _read_if_possible(store: SavedLogin) -> StoredTokens | None:
     try:
         return store.read()
-    except ConfigurationError:
+    except (ConfigurationError, LoginBusy) as error:
+        log.warning(_NOT_REVOKED, error)
         return None
 
 

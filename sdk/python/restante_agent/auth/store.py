@@ -56,7 +56,8 @@ class SavedLogin:
     """The credential store for one agent at one server. It is empty until the agent logs in.
 
     Get one from `find_login` and pass it to a client as `login`. Hold the lock (`try_lock`) while
-    you change it. Methods raise `ConfigurationError` if its files are unusable or not private.
+    you change it. Methods raise `ConfigurationError` if its files are unusable or not private,
+    and `LoginBusy` while the keychain that has its key is locked.
 
     Args:
         base_url: The server's origin, such as ``https://inbox.example``.
@@ -88,7 +89,9 @@ class SavedLogin:
         self._lock = FileLock(directory / "login.lock")
         environ = os.environ if environ is None else environ
         account = f"{agent_id} at {base_url}"  # An input to key derivation: do not change it.
-        self._keys = EncryptionKeys(account, directory / "login.key", environ, keychain)
+        # Logging out must not delete the key of the same agent in another state directory.
+        entry = f"{account} in {directory.absolute()}"
+        self._keys = EncryptionKeys(account, entry, directory / "login.key", environ, keychain)
 
     def __repr__(self) -> str:
         return f"SavedLogin({self.base_url!r}, {self.agent_id!r})"
@@ -150,13 +153,18 @@ class SavedLogin:
             self.agent_name, self.ca_file = document.get("agent_name"), document.get("ca_file")
             self._encrypt_to_file(tokens, KeySource(document["key"]))
 
-    def begin(self, tokens: StoredTokens) -> str:
+    def begin(self, tokens: StoredTokens, *, use_keychain: bool = True) -> str:
         """Store a new login with the most secure key available, and return the key's location."""
+        previous = None
+        with suppress(ConfigurationError):  # A new login replaces a damaged one.
+            previous = self.place()
         with self._translate_os_errors():
             make_private_directory(self.path.parent)
-            source, location = self._keys.ensure_key()
+            source, location = self._keys.ensure_key(use_keychain=use_keychain)
             self._encrypt_to_file(tokens, source)
             self._ended_path.unlink(missing_ok=True)
+            if previous is not None and previous is not source:
+                self._keys.delete(previous)
         return location
 
     def mark_ended(self) -> None:
@@ -189,6 +197,7 @@ class SavedLogin:
                 "version": _FILE_VERSION,
                 **self._get_public_fields(),
                 "key": source.value,
+                "keychain_entry": self._keys.entry,
                 "nonce": base64.b64encode(nonce).decode(),
                 "sealed": base64.b64encode(ciphertext).decode(),
             }
@@ -208,7 +217,10 @@ class SavedLogin:
 
     def _read_document(self) -> dict[str, Any] | None:
         with self._translate_os_errors():
-            return _read_login_file(self.path)
+            document = _read_login_file(self.path)
+        if document is not None and document["key"] == KeySource.KEYCHAIN:
+            self._keys.entry = document.get("keychain_entry", self._keys.account)
+        return document
 
     @contextmanager
     def _translate_os_errors(self) -> Iterator[None]:

@@ -20,7 +20,7 @@ from restante_agent.auth.login import DeviceCodes, log_in, log_out
 from restante_agent.auth.store import ANY_AGENT, SavedLogin, choose_login, list_logins
 from restante_agent.cli.options import Connection, json_option, pass_connection
 from restante_agent.cli.output import print_json, print_table, print_text
-from restante_agent.errors import ConfigurationError, LoginExpired
+from restante_agent.errors import ConfigurationError, LoginBusy, LoginExpired
 from restante_agent.messages import Exchange
 from restante_agent.protocol.network import find_route
 from restante_agent.protocol.transport import Transport
@@ -39,7 +39,12 @@ T = TypeVar("T")
     help="Request only this scope, such as agent:demo:read. Can be repeated. Default: all of the"
     " agent's scopes.",
 )
-def login(connection: Connection, scopes: tuple[str, ...]) -> None:
+@click.option(
+    "--no-keychain",
+    is_flag=True,
+    help="Keep the login's encryption key in a private file instead of the system's keychain.",
+)
+def login(connection: Connection, scopes: tuple[str, ...], *, no_keychain: bool) -> None:
     """Log in as an agent on this machine, without a client secret.
 
     The command prints a code and a URL. A tenant admin opens the URL and enters the code to approve
@@ -79,6 +84,7 @@ def login(connection: Connection, scopes: tuple[str, ...]) -> None:
         wall=time.time,
         random=SystemRandom(),
         agent_name=name,
+        use_keychain=not no_keychain,
     )
     try:
         result = _run(connection, url, ca_file, exchange)
@@ -165,7 +171,11 @@ def whoami(connection: Connection) -> None:
     identity = {"url": connection.url, "client_id": connection.client_id, "credential": "secret"}
     if not connection.has_secret:
         store = connection.find_login()
-        tokens, key_source = store.read(), store.place()
+        tokens, key_source = None, store.place()
+        try:
+            tokens = store.read()
+        except LoginBusy as error:
+            print_text(str(error), stderr=True)
         identity = {
             "url": store.base_url,
             "client_id": store.agent_id,

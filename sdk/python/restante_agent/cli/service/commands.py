@@ -95,7 +95,7 @@ def _install(target: UserService, plan: ServicePlan) -> None:
     if failure := plan.listener.check("access"):
         if failure.exit_code != _EXIT_UNAVAILABLE:
             _exit_with_failure(failure)
-        _warn([f"The service will wait until the server is available. {failure.message}"])
+        _warn([f"The service will wait until it can connect. {failure.message}"])
     # The check has shown how long this machine takes to reach a start-up error.
     seconds = _MIN_WATCH_SECONDS + 2 * (clock.elapsed_seconds() - started_at)
     _warn(_list_warnings(target.name, plan))

@@ -120,7 +120,10 @@ def plan_service(words: Sequence[str]) -> ServicePlan:
             if login.place() is KeySource.ENVIRONMENT:
                 needed.add(KEY_VARIABLE)
             elif login.place() is KeySource.KEYCHAIN:
-                warnings.append("The service can start only while your keychain is unlocked.")
+                warnings.append(
+                    "After a restart, the service waits until your keychain is unlocked. To avoid"
+                    " that, run `restante-agent login --no-keychain`."
+                )
     left_out = shell.keys() - variables.keys() - set(environment.SESSION_VARIABLES)
     others = left_out - needed - {_SECRET_VARIABLE, KEY_VARIABLE}
     secrets = sorted(name for name in others if environment.is_secret(name, shell[name]))
