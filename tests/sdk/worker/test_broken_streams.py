@@ -47,8 +47,8 @@ FAULTS = {
 JAVASCRIPT = """
 import { Agent, Client } from "./node.js";
 
-for (const { url: baseUrl, client_id: clientId, client_secret: clientSecret } of JSON.parse(process.env.ACCOUNTS)) {
-  const client = new Client({ baseUrl, clientId, clientSecret, state: "memory" });
+for (const { url, client_id: clientId, client_secret: clientSecret } of JSON.parse(process.env.ACCOUNTS)) {
+  const client = new Client({ url, clientId, clientSecret, state: "memory" });
   new Agent(client, () => "done").run({ handleSignals: false }).catch(console.error);
 }
 """
