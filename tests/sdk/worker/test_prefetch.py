@@ -148,7 +148,7 @@ def test_waiting_events_do_not_start_after_a_suspend(server: FakeServer, tmp_pat
 def test_claim_that_is_read_after_its_lease_starts_no_handler(
     server: FakeServer, tmp_path: Path
 ) -> None:
-    clock, generations = StoppedClock(), []
+    clock, is_live = StoppedClock(), []
     server.inbox.publish()
 
     def suspend(_method: str, path: str, _reply: Reply) -> None:
@@ -156,9 +156,12 @@ def test_claim_that_is_read_after_its_lease_starts_no_handler(
             clock.now = 3600
 
     server.inbox.after = suspend
-    agent = make_timed_agent(server, lambda d: generations.append(d.generation), tmp_path, clock)
+    agent = make_timed_agent(
+        server, lambda d: is_live.append(d.lease_remaining_ms > 0), tmp_path, clock
+    )
     agent.run(until_empty=True)
-    assert generations == [2]
+    # The worker either resumes the lease before the handler starts, or claims the event again.
+    assert is_live == [True]
 
 
 @pytest.mark.usefixtures("handlers_count_as_fast")
