@@ -29,6 +29,7 @@ FAILURES: dict[str, Failure] = {
     "firewall": FORBIDDEN,
     "too large": httpx2.Response(413, html="Too large"),
     "block page": httpx2.Response(200, html="Blocked"),
+    "swallowed": httpx2.Response(201, json={"events": []}),
     "redirect": httpx2.Response(302, headers={"location": "/blocked"}),
     "gateway": httpx2.Response(502, html="Bad gateway"),
     "server": build_problem(500, "internal-error"),

@@ -18,6 +18,7 @@ from restante_agent.errors import ConfigurationError
 from restante_agent.outbox import batch, leak_test, poison, sender
 from restante_agent.outbox.rows import Row, parse_row
 from restante_agent.outbox.schema import build_ddl
+from testkit.waiting import wait_until
 from tests.sdk.outbox.conftest import Inbox, Outbox, RelayFactory
 from tests.sdk.outbox.test_commands import run
 from tests.sdk.real_server import PROJECT, Account, Server
@@ -34,6 +35,8 @@ DAMAGES = [
     (r" DEFAULT ''", "", "queue has the default NULL"),
     (r"(?<= ) sent_at [^,]*(?=,)", r"\g<0> NOT NULL", "sent_at does not allow NULL"),
     (r"AUTO_?INCREMENT|GENERATED ALWAYS AS IDENTITY", "", "counts up"),
+    ("status INTEGER", r"extra INTEGER NOT NULL, \g<0>", "extra is required"),
+    (r"dismissed_at .*", r"\g<0>, UNIQUE (idempotency_key)", "rejects valid rows"),
 ]
 DIALECT_DAMAGES = {
     "postgresql": [
@@ -43,6 +46,8 @@ DIALECT_DAMAGES = {
         ("queue IS NOT NULL", "queue IS NULL", "index restante_outbox_queue"),
     ],
     "mysql": [
+        ("publication LONGTEXT", r"\g<0> CHARACTER SET latin1", "CHARACTER SET latin1"),
+        ("CHARSET=utf8mb4 COLLATE=utf8mb4_bin", "CHARSET=latin1", "CHARACTER SET latin1"),
         ("InnoDB", "MyISAM", "ENGINE=InnoDB"),
         (r"UNIQUE \(idempotency_key", r"\g<0>(10)", "no UNIQUE key"),
         (r"/\*!8.*\*/", "COLLATE utf8mb4_general_ci", "ignores case"),
@@ -85,7 +90,7 @@ def test_check_passes_new_tables_and_names_each_damage(outbox: Outbox) -> None:
 def test_init_and_relay_refuse_a_table_until_it_has_the_unique_key(
     outbox: Outbox, make_relay: RelayFactory
 ) -> None:
-    recreate(outbox, NO_UNIQUE, "")
+    recreate(outbox, r"UNIQUE \(idempotency_key", r"\g<0>, id")
 
     assert run(outbox.url, "init").exit_code == 2
     with pytest.raises(ConfigurationError, match="no UNIQUE key") as raised:
@@ -173,6 +178,30 @@ def test_leak_test_fails_for_a_broken_relay(
 
     assert result.exit_code == 1, result.output
     assert re.search(failure, " ".join(list_failures(result))), result.output
+
+
+@pytest.mark.slow
+def test_sigterm_makes_the_leak_test_clean_up(
+    sqlite_outbox: Outbox, publisher: Account, recipient: Inbox, tmp_path: Path
+) -> None:
+    words = ("check", "--database-url", sqlite_outbox.url, "--leak-test", "--to", recipient.name)
+    process = publisher.start("outbox", *words, state=tmp_path, log=tmp_path / "log")
+    try:
+        wait_until(lambda: b".alone." in recipient.read_raw() or not process.is_running(), "a row")
+    finally:
+        process.stop()
+
+    assert len(inspect(sqlite_outbox.engine).get_table_names()) == 2
+
+
+def test_leak_test_names_a_full_inbox(
+    sqlite_outbox: Outbox, real_server: Server, publisher: Account, tmp_path: Path
+) -> None:
+    small = Inbox(real_server, max_pending=2)
+
+    result = run_leak_test(sqlite_outbox, publisher, small.name, tmp_path)
+
+    assert (result.exit_code, "is full" in result.stderr) == (2, True), result.output
 
 
 def test_leak_test_names_an_unknown_recipient(

@@ -162,8 +162,9 @@ def check(
     elif recipient:
         seed = secrets.randbelow(10**6) if seed is None else seed
         print_text(f"Running the leak test with --seed {seed}.", stderr=connection.as_json)
-        with connection.client() as client:
-            checks += run_leak_test(client, database_url, recipient, project, seed)
+        stop = Event()
+        with connection.client() as client, _handle_signals(lambda *_: stop.set()):
+            checks += run_leak_test(client, database_url, recipient, project, seed, stop=stop)
     if connection.as_json:
         items = [{**item._asdict(), "passed": not item.problems} for item in checks]
         print_json({"checks": items, "seed": seed})
@@ -399,13 +400,21 @@ def _stop_on_signal(stop: Callable[[], None]) -> Iterator[None]:
         deadline.start()
         stop()
 
+    try:
+        with _handle_signals(handle):
+            yield
+    finally:
+        deadline.cancel()
+
+
+@contextmanager
+def _handle_signals(handle: Callable[..., object]) -> Iterator[None]:
     previous = {number: signal.signal(number, handle) for number in (signal.SIGINT, signal.SIGTERM)}
     try:
         yield
     finally:
         for number, handler in previous.items():
             signal.signal(number, handler)
-        deadline.cancel()
 
 
 @contextmanager

@@ -36,6 +36,8 @@ _LIMIT_LOCK_WAIT = {
 class Database:
     """The application's database. It connects on first use, and again after a failure.
 
+    On SQLite, a statement waits up to `busy_seconds` for another writer.
+
     Attributes:
         name: The URL without its password and options, for messages.
         outbox: The name of the outbox table. Only the leak test changes it.
@@ -46,12 +48,14 @@ class Database:
 
     """
 
-    def __init__(self, url: str, outbox: str = schema.OUTBOX) -> None:
+    def __init__(
+        self, url: str, outbox: str = schema.OUTBOX, *, busy_seconds: float = SQLITE_BUSY_SECONDS
+    ) -> None:
         self.outbox, self.poison = outbox, f"{outbox}_poison"
         self.dialect = schema.get_dialect(url)
         self._url = parse_url(url, self.dialect)
         self.name = self._url.set(drivername=self.dialect.name, query={}).render_as_string()
-        self._engine = _create_engine(self._url, self.dialect)
+        self._engine = _create_engine(self._url, self.dialect, busy_seconds)
         self._inode: int | None = None
 
     def __enter__(self) -> Self:
@@ -189,8 +193,8 @@ def to_bytes(value: str | bytes) -> bytes:
     return value if isinstance(value, bytes) else value.encode(errors="surrogateescape")
 
 
-def _create_engine(url: URL, dialect: Dialect) -> Engine:
-    defaults = _get_driver_options(dialect)
+def _create_engine(url: URL, dialect: Dialect, busy_seconds: float) -> Engine:
+    defaults = _get_driver_options(dialect, busy_seconds)
     arguments = {name: value for name, value in defaults.items() if name not in url.query}
     if dialect is MYSQL:
         query = {name: str(value) for name, value in url.query.items()}
@@ -224,10 +228,10 @@ def _create_engine(url: URL, dialect: Dialect) -> Engine:
     return engine
 
 
-def _get_driver_options(dialect: Dialect) -> Mapping[str, object]:
+def _get_driver_options(dialect: Dialect, busy_seconds: float) -> Mapping[str, object]:
     """Return timeouts that notice a database that has vanished. The URL can override them."""
     if dialect is SQLITE:
-        return {"timeout": SQLITE_BUSY_SECONDS}
+        return {"timeout": busy_seconds}
     if dialect is MYSQL:
         return {
             "connect_timeout": CONNECT_SECONDS,

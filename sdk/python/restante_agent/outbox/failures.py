@@ -44,7 +44,8 @@ _MISTAKES = (
         ("42501", 1044, 1142, 1143),
         r"permission denied for database",
         f"Grant this database user SELECT, INSERT, UPDATE and DELETE on {OUTBOX}, and all but "
-        f"DELETE on {POISON}. `outbox init` and the leak test also create, alter and drop tables.",
+        f"DELETE on {POISON}. For `outbox init` or the leak test, grant CREATE, ALTER and DROP too "
+        "(on PostgreSQL, CREATE on the schema).",
     ),
     _Mistake(
         (1045, 1130, 1698, 1820, 1862, 3118, 4151),

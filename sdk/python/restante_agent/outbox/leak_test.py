@@ -20,12 +20,13 @@ from contextlib import ExitStack, suppress
 from dataclasses import replace
 from itertools import pairwise
 from random import Random
+from threading import Event
 
 from sqlalchemy import text
 
 from restante_agent.api_types.publishing import Publication, Receipt
 from restante_agent.client import Client
-from restante_agent.errors import EventFinal, RestanteError, TimedOut
+from restante_agent.errors import ConfigurationError, EventFinal, RestanteError, TimedOut
 from restante_agent.outbox import poison, schema
 from restante_agent.outbox.database import Database
 from restante_agent.outbox.faults import Crash, CrashableDatabase, Fault, FaultyPublisher
@@ -47,7 +48,13 @@ STEP_SECONDS = 120.0
 
 
 def run_leak_test(
-    client: Client, database_url: str, recipient: str, project: str | None, seed: int
+    client: Client,
+    database_url: str,
+    recipient: str,
+    project: str | None,
+    seed: int,
+    *,
+    stop: Event,
 ) -> list[Check]:
     """Run the leak test. Afterwards, drop its tables and cancel its events.
 
@@ -57,9 +64,11 @@ def run_leak_test(
         recipient: The name or ID of the agent that receives the events.
         project: The events' project, or None for the client's default.
         seed: Decides which transactions roll back and which requests fail.
+        stop: Ends the test early, between two statements, so that it can still clean up.
 
     Raises:
         RestanteError: The test could not run, for example because the recipient is unknown.
+        KeyboardInterrupt: `stop` was set.
 
     """
     name = f"{schema.OUTBOX}_test_{secrets.token_hex(4)}"
@@ -67,13 +76,13 @@ def run_leak_test(
         recipients=[recipient], project=project, type=name, payload={}, correlation_id=name
     )
     with ExitStack() as stack:
-        database = stack.enter_context(Database(database_url, name))
+        database = stack.enter_context(Database(database_url, name, busy_seconds=STEP_SECONDS))
         client.publish(first)  # This reports a wrong recipient, and finds the default project.
         stack.callback(_cancel_events, client, name)
         template = replace(first, project=_list_receipts(client, name)[0].raw["project"])
         stack.callback(log.setLevel, log.level)
         log.setLevel(logging.CRITICAL)  # The relays would report each injected fault.
-        test = _LeakTest(client, database_url, database, template, seed)
+        test = _LeakTest(client, database_url, database, template, seed, stop=stop)
         stack.callback(test.drop_tables)
         test.create_tables()
         return [*test.check_delivery(), *test.check_poison_handling()]
@@ -87,10 +96,17 @@ class _LeakTest:
     """The scratch tables, with their writers and relays. `orders` stands in for business data."""
 
     def __init__(
-        self, client: Client, url: str, database: Database, template: Publication, seed: int
+        self,
+        client: Client,
+        url: str,
+        database: Database,
+        template: Publication,
+        seed: int,
+        *,
+        stop: Event,
     ) -> None:
         self._client, self._url, self._database = client, url, database
-        self._template, self._seed = template, seed
+        self._template, self._seed, self._stop = template, seed, stop
         self._orders, self._queues = f"{database.outbox}_orders", Queues(database)
 
     def create_tables(self) -> None:
@@ -216,16 +232,21 @@ class _LeakTest:
             publisher = FaultyPublisher(self._client, database, iter(faults), blocked)
             relay = _start_relay(publisher)
             while len(failures) != max_failures and (is_writing() or self._queues.find_head()):
+                if self._stop.is_set():
+                    raise KeyboardInterrupt
                 try:
                     relay.run_once()
                 except Crash:
                     relay = _start_relay(publisher)
                 except RestanteError as error:
                     failures.append(error)
+                if self._queues.find_head(skip=True):
+                    raise ConfigurationError(
+                        "The agent's inbox is full. Pass an agent with room for 100 events as --to."
+                    )
                 if time.monotonic() > deadline:
                     raise TimedOut(
                         f"The leak test could not publish its rows in {STEP_SECONDS:g} seconds. "
-                        "Check that the server is running and that the agent's inbox has room. "
                         f"Last error: {failures[-1] if failures else 'none'}"
                     )
                 time.sleep(PAUSE_SECONDS)

@@ -24,6 +24,10 @@ _FIND_UNSAFE_STORAGE = {
     "WHERE table_schema = DATABASE() AND table_name = :table AND engine <> 'InnoDB'",
 }
 """Queries that return the remedy for a table that ignores a rollback or loses rows in a crash."""
+_FIND_NARROW_COLUMNS = (
+    "SELECT column_name, character_set_name FROM information_schema.columns "
+    "WHERE table_schema = DATABASE() AND table_name = :table AND character_set_name <> 'utf8mb4'"
+)
 
 
 class Check(NamedTuple):
@@ -93,6 +97,20 @@ def _check_table(database: Database, table: str) -> Iterator[str]:
             difference = _compare_options(column, actual)
         if difference:
             yield f"{table}.{column.name} {difference}. Define it as `{column}`."
+    for name, extra in found.items():
+        if not (extra["nullable"] or extra["default"] or extra.get("identity")):
+            yield f"{table}.{name} is required, but nothing fills it. Give it a default, or drop it."
+    unique_columns = {"id", "idempotency_key"} if table == OUTBOX else {"id"}
+    for index in _list_indexes(database, table):
+        if index.is_unique and unique_columns.isdisjoint(index.columns):
+            yield f"The UNIQUE index {index.name} on {table} rejects valid rows. Drop it."
+    yield from _check_storage(database, table)
+
+
+def _check_storage(database: Database, table: str) -> Iterator[str]:
+    if database.dialect is MYSQL:
+        for name, charset in database.fetch(_FIND_NARROW_COLUMNS, table=table):
+            yield f"{table}.{name} has the CHARACTER SET {charset}. Change it to utf8mb4."
     if query := _FIND_UNSAFE_STORAGE.get(database.dialect):
         for (remedy,) in database.fetch(query, table=table):
             yield f"{table} does not keep transactions safely. Run `ALTER TABLE {table} {remedy}`."
@@ -162,7 +180,7 @@ def _check_unique_key(database: Database, table: str) -> Iterator[str]:
     ):
         yield (
             f"{table} has no UNIQUE key on all of idempotency_key and nothing else. Run "
-            f"`CREATE UNIQUE INDEX {table}_key ON {table} (idempotency_key)`."
+            f"`CREATE UNIQUE INDEX {table}_unique_key ON {table} (idempotency_key)`."
         )
         return
     # The union compares its values with the column's collation.
@@ -188,4 +206,4 @@ def _check_indexes(database: Database, table: str) -> Iterator[str]:
             for index in indexes
         ):
             statement = schema.build_index(database.dialect, table, columns)
-            yield f"The index {name} is missing or different. Create it with `{statement}`."
+            yield f"The index {name} is missing or different. Drop it if it exists, and run `{statement}`."

@@ -89,7 +89,7 @@ def get_status(error: RestanteError) -> int:
 def _probe(client: Publisher, publication: bytes) -> RestanteError | None:
     """Send a publication with an unknown field. Return the error, unless Restante rejected it."""
     try:
-        _post(client, publication.rstrip()[:-1] + b',"outbox_probe":true}', 0)
+        _post(client, publication.rstrip()[:-1] + b',"outbox_probe":true}', event_count=1)
     except RestanteError as error:
         if not is_refusal(error):
             return error
