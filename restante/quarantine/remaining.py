@@ -6,6 +6,7 @@ has ended, so continuing moves that list to a new job.
 
 from __future__ import annotations
 
+from collections import Counter
 from datetime import timedelta
 from typing import Any
 
@@ -134,6 +135,14 @@ def has_remaining(session: Session, job_id: bytes | None) -> bool:
     """Return whether a job still has a list of events that it has not reached."""
     query = select(triage_item.c.ordinal).where(triage_item.c.job_id == job_id).limit(1)
     return session.scalar(query) is not None
+
+
+def count_outcomes(session: Session, job_id: bytes | None) -> list[tuple[str, int]]:
+    """Count a job's next 2,000 events by the `FailureOutcome` of their last failures."""
+    outcome = select(event_failure.c.outcome).filter_by(event_id=triage_item.c.event_id)
+    query = select(outcome.scalar_subquery()).where(triage_item.c.job_id == job_id)
+    outcomes = session.scalars(query.order_by(triage_item.c.ordinal).limit(2000))
+    return Counter(filter(None, outcomes)).most_common()
 
 
 def close_resolved_jobs(session: Session, tenant_id: bytes) -> None:

@@ -168,7 +168,7 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
         cause = (
             "at the end of the retention period"
             if event.expired_by_retention
-            else "before processing started"
+            else "at its deadline"
         )
         yield TimelineEntry(icon="expired", title=f"Expired {cause}", at=at)
 

@@ -103,6 +103,7 @@ def _render_job(
     job = jobs.read_job(session, admin, decode_id(Prefix.JOB, job_id))
     stopper_id = find_cancelling_actor(session, admin, job)
     running = list_job_progress(session, admin, job_id=job.job_id)
+    is_halted = job.awaits_canary or job.state is JobState.CANCELLED
     return render_page(
         template,
         session,
@@ -111,8 +112,8 @@ def _render_job(
         progress=running[0] if running else None,
         is_fragment=is_fragment,
         canary=load_canary(session, admin, job),
-        has_remaining=(job.awaits_canary or job.state is JobState.CANCELLED)
-        and remaining.has_remaining(session, job.job_id),
+        has_remaining=is_halted and remaining.has_remaining(session, job.job_id),
+        outcomes=remaining.count_outcomes(session, job.job_id) if is_halted else [],
         stopped_by=stopper_id,
         names=load_names(session, [job.actor_id, stopper_id, job.agent_public_id]),
         may_cancel=current_user.can(jobs.REQUIRED_PERMISSIONS[job.action]),

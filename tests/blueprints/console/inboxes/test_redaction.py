@@ -37,6 +37,7 @@ def test_redacted_values_are_hidden_from_operators_only(
     assert '"id":7' in browser.page.one("pre").raw
     assert "42" not in browser.page.one("pre").raw
     assert "Download" not in browser.page.buttons()
+    assert "bytes" not in browser.page.one("section", id="payload").text
     form = {"csrf": browser.token()}
     response = browser.post(f"/events/{event['event_id']}/raw", form)
     assert (response.status_code, IBAN in response.text) == (403, False)
@@ -46,6 +47,7 @@ def test_redacted_values_are_hidden_from_operators_only(
     )
     assert IBAN in admin.page.one("pre").raw
     assert "Download" in admin.page.buttons()
+    assert "bytes" in admin.page.one("section", id="payload").text
 
 
 def test_redaction_hides_the_result_in_a_delivery_report(

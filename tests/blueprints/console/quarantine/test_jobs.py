@@ -114,6 +114,7 @@ def test_job_for_an_offline_agent_says_what_it_waits_for(
     browser.get(job)
     assert "Waiting for alice to claim the first event" in browser.page.text
     assert "Redrive remaining 2 events now" in browser.page.buttons()
+    assert "The last failed attempt of 2 events" in browser.page.text
     browser.send(f"{job}/continue")
     world.pass_time(1)
     run_triage_jobs(world)

@@ -35,4 +35,4 @@ def test_last_attempt_without_effect_does_not_vouch_for_earlier_ones(
     event_id = alice.publish(bob, max_attempts=2)[0]["event_id"]
     fail_next(bob, outcome="unknown")
     fail_next(bob, outcome="none")
-    assert "any earlier attempt" in signed_in(world).get(f"/events/{event_id}").text
+    assert "earlier attempt may have" in signed_in(world).get(f"/events/{event_id}").text
