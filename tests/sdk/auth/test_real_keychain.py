@@ -137,6 +137,7 @@ def test_listener_waits_for_a_locked_or_absent_keychain(
     desktop.keychain.lock()
     assert machine.json("whoami")["key_location"] == "keychain"
     assert "Unlock the keychain" in machine.json("stats", code=6)["error"]["message"]
+    assert "logout --local" in machine.json("logout", code=2)["error"]["message"]
     locked = start_listener("locked", "the keychain is locked")
     desktop.sign_out()
     absent = start_listener("absent", "no secure keychain is available")

@@ -249,6 +249,20 @@ def test_logout_keeps_the_keychain_entry_of_another_state_directory(tmp_path: Pa
     assert open_store(moved, keychain=lambda: keychain).read() == TOKENS
 
 
+def test_each_login_has_its_own_keychain_entry(tmp_path: Path) -> None:
+    keychain = Keychain(MemoryKeyring())
+    save(open_store(tmp_path / "a", keychain=lambda: keychain))
+    moved = (tmp_path / "a").rename(tmp_path / "b")
+    save(login := open_store(tmp_path / "a", keychain=lambda: keychain))
+    replaced = json.loads(login.path.read_text())["keychain_entry"]
+    save(login)
+    assert (login.read(), keychain.get(replaced)) == (TOKENS, None)
+
+    login.forget()
+
+    assert open_store(moved, keychain=lambda: keychain).read() == TOKENS
+
+
 def test_login_that_names_no_keychain_entry_is_still_read(tmp_path: Path) -> None:
     keychain = Keychain(MemoryKeyring())
     save(login := open_store(tmp_path, keychain=lambda: keychain))

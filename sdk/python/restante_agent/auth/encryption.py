@@ -8,19 +8,24 @@ from __future__ import annotations
 
 import base64
 import hmac
+import logging
 import os
 import secrets
 import sys
-from collections.abc import Callable, Mapping
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
+from threading import Timer
 from typing import Any
 
 from restante_agent.errors import ConfigurationError, LoginBusy
 from restante_agent.files import read_private, write_private
 
+log = logging.getLogger("restante_agent")
+
+_LONG_WAIT_SECONDS = 5.0
 KEY_VARIABLE = "RESTANTE_AGENT_KEY"
 _KEYCHAIN_SERVICE = "restante-agent"
 _KEY_BYTES = 32
@@ -62,7 +67,8 @@ class Keychain:
 
     def _call(self, method: str, *arguments: str) -> Any:
         try:
-            return getattr(self._backend, method)(_KEYCHAIN_SERVICE, *arguments)
+            with _announce_long_wait():
+                return getattr(self._backend, method)(_KEYCHAIN_SERVICE, *arguments)
         except Exception as error:  # The backend's message is left out: it may contain a secret.
             raise KeychainError(f"{self.name}: {type(error).__name__}") from error
 
@@ -70,8 +76,9 @@ class Keychain:
 def system_keychain() -> Keychain:
     """Return the system keychain, or raise KeychainError if it is missing, insecure or locked."""
     try:
-        backend = _find_secure_backend()
-        is_locked = _is_locked(backend)
+        with _announce_long_wait():
+            backend = _find_secure_backend()
+            is_locked = _is_locked(backend)
     except Exception as error:
         raise KeychainError(f"no keychain is available: {type(error).__name__}") from error
     if backend is None:
@@ -79,6 +86,18 @@ def system_keychain() -> Keychain:
     if is_locked:
         raise KeychainError("the keychain is locked")
     return Keychain(backend)
+
+
+@contextmanager
+def _announce_long_wait() -> Iterator[None]:
+    """Explain a call that blocks, as it does while macOS asks for the keychain's password."""
+    message = "Waiting for the system's keychain. If it shows a dialog, answer that."
+    timer = Timer(_LONG_WAIT_SECONDS, log.warning, [message])
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 def _find_secure_backend() -> Any:
@@ -145,10 +164,10 @@ class EncryptionKeys:
             return KeySource.FILE, self._ensure_key_file()
         try:
             keychain = self.keychain()
-            key = _decode_key(keychain.get(self.entry))
-            if key is None:
-                key = secrets.token_bytes(_KEY_BYTES)
-                keychain.set(self.entry, base64.b64encode(key).decode())
+            # Logging out must not delete the key of the same agent in another state directory.
+            self.entry = f"{self.account} ({secrets.token_hex(4)})"
+            key = secrets.token_bytes(_KEY_BYTES)
+            keychain.set(self.entry, base64.b64encode(key).decode())
         except KeychainError as error:
             return KeySource.FILE, f"{self._ensure_key_file()} ({error})"
         self._cache[KeySource.KEYCHAIN] = key
@@ -187,8 +206,8 @@ class EncryptionKeys:
             encoded = read_private(self.path) if in_file else self.keychain().get(self.entry)
         except KeychainError as error:
             raise LoginBusy(
-                f"The login's key cannot be read ({error}). Unlock the keychain, or run"
-                " `restante-agent login --no-keychain` to keep the key in a private file.",
+                f"The login's key cannot be read ({error}). Unlock the keychain in your desktop"
+                " session, or run `restante-agent login --no-keychain` to use a private file.",
                 may_have_happened=False,
             ) from error
         if (key := _decode_key(encoded)) is None:

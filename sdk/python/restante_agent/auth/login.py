@@ -161,12 +161,20 @@ def log_out(store: SavedLogin, *, random: Random, local: bool) -> Exchange[bool]
     """
     yield from _acquire_lock(store, random)
     try:
-        tokens = _read_if_possible(store) if local else store.read()
-        if tokens is not None and not local:
+        existed = store.place() is not None
+        try:
+            tokens = None if local else store.read()
+        except (ConfigurationError, LoginBusy) as error:
+            raise ConfigurationError(
+                f"The login cannot be revoked, because its key ({store.place()}) is unavailable."
+                " If your keychain is locked, unlock it. Otherwise run `restante-agent logout"
+                " --local`, and revoke the login on the agent's Credentials tab in the console."
+            ) from error
+        if tokens is not None:
             endpoints = yield from _discover_endpoints(store.base_url)
             yield from _revoke(endpoints, tokens)
         store.forget()
-        return tokens is not None
+        return existed
     finally:
         store.unlock()
 
@@ -395,8 +403,8 @@ def _acquire_lock(store: SavedLogin, random: Random) -> Exchange[None]:
 def _read_if_possible(store: SavedLogin) -> StoredTokens | None:
     try:
         return store.read()
-    except (ConfigurationError, LoginBusy) as error:
-        log.warning(_NOT_REVOKED, error)
+    except (ConfigurationError, LoginBusy):
+        log.warning(_NOT_REVOKED, "Its tokens cannot be read.")
         return None
 
 

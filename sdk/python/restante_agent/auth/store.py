@@ -9,6 +9,7 @@ import secrets
 import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from copy import copy
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
@@ -89,9 +90,7 @@ class SavedLogin:
         self._lock = FileLock(directory / "login.lock")
         environ = os.environ if environ is None else environ
         account = f"{agent_id} at {base_url}"  # An input to key derivation: do not change it.
-        # Logging out must not delete the key of the same agent in another state directory.
-        entry = f"{account} in {directory.absolute()}"
-        self._keys = EncryptionKeys(account, entry, directory / "login.key", environ, keychain)
+        self._keys = EncryptionKeys(account, account, directory / "login.key", environ, keychain)
 
     def __repr__(self) -> str:
         return f"SavedLogin({self.base_url!r}, {self.agent_id!r})"
@@ -158,13 +157,14 @@ class SavedLogin:
         previous = None
         with suppress(ConfigurationError):  # A new login replaces a damaged one.
             previous = self.place()
+        old_keys = copy(self._keys)
         with self._translate_os_errors():
             make_private_directory(self.path.parent)
             source, location = self._keys.ensure_key(use_keychain=use_keychain)
             self._encrypt_to_file(tokens, source)
             self._ended_path.unlink(missing_ok=True)
-            if previous is not None and previous is not source:
-                self._keys.delete(previous)
+            if previous is KeySource.KEYCHAIN or (previous and previous is not source):
+                old_keys.delete(previous)
         return location
 
     def mark_ended(self) -> None:
