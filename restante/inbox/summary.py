@@ -20,6 +20,7 @@ from restante.accounts.throttle import THROTTLE_COLUMNS, Throttle
 from restante.context import context
 from restante.errors import CursorGone, NotFound
 from restante.inbox import timers
+from restante.inbox.rows import select_by_pk
 from restante.lifecycle import State
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
@@ -114,14 +115,31 @@ class InboxSummary(NamedTuple):
         return max(0, min(COUNT_CAP, self.claimable_count - taken))
 
 
+_RECENT_EVENTS = 10
+_ACTIVITY = select(
+    select_by_pk(func.max(func.coalesce(*inbox_tables.agent_inbox.c["finished_at", "claimed_at"])))
+    .where(
+        inbox_tables.agent_inbox.c.recipient_id == bindparam("recipient"),
+        inbox_tables.agent_inbox.c.sequence_number > bindparam("after"),
+    )
+    .scalar_subquery(),
+    *(
+        select(func.min(column))
+        .where(column.table.c.recipient_id == bindparam("recipient"))
+        .scalar_subquery()
+        for column in timers.TIMER_COLUMNS
+    ),
+)
+
+
 def next_poll_ms(
     session: Session, recipient_id: bytes, summary: InboxSummary, *, has_events: bool
 ) -> int:
     """Return how long an agent should wait before it polls again, with 20% jitter either way.
 
     The interval is 1 second if events were delivered or are claimable (`has_events`), or if the
-    inbox changed in the last 10 seconds. Otherwise it is half the idle time, between 10 seconds and
-    5 minutes, and ends at the inbox's next timer. Open streams have no effect, because only the
+    inbox was active in the last 10 seconds. Otherwise it is half the idle time, between 10 seconds
+    and 5 minutes, and ends at the inbox's next timer. Open streams have no effect, because only the
     agent knows whether its stream works.
     """
     millisecond, now = timedelta(milliseconds=1), summary.now
@@ -132,8 +150,14 @@ def next_poll_ms(
     idle = timedelta.max if summary.changed_at is None else now - summary.changed_at
     if has_events or idle < BUSY_WINDOW:
         return int(BUSY_POLL_MS * jitter)
+    # Claims and acks do not write the inbox's row, so its newest events show when they happened.
+    values = {"recipient": recipient_id, "after": summary.head - _RECENT_EVENTS}
+    handled_at, *due_times = session.execute(_ACTIVITY, values).one()
+    if handled_at is not None and (idle := min(idle, now - handled_at)) < BUSY_WINDOW:
+        return int(BUSY_POLL_MS * jitter)
     interval = int(min(MAX_POLL_MS, max(MIN_IDLE_POLL_MS, idle / millisecond / 2)) * jitter)
-    if (due_at := timers.find_next_due(session, recipient_id)) is None:
+    due_at: datetime | None = min(filter(None, due_times), default=None)
+    if due_at is None:
         return interval
     return min(interval, max(MIN_TIMER_POLL_MS, (due_at - now) // millisecond))
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from datetime import datetime
 
-from sqlalchemy import ColumnElement, Select, Table, bindparam, delete, func, select, union_all
+from sqlalchemy import ColumnElement, Select, Table, delete, func, select, union_all
 
 from restante.inbox import failures, indexes, locks, ordering, transitions
 from restante.inbox.page_size import fit_page
@@ -29,20 +29,6 @@ MAX_IN_GROUP = 5
 """The most timers that one inbox may run while other requests wait for the same transaction."""
 TIMER_COLUMNS = (lease_entry.c.due_at, timer_entry.c.due_at, scheduled_event.c.due_at)
 """The columns that hold every timer. Each has its own index, except in the small table of leases."""
-_NEXT_DUE = select(
-    *(
-        select(func.min(column))
-        .where(column.table.c.recipient_id == bindparam("recipient"))
-        .scalar_subquery()
-        for column in TIMER_COLUMNS
-    )
-)
-
-
-def find_next_due(session: Session, recipient_id: bytes) -> datetime | None:
-    """Return when the earliest timer of an inbox is due, or None if it has no timer."""
-    row = session.execute(_NEXT_DUE, {"recipient": recipient_id}).one()
-    return min(filter(None, row), default=None)
 
 
 def run_due(session: Session, recipient_id: bytes, *, nowait: bool = False) -> int:

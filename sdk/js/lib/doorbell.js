@@ -150,8 +150,9 @@ export class Doorbell {
     const { worker } = this;
     if (frame.kind === "reconnect") worker.schedule.streamLost(worker.clock.now(), { announced: true });
     else worker.schedule.frameReceived(worker.clock.now());
-    // `ready` does not reset the backoff, because a proxy may cut every stream right after its first bytes.
-    if (frame.kind === "heartbeat" || frame.kind === "inbox_updated") this.#backoff.reset();
+    // The first frames do not reset the backoff, because a proxy may cut each stream after them.
+    const isProven = frame.kind === "inbox_updated" && worker.schedule.trustsStream;
+    if (isProven || frame.kind === "heartbeat") this.#backoff.reset();
     if (frame.kind === "ready") {
       if (frame.heartbeat_seconds > 0) this.silenceSeconds = frame.heartbeat_seconds * MISSED_HEARTBEATS;
       this.#epoch = frame.epoch ?? "";

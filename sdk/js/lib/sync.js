@@ -36,7 +36,7 @@ export async function* pages(client, { position = null, savePosition, follow = t
       }
       if (!follow || !isTransientError(error)) throw error;
       failures += 1;
-      await clock.sleep(retryDelay(random, error.retryAfterSeconds, 0.1, backoffCap(failures)));
+      await clock.sleep(retryDelay(random, error.retryAfterSeconds || null, 0.1, backoffCap(failures)));
       continue;
     }
     if (page.events.length) yield page;

@@ -108,7 +108,7 @@ export function requestRetryDelay(policy, attempt, error, { waitedSeconds, rando
  */
 export class PollSchedule {
   hasStream = false;
-  #trustsStream = false;
+  trustsStream = false;
   #streamOpenedAt = 0;
   #random;
   #nextPollAt;
@@ -137,14 +137,14 @@ export class PollSchedule {
   frameReceived(now) {
     if (!this.hasStream) this.#streamOpenedAt = now;
     this.hasStream = true;
-    this.#trustsStream ||= now - this.#streamOpenedAt >= STREAM_TRIAL_SECONDS;
+    this.trustsStream ||= now - this.#streamOpenedAt >= STREAM_TRIAL_SECONDS;
   }
 
   /** Poll soon, because a notification may be lost. After an `announced` end, trust carries over. */
   streamLost(now, { announced = false } = {}) {
     if (!this.hasStream) return;
     this.hasStream = false;
-    this.#trustsStream &&= announced;
+    this.trustsStream &&= announced;
     this.#interval = MIN_POLL_SECONDS;
     this.#nextPollAt = Math.min(this.#nextPollAt, now + this.#addJitter(MIN_POLL_SECONDS));
   }
@@ -165,7 +165,7 @@ export class PollSchedule {
     // No frame announces the end of a race, a throttle or a quota's refusal.
     const needsPoll = isContended || ["throttled", "quota"].includes(claim.reason);
     let delay;
-    if (this.hasStream && this.#trustsStream && !needsPoll) delay = this.#addJitter(MAX_POLL_SECONDS);
+    if (this.hasStream && this.trustsStream && !needsPoll) delay = this.#addJitter(MAX_POLL_SECONDS);
     else if (claim.reason && serverDelay) delay = serverDelay;
     else delay = Math.min(this.#addJitter(this.#interval), serverDelay || Infinity);
     this.#nextPollAt = now + delay;
@@ -174,7 +174,7 @@ export class PollSchedule {
 
   /** Back off for the server's Retry-After, or else exponentially with full jitter. */
   claimFailed(error, now) {
-    const retryAfter = error.retryAfterSeconds ?? null;
+    const retryAfter = error.retryAfterSeconds || null;
     const delay =
       retryAfter === null ? uniform(this.#random, 0.1, backoffCap(this.#failures)) : this.#addJitter(retryAfter);
     if (!this.#failures) this.#failingSince = now;
@@ -214,7 +214,7 @@ export class ReconnectBackoff {
 
   /** Return the delay after a stream broke, ended or failed to open. `retryMs` is the stream's `retry:` field. */
   afterDisconnect({ error = null, retryMs = null } = {}) {
-    const retryAfter = error?.retryAfterSeconds ?? null;
+    const retryAfter = error?.retryAfterSeconds || null;
     const base = Math.max(1, (retryMs ?? 0) / 1000);
     const max = Math.max(base, backoffCap(this.#failures, base));
     if (retryAfter === null) this.#failures += 1;

@@ -550,5 +550,8 @@ def parse_retry_after(headers: Mapping[str, str]) -> float | None:
 
 
 def get_retry_after(error: RestanteError | None) -> float | None:
-    """Return the seconds that the server asked the client to wait, or None."""
-    return error.retry_after_seconds if isinstance(error, ApiError) else None
+    """Return the seconds that the server asked the client to wait, or None.
+
+    Zero counts as none, so that a proxy cannot turn the client's own backoff off.
+    """
+    return (error.retry_after_seconds or None) if isinstance(error, ApiError) else None

@@ -214,6 +214,20 @@ def test_poll_interval_is_one_second_after_delivering_an_old_event(inbox: AgentI
     assert 800 <= inbox.page().next_poll_ms <= 1200
 
 
+def test_poll_interval_grows_from_the_last_delivery_and_not_from_its_publication(
+    inbox: AgentInbox,
+) -> None:
+    inbox.publish()
+    pass_time(inbox.database, 10_000)
+    event = inbox.take_one(lease_seconds=1000)
+    assert inbox.claim().next_poll_ms < 100_000
+    pass_time(inbox.database, 700)
+    inbox.ack(event)
+    assert inbox.claim().next_poll_ms < 100_000
+    pass_time(inbox.database, 700)
+    assert inbox.claim().next_poll_ms >= 240_000
+
+
 @pytest.mark.parametrize("timer", ["retry", "lease", "scheduled"])
 def test_poll_interval_ends_at_the_next_timer(inbox: AgentInbox, timer: str) -> None:
     inbox.publish()

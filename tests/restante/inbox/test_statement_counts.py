@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from datetime import timedelta
 from functools import partial
 from typing import Any
 
 import pytest
 from sqlalchemy import event
 
+from restante.inbox import summary
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.inbox.publishing.requests import publish_requests
@@ -100,7 +102,14 @@ def test_claim_id_adds_one_statement(inbox: AgentInbox) -> None:
     assert len(sent) == 7
 
 
-def test_empty_claim_sends_only_the_summary_query(inbox: AgentInbox) -> None:
+def test_empty_claim_reads_more_than_the_summary_only_in_an_idle_inbox(
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert len(record_statements(inbox.database, inbox.take)) == 2  # It finds the next timer.
+
+    monkeypatch.setattr(summary, "BUSY_WINDOW", timedelta(hours=1))
+    inbox.publish()
+    inbox.take()
     assert record_statements(inbox.database, inbox.take) == [SUMMARY_QUERY]
 
 

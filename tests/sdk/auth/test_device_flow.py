@@ -230,7 +230,7 @@ def test_undecryptable_login_can_be_replaced_or_deleted(device: Device) -> None:
     device.approve_after(0)
     device.log_in()
     device.open_store().path.with_name("login.key").unlink()
-    with pytest.raises(ConfigurationError, match="is unavailable.*logout --local"):
+    with pytest.raises(ConfigurationError, match=r"is unavailable.*logout --local"):
         device.log_out()
     device.server.interval = 1
     device.log_in()

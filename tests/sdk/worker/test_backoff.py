@@ -119,7 +119,7 @@ def test_lost_stream_resumes_polling_within_a_second() -> None:
     assert 11.0 <= schedule.due_at() <= 11.2
 
 
-@given(st.floats(0.0, 3600.0), st.integers(0, 2**32))
+@given(st.floats(0.001, 3600.0), st.integers(0, 2**32))
 def test_wake_does_not_shorten_retry_after(seconds: float, seed: int) -> None:
     schedule = PollSchedule(random=Random(seed), now=0.0)
     schedule.claim_failed(rate_limited(seconds), now=100.0)
@@ -150,6 +150,13 @@ def test_reset_restarts_the_reconnect_backoff() -> None:
     assert max(backoff.after_loss() for _ in range(50)) > 10
     backoff.reset()
     assert backoff.after_loss() <= 1.0
+
+
+def test_retry_after_of_zero_does_not_turn_the_backoff_off() -> None:
+    backoff, schedule = ReconnectBackoff(random=Random(1)), PollSchedule(random=Random(1), now=0)
+    assert max(backoff.after_loss(rate_limited(0)) for _ in range(20)) > 10
+    schedule.claim_failed(rate_limited(0), now=0)
+    assert schedule.due_at() > 0
 
 
 def test_reconnect_honours_the_servers_delay() -> None:

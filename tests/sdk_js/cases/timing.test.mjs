@@ -90,6 +90,7 @@ test("reconnects back off until reset, and follow the delays from the server", (
   assert.equal(backoff.afterDisconnect({ retryMs: 3000 }), 3);
   assert.equal(new ReconnectBackoff(lowest).afterDisconnect(), 0);
   assert.equal(backoff.afterDisconnect({ error: rateLimited(40) }), 50);
+  assert.equal(backoff.afterDisconnect({ error: rateLimited(0) }), 2);
   assert.equal(backoff.afterReconnectFrame({ reason: "shutdown", retry_after_ms: 4000 }), 5);
   assert.equal(backoff.afterReconnectFrame({ reason: "replaced", retry_after_ms: 0 }), 120);
 });

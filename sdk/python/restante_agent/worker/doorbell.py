@@ -117,8 +117,9 @@ class DoorbellListener:
             elif isinstance(frame, InboxUpdated):
                 head = frame.cursor_hint
                 state.schedule.wake()
-            # `Ready` does not reset the backoff, because a proxy may cut every stream right after it.
-            if isinstance(frame, InboxUpdated | Heartbeat):
+            # The first frames do not reset the backoff, because a proxy may cut each stream after them.
+            is_proven = isinstance(frame, InboxUpdated) and state.schedule.trusts_stream
+            if is_proven or isinstance(frame, Heartbeat):
                 self._backoff.reset()
             if head is not None and self._epoch:
                 state.head = Position(head, self._epoch)
