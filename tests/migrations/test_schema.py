@@ -21,6 +21,8 @@ from tests.support.databases import create_migrated
 from tests.support.schemas import parts
 
 MIGRATIONS = ROOT / "migrations"
+# Only the first release of a minor version may have these. The changelog says to stop all servers.
+OFFLINE_MIGRATIONS = ("0006", "0007")
 
 
 @pytest.fixture(scope="module")
@@ -97,8 +99,9 @@ def test_migrations_only_add(empty_database_url: str) -> None:
     before: dict[str, Shape] = {}
     for file in schemas(engine):
         after = shapes(engine)
-        for table, known in before.items():
-            assert list(known.narrowed(after[table])) == [], (file, table)
+        if not file.startswith(OFFLINE_MIGRATIONS):
+            for table, known in before.items():
+                assert list(known.narrowed(after[table])) == [], (file, table)
         before = after
     engine.dispose()
 

@@ -317,10 +317,6 @@ ordering_key = Table(
     Column("fence", types.Number, nullable=False, server_default="0"),
     # The last position that was assigned within this key.
     Column("ordering_sequence", types.Number, nullable=False, server_default="0"),
-    # These two columns and their index are unused. Only a new minor version may drop them.
-    Column("idle_since", types.Instant, nullable=True),
-    Column("idle_sequence", types.Number, nullable=True),
-    Index(None, "recipient_id", "idle_since"),
     **types.TABLE_OPTIONS,
 )
 

@@ -1,0 +1,31 @@
+"""Drop the tables and columns of removed features. Stop all servers before this migration."""
+
+from __future__ import annotations
+
+from alembic import op
+
+revision = "0006"
+down_revision = "0005"
+
+# Each entry is a table without its prefix, followed by columns.
+INDEXES = [
+    ("ordering_key", "recipient_id", "idle_since"),
+]
+COLUMNS = [
+    ("ordering_key", "idle_since", "idle_sequence"),
+]
+TABLES: list[str] = []
+
+
+def upgrade() -> None:
+    for table, *columns in INDEXES:
+        op.drop_index(f"ix_restante_{table}_{'_'.join(columns)}", f"restante_{table}")
+    for table, *columns in COLUMNS:
+        for column in columns:
+            op.drop_column(f"restante_{table}", column)
+    for table in TABLES:
+        op.drop_table(f"restante_{table}")
+
+
+def downgrade() -> None:
+    raise RuntimeError("Migration 0006 deleted data and cannot be undone. Restore a backup.")
