@@ -47,7 +47,7 @@ def cache() -> Path:
 
 
 @contextmanager
-def alone(purpose: str) -> Iterator[None]:
+def download_lock(purpose: str) -> Iterator[None]:
     """Hold a per-user lock, so that only one process performs a download."""
     cache().mkdir(parents=True, exist_ok=True)
     with (cache() / f"{purpose}.lock").open("w") as lock:
@@ -70,7 +70,7 @@ def install(*packages: str) -> None:
         )
     quiet = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
     apt = ["apt-get", "-q", "-y", "--no-install-recommends"]
-    with alone("installing"):
+    with download_lock("installing"):
         run([*apt, "update"], failing="reading the package lists", env=quiet)
         run([*apt, "install", *packages], failing=f"installing {names}", env=quiet)
 
@@ -124,7 +124,7 @@ def unpacked(name: str, package: str, *, suite: str) -> Path:
     kept = cache() / name
     if kept.is_dir():
         return kept
-    with alone("unpacking"):
+    with download_lock("unpacking"):
         if kept.is_dir():
             return kept
         for tool in ("apt-get", "dpkg"):

@@ -47,7 +47,7 @@ def server_command() -> list[str]:
 def initialise(data: Path) -> None:
     """Copy a cached data directory, because creating one takes five seconds."""
     template = cache() / "mysql-data"
-    with debian.alone("mysql-data"):
+    with debian.download_lock("mysql-data"):
         stale = template.exists() and template.stat().st_mtime < root().stat().st_mtime
         if stale or not template.exists():
             fresh = cache() / "mysql-data.new"

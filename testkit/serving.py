@@ -199,7 +199,7 @@ class Served:
         self.wait_until_ready()
 
 
-class Alone(Served):
+class UnforkedServer(Served):
     """A server in a new interpreter, for tests in which the environment affects imports."""
 
     def _start(self) -> Process:

@@ -38,7 +38,7 @@ def run(argv: Sequence[str | Path], *, failing: str, env: Mapping[str, str] | No
     return done.stdout
 
 
-def had(make: Callable[[], T]) -> T:
+def skip_if_unavailable(make: Callable[[], T]) -> T:
     """Return the function's result, or skip the test if it raises Unavailable. In CI, fail."""
     try:
         return make()

@@ -25,7 +25,7 @@ from testkit.factories import AgentInbox, Tenant, make_tenant
 from testkit.processes import NO_KEYCHAIN
 from testkit.servers import Server, start
 from testkit.serving import RestanteCommand, Served
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.support import tiers
 from tests.support.databases import (
     TestDatabase,
@@ -317,7 +317,7 @@ def empty_database_url(backend: str, worker_folder: Path, worker_name: str) -> s
 def postgres_server() -> Iterator[postgres.PostgresServer]:
     """Start this worker's PostgreSQL server when a test first needs it."""
     with ExitStack() as stack:
-        yield had(lambda: stack.enter_context(postgres.running()))
+        yield skip_if_unavailable(lambda: stack.enter_context(postgres.running()))
 
 
 @pytest.fixture

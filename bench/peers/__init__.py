@@ -16,7 +16,7 @@ from pathlib import Path
 from pkgutil import resolve_name
 
 from bench.peers.base import Peer, Workspace
-from testkit.debian import alone, cache
+from testkit.debian import cache, download_lock
 from testkit.unavailable import Unavailable, run
 
 PEERS = {
@@ -56,7 +56,7 @@ def install_libraries() -> Path:
     """Create or update the peers' environment, make it importable, and return its interpreter."""
     folder = cache() / "peers"
     python, installed = folder / "bin" / "python", folder / "requirements.txt"
-    with alone("peers"):
+    with download_lock("peers"):
         if not installed.exists() or installed.read_text() != REQUIREMENTS.read_text():
             shutil.rmtree(folder, ignore_errors=True)
             run(

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from testkit.processes import Process
 from testkit.serving import Served
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.acceptance.conftest import upgraded
 from tests.acceptance.deployment import Deployment, call
@@ -58,7 +58,9 @@ def connect(
 ) -> OfficialClient:
     """Return a client that calls the deployment's agent as `caller`."""
     url = f"{deployment.served.url}/a2a/{deployment.agent['agent_id']}"
-    return had(lambda: kind(url, caller["client_id"], caller["client_secret"], folder))
+    return skip_if_unavailable(
+        lambda: kind(url, caller["client_id"], caller["client_secret"], folder)
+    )
 
 
 def submit(client: OfficialClient, message: Json) -> Json:

@@ -65,14 +65,14 @@ class Deployment:
             lambda session: create_tenant(session, new_id().hex(), require_signatures=False)
         )
         self.database.run(lambda session: create_project(session, self._tenant.id, "p"))
-        self.agent = self.enrol("a")
+        self.agent = self.add_agent("a")
         scopes = ("tenant:events:publish",)
         created = self.database.run(
             lambda session: create_service(session, self._tenant.id, name="s", scopes=scopes)
         )
         self.producer = _client(Prefix.SERVICE, created)
 
-    def enrol(
+    def add_agent(
         self, name: str, *, grants: Sequence[str] = ("agent:*:read", "agent:*:claim")
     ) -> dict[str, Any]:
         """Another agent; it may read and claim in every project, or do what is granted."""

@@ -13,9 +13,9 @@ from typing import Any
 from testkit.processes import Process
 from testkit.serving import ROOT, environment
 from testkit.waiting import wait_until
+from tests.acceptance.accounts import Accounts, Credentials, create_accounts
 from tests.acceptance.fire_publisher import PROJECT
-from tests.acceptance.roster import Member, Roster, enrol
-from tests.acceptance.strikes import KillSchedule
+from tests.acceptance.kill_schedule import KillSchedule
 from tests.acceptance.system import SystemUnderTest
 
 LIMIT_SECONDS = 900.0
@@ -49,7 +49,7 @@ class Fire:
     system: SystemUnderTest
     load: Load
     seed: int
-    roster: Roster = field(init=False)
+    accounts: Accounts = field(init=False)
     publishers: list[Process] = field(default_factory=list)
     consumers: list[Process] = field(default_factory=list)
     starts: int = 0
@@ -60,11 +60,11 @@ class Fire:
 
     def begin(self) -> None:
         """Create the clients and start their processes."""
-        self.roster = enrol(self.system, PROJECT, self.load.agents)
-        names = [agent.client_id for agent in self.roster.agents]
+        self.accounts = create_accounts(self.system, PROJECT, self.load.agents)
+        names = [agent.client_id for agent in self.accounts.agents]
         for number, share in enumerate(self._shares()):
             words = [f"p{number}", f"{self.seed}-{number}", str(share), *names]
-            producer = self.roster.producer
+            producer = self.accounts.producer
             self.publishers.append(self._start("fire_publisher", f"p{number}", words, producer))
         for slot in range(self.load.consumers):
             self.consumers.append(self._consumer(slot))
@@ -77,16 +77,16 @@ class Fire:
         self.consumers[slot] = self._consumer(slot)
         return f"consumer {slot} (pid {pid})"
 
-    def is_done(self, strikes: KillSchedule) -> bool:
+    def is_done(self, schedule: KillSchedule) -> bool:
         """Perform any kill that is due, and return whether all events are settled."""
         completed = self.system.number("SELECT COUNT(*) FROM restante_agent_inbox WHERE state = 6")
-        strikes.due(completed / self.load.events)
+        schedule.due(completed / self.load.events)
         for process in (*self.publishers, *self.consumers):
             if not process.is_running() and process.popen.returncode:
                 raise AssertionError(
                     f"The process that writes {process.log.name} crashed:\n{process.tail()}"
                 )
-        if strikes.plan or any(p.is_running() for p in self.publishers):
+        if schedule.plan or any(p.is_running() for p in self.publishers):
             return False
         return completed == len(self.lines("p"))
 
@@ -123,14 +123,14 @@ class Fire:
         words = [name, f"{self.seed}-{self.starts}"]
         return self._start("fire_consumer", name, words, self._agent_of(slot))
 
-    def _agent_of(self, slot: int) -> Member:
-        return self.roster.agents[slot % self.load.agents]
+    def _agent_of(self, slot: int) -> Credentials:
+        return self.accounts.agents[slot % self.load.agents]
 
     def _shares(self) -> list[int]:
         each, rest = divmod(self.load.events, self.load.publishers)
         return [each + (number < rest) for number in range(self.load.publishers)]
 
-    def _start(self, module: str, name: str, words: list[str], who: Member) -> Process:
+    def _start(self, module: str, name: str, words: list[str], who: Credentials) -> Process:
         settings = {
             "RESTANTE_URL": self.system.served.url,
             "RESTANTE_CLIENT_ID": who.client_id,
@@ -153,17 +153,19 @@ class Fire:
 def burn(system: SystemUnderTest, load: Load, *, seed: int, say: Callable[[str], None]) -> Fire:
     """Run the scenario to completion. fire_ledger.py checks the result."""
     fire = Fire(system, load, seed)
-    carry_out = {
+    actions = {
         "consumer": fire.kill_consumer,
         "web worker": system.kill_web_worker,
         "database": system.kill_database,
     }
-    strikes = KillSchedule.draw(load.kills, carry_out, seed=seed, say=say)
+    schedule = KillSchedule.draw(load.kills, actions, seed=seed, say=say)
     began = time.monotonic()
     try:
         fire.begin()
         wait_until(
-            lambda: fire.is_done(strikes), "all events to be settled", timeout_seconds=LIMIT_SECONDS
+            lambda: fire.is_done(schedule),
+            "all events to be settled",
+            timeout_seconds=LIMIT_SECONDS,
         )
         wait_until(
             fire.is_answered, "the consumers to read their last responses", timeout_seconds=30

@@ -17,14 +17,14 @@ from testkit.serving import RestanteCommand
 from testkit.unavailable import Unavailable
 from tests.acceptance import (
     fire_ledger,
+    github_demo_checks,
     outbox_crash,
-    real_input_ledger,
     webhook_fire,
     webhook_ledger,
 )
 from tests.acceptance.fire import FULL, burn
 from tests.acceptance.github_bodies import BodiesUnavailable, bodies
-from tests.acceptance.real_input import deliver
+from tests.acceptance.github_demo import deliver
 from tests.acceptance.seeds import new_seed, say
 from tests.acceptance.system import system
 
@@ -39,7 +39,7 @@ def demo(backend: str, *, seed: int, folder: Path) -> None:
     """Post all of GitHub's example webhooks to a source whose agents are offline."""
     texts = bodies()
     with system(backend, folder, seed=seed) as one:
-        say(real_input_ledger.audit(deliver(one, texts, seed=seed, say=say)))
+        say(github_demo_checks.audit(deliver(one, texts, seed=seed, say=say)))
 
 
 def webhooks(backend: str, *, seed: int, folder: Path) -> None:

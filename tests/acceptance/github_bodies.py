@@ -22,7 +22,7 @@ from typing import Any
 
 from testkit.debian import cache
 from testkit.unavailable import Unavailable, run
-from tests.acceptance.effect import canonical
+from tests.acceptance.idempotent_handler import canonical
 
 PACKAGE = "@octokit/webhooks-examples"
 VERSION = "7.6.1"

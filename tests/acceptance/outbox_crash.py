@@ -20,7 +20,9 @@ from restante_agent.outbox import enqueue
 from testkit.processes import Process
 from testkit.serving import environment
 from testkit.waiting import wait_until
-from tests.acceptance.outbox_ledger import audit
+from tests.acceptance.accounts import create_accounts
+from tests.acceptance.kill_schedule import KillSchedule
+from tests.acceptance.outbox_checks import audit
 from tests.acceptance.outbox_writers import (
     CUSTOMERS,
     PROJECT,
@@ -30,8 +32,6 @@ from tests.acceptance.outbox_writers import (
     read_purchases,
     record_purchase,
 )
-from tests.acceptance.roster import enrol
-from tests.acceptance.strikes import KillSchedule
 from tests.acceptance.system import SystemUnderTest
 
 RESTANTE_AGENT = Path(sys.executable).with_name("restante-agent")
@@ -71,14 +71,14 @@ class OutboxCrash:
 
     def __init__(self, system: SystemUnderTest, database_url: str, stack: ExitStack) -> None:
         self.system, self.database_url = system, database_url
-        self.roster = enrol(system, PROJECT, agents=1)
-        self.recipient = self.roster.agents[0].client_id
+        self.accounts = create_accounts(system, PROJECT, agents=1)
+        self.recipient = self.accounts.agents[0].client_id
         self.environment = environment(
             "",
             {
                 "RESTANTE_URL": system.served.url,
-                "RESTANTE_CLIENT_ID": self.roster.producer.client_id,
-                "RESTANTE_CLIENT_SECRET": self.roster.producer.client_secret,
+                "RESTANTE_CLIENT_ID": self.accounts.producer.client_id,
+                "RESTANTE_CLIENT_SECRET": self.accounts.producer.client_secret,
             },
         )
         self.engine = create_engine(database_url, pool_size=20)
@@ -149,7 +149,7 @@ class OutboxCrash:
         before = self._count_events()
         self.run_command("replay", "--key", POISON_KEY)
         self._wait_for_events(before + 1)
-        producer = self.roster.producer
+        producer = self.accounts.producer
         with Client(self.system.served.url, producer.client_id, producer.client_secret) as client:
             client.publish(replace(POISON, idempotency_key=POISON_KEY))
         events = self.read_inbox(agent["client_id"], agent["client_secret"])
@@ -246,15 +246,15 @@ def run_outbox_crash(
     start = time.monotonic()
     with ExitStack() as stack:
         run = OutboxCrash(system, database_url, stack)
-        carry_out = {
+        actions = {
             "relay": run.kill_relay,
             "both relays": run.kill_both_relays,
             "server": run.kill_server,
         }
-        kills = KillSchedule.draw(load.kills, carry_out, seed=seed, say=say)
+        kills = KillSchedule.draw(load.kills, actions, seed=seed, say=say)
         rolled_back = run.write(load, kills, seed)
         run.replay_poison_row()
-        agent = run.roster.agents[0]
+        agent = run.accounts.agents[0]
         committed = read_purchases(run.engine)
         events = run.read_inbox(agent.client_id, agent.client_secret)
     assert len(committed) + len(rolled_back) == load.transactions

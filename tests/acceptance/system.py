@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +13,7 @@ from sqlalchemy import text
 
 from testkit.servers import Server, start
 from testkit.serving import RestanteCommand, Served
-from tests.support.databases import onlooker
+from tests.support.databases import inspection_engine
 
 DATABASE = "restante"
 
@@ -28,7 +28,6 @@ class SystemUnderTest:
     served: Served
     server: Server | None
     randomly: random.Random
-    strikes: list[str] = field(default_factory=list)
 
     def kill_web_worker(self) -> str:
         """SIGKILL to one of the web workers; gunicorn starts another."""
@@ -51,7 +50,7 @@ class SystemUnderTest:
 
     def rows(self, statement: str, **values: Any) -> list[Any]:
         """Query the database directly, bypassing the server under test."""
-        engine = onlooker(self.url)
+        engine = inspection_engine(self.url)
         with engine.connect() as connection:
             return list(connection.execute(text(statement), values))
 

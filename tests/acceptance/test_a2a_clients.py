@@ -51,7 +51,7 @@ def client(request: pytest.FixtureRequest, server: Deployment, tmp_path: Path) -
 
 
 def add_caller(server: Deployment, grant: str) -> Json:
-    return server.enrol(f"caller-{uuid.uuid4().hex}", grants=[grant])
+    return server.add_agent(f"caller-{uuid.uuid4().hex}", grants=[grant])
 
 
 def send(client: OfficialClient, text: str, **fields: str) -> Json:

@@ -21,7 +21,7 @@ import trustme
 from restante.storage.loading import count_rows
 from restante.storage.tables.notifications import open_stream
 from testkit.ports import free_port
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.acceptance.a2a_setup import serve_a2a, start_agent
 from tests.acceptance.deployment import Deployment, fetch_token
@@ -43,7 +43,7 @@ def server(tmp_path: Path) -> Iterator[Deployment]:
 
 @pytest.fixture
 def token(server: Deployment) -> str:
-    caller = server.enrol("caller", grants=["agent:p:publish"])
+    caller = server.add_agent("caller", grants=["agent:p:publish"])
     return fetch_token(server.served.url, caller, scope="agent:p:publish")
 
 
@@ -75,7 +75,7 @@ def send(
 def test_client_completes_a_call(
     server: Deployment, token: str, *, lock: str, client: str, text: str, expected: str
 ) -> None:
-    python = had(lambda: install_environment(f"a2a-{lock}", HERE / f"{lock}.lock"))
+    python = skip_if_unavailable(lambda: install_environment(f"a2a-{lock}", HERE / f"{lock}.lock"))
     url = f"{server.served.url}/a2a/{server.agent['agent_id']}"
     output = subprocess.check_output(
         [python, "-P", HERE / f"call_{client}.py", url, text],
@@ -93,7 +93,7 @@ def test_blocking_send_outlasts_the_90_second_timeout_of_each_proxy(
     upstream, responses = server.served.url.removeprefix("http://"), []
     with ExitStack() as stack:
         for kind in (Nginx, HAProxy, Caddy):
-            had(kind.program)
+            skip_if_unavailable(kind.program)
             port = free_port()
             proxy = kind(
                 tmp_path / kind.__name__, authority.issue_cert("localhost"), upstream, port

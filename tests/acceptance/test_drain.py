@@ -12,7 +12,7 @@ from tests.acceptance.deployment import Deployment, call
 
 def test_sigterm_drains_long_polls_and_streams(deploy: SetUp) -> None:
     deployment = deploy(workers=2)
-    agents = [deployment.agent, *(deployment.enrol(f"x{n}") for n in range(4))]
+    agents = [deployment.agent, *(deployment.add_agent(f"x{n}") for n in range(4))]
     streams = [deployment.listen(agent=agent) for agent in agents for _ in range(8)]
     for stream in streams:
         stream.wait_for("ready")

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from testkit.serving import Served
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.support import npm
 from tests.support.generated_clients import install
 
@@ -43,7 +43,7 @@ def run(folder: Path, *argv: str | Path, **variables: str) -> str:
 
 
 def test_generated_python_client_is_complete_and_works(server: Served, tmp_path: Path) -> None:
-    python = had(install.install_python_generator)
+    python = skip_if_unavailable(install.install_python_generator)
     # The generator formats its output with the ruff of its own environment.
     path = f"{python.parent}{os.pathsep}{os.environ['PATH']}"
     run(tmp_path, "openapi-python-client", "generate", "--path", "openapi.json", PATH=path)
@@ -67,7 +67,10 @@ def test_generated_python_client_is_complete_and_works(server: Served, tmp_path:
 
 
 def test_generated_typescript_client_compiles_and_works(server: Served, tmp_path: Path) -> None:
-    node, modules = had(npm.node), had(install.install_typescript_generator)
+    node, modules = (
+        skip_if_unavailable(npm.node),
+        skip_if_unavailable(install.install_typescript_generator),
+    )
     (tmp_path / "node_modules").symlink_to(modules)
     run(tmp_path, node, modules / ".bin/openapi-typescript", "openapi.json", "-o", "restante.d.ts")
     types = (tmp_path / "restante.d.ts").read_text()

@@ -120,7 +120,7 @@ def start_ring(first: Deployment, workers: list[Connection]) -> Ring:
     """Create a ring in a new tenant of the server, and give its first agent the initial events."""
     deployment = Deployment(first.database, first.served, listeners=first.listeners)
     grants = [f"agent:p:{action}" for action in ("read", "claim", "publish")]
-    agents = {name: deployment.enrol(name, grants=grants) for name in NAMES}
+    agents = {name: deployment.add_agent(name, grants=grants) for name in NAMES}
     for agent in agents.values():
         deployment.tokens[agent["client_id"]] = fetch_token(
             deployment.served.url, agent, scope=" ".join(grants)

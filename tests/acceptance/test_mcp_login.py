@@ -25,7 +25,7 @@ from restante.permissions.roles import Role
 from restante.storage.tables.accounts import server_key, tenant
 from testkit.processes import die_with_parent
 from testkit.serving import RestanteCommand, Served
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.browser_logins import serve_document, submit
@@ -44,7 +44,7 @@ REDIRECT_URIS = ["http://localhost/callback", "http://127.0.0.1/callback"]
 
 @pytest.fixture(params=INSTALLERS)
 def program(request: pytest.FixtureRequest) -> Path:
-    return had(INSTALLERS[request.param])
+    return skip_if_unavailable(INSTALLERS[request.param])
 
 
 @pytest.fixture
@@ -107,7 +107,7 @@ def is_listening(url: str) -> bool:
 
 @pytest.fixture
 def node_modules() -> Path:
-    return had(mcp_remote.install_mcp_remote)
+    return skip_if_unavailable(mcp_remote.install_mcp_remote)
 
 
 def test_clients_register_themselves_and_call_a_tool(

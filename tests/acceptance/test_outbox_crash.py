@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.acceptance.outbox_checks import audit
 from tests.acceptance.outbox_crash import SHORT, run_outbox_crash
-from tests.acceptance.outbox_ledger import audit
 from tests.acceptance.outbox_writers import Purchase
 from tests.acceptance.seeds import new_seed, say
 from tests.acceptance.system import system

@@ -18,7 +18,7 @@ import trustme
 
 from testkit.ports import free_port
 from testkit.serving import RestanteCommand, Served
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.acceptance.conftest import upgraded
 from tests.acceptance.deployment import Deployment
@@ -45,7 +45,7 @@ def tls(authority: trustme.CA) -> ssl.SSLContext:
 @pytest.fixture(params=[Nginx, HAProxy, Caddy])
 def kind(request: pytest.FixtureRequest) -> type[Proxy]:
     one: type[Proxy] = request.param
-    had(one.program)
+    skip_if_unavailable(one.program)
     return one
 
 

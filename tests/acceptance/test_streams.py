@@ -113,7 +113,7 @@ def test_subscribe_rejects_unauthorized_and_invalid_requests(deployment: Deploym
     address = deployment.address("subscribe")
     assert call(address)[0] == 401
     assert call(f"{address}?access_token={deployment.token(deployment.agent)}")[0] in (400, 401)
-    other = deployment.enrol("b")
+    other = deployment.add_agent("b")
     assert (
         call(deployment.address("subscribe", agent=other), deployment.token(deployment.agent))[0]
         == 404
@@ -183,7 +183,7 @@ def test_the_ninth_stream_closes_the_oldest(deployment: Deployment) -> None:
 
 def test_open_streams_hold_no_database_connection(deploy: SetUp) -> None:
     deployment = deploy(RESTANTE_DATABASE_SLOTS="2")
-    agents = [deployment.enrol(f"x{n}") for n in range(5)]
+    agents = [deployment.add_agent(f"x{n}") for n in range(5)]
     for agent in agents:
         for _ in range(8):
             deployment.listen(agent=agent).wait_for("ready")

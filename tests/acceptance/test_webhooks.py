@@ -17,7 +17,7 @@ from standardwebhooks import WebhookVerificationError
 from restante.webhooks.secrets import compute_challenge_response
 from restante_agent.webhook import Delivery, Receiver, VerificationError
 from testkit.serving import RestanteCommand, Served
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.acceptance.deployment import call, fetch_token
 from tests.acceptance.verifiers import (
@@ -145,7 +145,7 @@ def verify_in_javascript(
 ) -> None:
     cases = [(before, SECRET), (while_rotating, SECRET), (while_rotating, NEW)]
     wrong = [(before, NEW), *((other, SECRET) for other in tamper_with(before).values())]
-    parsed = had(lambda: run_javascript_snippets(folder, jwks, cases + wrong))
+    parsed = skip_if_unavailable(lambda: run_javascript_snippets(folder, jwks, cases + wrong))
     assert parsed[: len(cases)] == [{"secret": "good", "key": "good"}] * len(cases)
     assert (parsed[len(cases)]["secret"] != "good", parsed[len(cases)]["key"]) == (True, "good")
     assert all(verdict["key"] != "good" for verdict in parsed[len(cases) + 1 :])

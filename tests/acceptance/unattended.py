@@ -14,7 +14,7 @@ from restante.storage.engine import make_engine
 from restante.storage.tables.inbox import inbox_outage
 from restante_agent.api_types.inbox import EventDetail
 from testkit.processes import Process
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.acceptance.conftest import Serve
 from tests.acceptance.github_bodies import Body, find_body
@@ -96,7 +96,7 @@ class UnattendedSystem:
 
     def deliver(self, pushes: Sequence[Push]) -> None:
         """Send a signed copy of GitHub's example webhook for each push, to the empty inbox."""
-        body = had(lambda: find_body("pull_request", "synchronize"))
+        body = skip_if_unavailable(lambda: find_body("pull_request", "synchronize"))
         pulls = (
             body.payload["pull_request"] | {"number": push.pull_request, "title": push.title}
             for push in pushes

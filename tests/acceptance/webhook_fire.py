@@ -27,7 +27,7 @@ from restante.webhooks.callbacks import Callback, CallbackTransition, Status
 from testkit.factories import AgentInbox, make_tenant
 from testkit.serving import environment
 from testkit.waiting import wait_until
-from tests.acceptance.strikes import KillSchedule
+from tests.acceptance.kill_schedule import KillSchedule
 from tests.acceptance.webhook_receiver import NAME, Arrival, Receiver, path_of
 from tests.acceptance.webhook_relays import Relays
 from tests.restante.webhooks.fakes import VERBS, Hooks
@@ -147,14 +147,14 @@ class WebhookFire:
             self.ends.append(self._patiently(lambda b=box, o=one, s=step: self._end(b, o, s)))  # type: ignore[misc]  # bound now
         return f"{self.load.ended} webhooks (deleted or rejected)"
 
-    def is_done(self, strikes: KillSchedule) -> bool:
+    def is_done(self, schedule: KillSchedule) -> bool:
         """Perform due kills, resume callbacks, and return whether all is delivered."""
-        strikes.due(self._progress())
+        schedule.due(self._progress())
         self.relays.follow()
         for one in self._patiently(self._suspended):
             self._patiently(lambda o=one: self._hooks.decide(o, CallbackTransition.RESUME))  # type: ignore[misc]  # bound now
         left = self._patiently(self._unfinished)
-        return not strikes.plan and not self.relays.wanted and left == 0
+        return not schedule.plan and not self.relays.wanted and left == 0
 
     def end(self) -> None:
         self.relays.end()
@@ -221,20 +221,20 @@ def burn(
     others: Mapping[str, Callable[[], str]] | None = None,
 ) -> WebhookFire:
     """Run the scenario to completion. webhook_ledger.py checks the result."""
-    carry_out = {
+    actions = {
         "relay": fire.kill_relay,
         "receiver": fire.kill_receiver,
         "end": fire.end_callbacks,
         **(others or {}),
     }
     plan = {**fire.load.kills, "end": 1}
-    strikes = KillSchedule.draw(plan, carry_out, seed=fire.seed, say=say)
+    schedule = KillSchedule.draw(plan, actions, seed=fire.seed, say=say)
     try:
         fire.begin()
         publisher = threading.Thread(target=fire.publish, args=(fire.load.events,), daemon=True)
         publisher.start()
         wait_until(
-            lambda: fire.is_done(strikes) and not publisher.is_alive(),
+            lambda: fire.is_done(schedule) and not publisher.is_alive(),
             "all events to be delivered",
             timeout_seconds=limit_seconds,
         )

@@ -19,7 +19,7 @@ from restante.storage.mysql import protocol
 from restante.storage.mysql.rewind import RewindDetector
 from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.blueprints.support import hot_requests
-from tests.blueprints.support.hot_requests import Answer, Desk, Request
+from tests.blueprints.support.hot_requests import Answer, Request, RequestBuilder
 from tests.blueprints.support.world import World, open_world
 from tests.docs.pages import ROOT
 from tests.support.databases import TestDatabase
@@ -30,7 +30,7 @@ WARMUP_REQUESTS = 6
 """Requests needed to fill the caches of keys, tokens, recipients and presence."""
 ROW = re.compile(r"^\| ([^|]+?) +\| +(\d+) \| +(\d+) \|", re.MULTILINE)
 LONG_POLL = "Long poll, after an event arrives"
-CALLS: dict[str, Callable[[Desk], Request]] = {
+CALLS: dict[str, Callable[[RequestBuilder], Request]] = {
     "Publish": hot_requests.publish,
     "Claim": hot_requests.claim,
     "Claim from an empty inbox": hot_requests.empty_claim,
@@ -113,14 +113,14 @@ def _counted(original: Callable[..., Any], counter: QueryCounter) -> Callable[..
 
 
 @pytest.fixture
-def setup(world: World) -> Desk:
-    return _desk(world)
+def setup(world: World) -> RequestBuilder:
+    return _create_builder(world)
 
 
-def _desk(world: World) -> Desk:
-    (account,) = world.state.database.run(lambda session: hot_requests.enrol(session, 1))
+def _create_builder(world: World) -> RequestBuilder:
+    (account,) = world.state.database.run(lambda session: hot_requests.create_accounts(session, 1))
     authority = world.state.settings.public_url.partition("://")[2]
-    return Desk(lambda request: _send(world, request), account, authority=authority)
+    return RequestBuilder(lambda request: _send(world, request), account, authority=authority)
 
 
 def _send(world: World, request: Request) -> Answer:
@@ -145,7 +145,7 @@ def _documented_costs() -> dict[str, tuple[int, int]]:
 @pytest.mark.slow
 @pytest.mark.parametrize("name", CALLS)
 def test_request_cost_matches_the_documentation(
-    setup: Desk, counter: QueryCounter, name: str
+    setup: RequestBuilder, counter: QueryCounter, name: str
 ) -> None:
     for _ in range(WARMUP_REQUESTS):
         setup.done(CALLS[name](setup))
@@ -156,7 +156,7 @@ def test_request_cost_matches_the_documentation(
 
 
 def test_long_poll_cost_matches_the_documentation(
-    setup: Desk, counter: QueryCounter, monkeypatch: pytest.MonkeyPatch
+    setup: RequestBuilder, counter: QueryCounter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Count only the work after the notification, by subtracting the cost of an empty read."""
     waits, wait = threading.Event(), Subscription.wait

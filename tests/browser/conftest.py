@@ -7,12 +7,12 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Browser
 
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.support.chromium import chromium
 
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
     context = chromium()
-    yield had(context.__enter__)
+    yield skip_if_unavailable(context.__enter__)
     context.__exit__(None, None, None)

@@ -11,7 +11,7 @@ import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
 from testkit.serving import Served
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.browser.test_console_pages import overflow_pixels
 from tests.support import axe_core
 from tests.support.chromium import STEP_MILLISECONDS
@@ -111,7 +111,7 @@ def test_query_string_cannot_choose_the_document(page: Page) -> None:
 def test_page_passes_axe_and_does_not_overflow(
     page: Page, width: int, theme: Literal["light", "dark"]
 ) -> None:
-    page.add_init_script(had(axe_core.script))
+    page.add_init_script(skip_if_unavailable(axe_core.script))
     page.set_viewport_size({"width": width, "height": 900})
     page.emulate_media(color_scheme=theme)
     page.goto(CLAIM_LINK)

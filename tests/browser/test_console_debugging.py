@@ -14,7 +14,7 @@ from playwright.sync_api import Browser, Page, expect
 
 from restante.permissions.roles import Role
 from restante_agent import Agent, Delivery
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.blueprints.support.world import Caller, verbs
 from tests.browser.seeded_server import TENANT, SeededServer, seeded_server
 from tests.sdk.agents import running
@@ -164,7 +164,7 @@ def test_links_in_event_rows_are_large_enough_targets(page: Page, server: Seeded
     caller, _ = create_agent(server, "an-agent-whose-name-is-wider-than-its-column")
     for text in ("a", "long" * 30):
         caller.publish(caller, project="support", type=text, ordering_key=text, correlation_id=text)
-    page.add_init_script(had(script))
+    page.add_init_script(skip_if_unavailable(script))
     for path in ("/events", f"/inboxes/{caller.id}"):
         page.goto(path)
         for width in (390, 1440):

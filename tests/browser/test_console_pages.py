@@ -13,7 +13,7 @@ import pytest
 from playwright.sync_api import Browser, Page
 
 from restante.permissions.roles import Role
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.blueprints.console.support.resources import latest_entry_id
 from tests.browser.pages import FRAGMENT_SUFFIX, pages_of
 from tests.browser.seeded_conversation import CORRELATION_ID
@@ -54,7 +54,7 @@ def server(worker_folder: Path, worker_name: str) -> Iterator[SeededServer]:
 
 @pytest.fixture(scope="module")
 def axe() -> str:
-    return had(script)
+    return skip_if_unavailable(script)
 
 
 def overflow_pixels(page: Page) -> int:

@@ -21,7 +21,7 @@ from playwright.sync_api import Browser, Page, expect
 from testkit import debian
 from testkit.ports import free_port
 from testkit.processes import Process
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.acceptance.proxies import SAMPLES, replaced
 from tests.browser.passkeys import VirtualAuthenticator
@@ -85,7 +85,7 @@ def start_server(server: Machine) -> str:
     file = server.home / "restante/deploy/proxies/Caddyfile"
     file.parent.mkdir(parents=True)
     file.write_text(replaced((SAMPLES / "Caddyfile").read_text(), ("grace_period", options)))
-    proxy = proxy.replace("caddy", " ".join(had(debian.caddy)))
+    proxy = proxy.replace("caddy", " ".join(skip_if_unavailable(debian.caddy)))
     wait_for_output(server.start(f"UPSTREAM=127.0.0.1:{port} {proxy}"), "certificate obtained")
     return link
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from playwright.sync_api import Browser
 
 from testkit.serving import RestanteCommand, Served
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.browser.test_passkeys import check_page, press
 from tests.support.axe_core import script
 from tests.support.chromium import STEP_MILLISECONDS
@@ -29,7 +29,7 @@ def test_member_sets_up_a_protected_ntfy_topic(
         options = ("--tenant", "acme", "--email", "ops@example.com", "--role", "operator")
         invitation = served.command.text("operator", "invite", *options)
         context.set_default_timeout(STEP_MILLISECONDS)
-        context.add_init_script(had(script))
+        context.add_init_script(skip_if_unavailable(script))
         page = context.new_page()
         page.goto(re.findall(r"http://\S+", invitation)[0])
         with page.expect_navigation():

@@ -11,7 +11,7 @@ from playwright.sync_api import Browser, Page, expect
 
 from restante.auth.login.links import LinkPurpose, create_link
 from restante.permissions.roles import Role
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.browser.passkeys import VirtualAuthenticator, age_sessions
 from tests.browser.seeded_server import SeededServer, seeded_server
 from tests.browser.test_console_pages import find_problems
@@ -33,7 +33,7 @@ def server(worker_folder: Path, worker_name: str) -> Iterator[SeededServer]:
 def page(browser: Browser, server: SeededServer) -> Iterator[Page]:
     with browser.new_context(base_url=server.url) as context:
         context.set_default_timeout(STEP_MILLISECONDS)
-        context.add_init_script(had(script))
+        context.add_init_script(skip_if_unavailable(script))
         yield context.new_page()
 
 
@@ -98,7 +98,7 @@ def test_recovery_link_replaces_a_lost_passkey(
 ) -> None:
     VirtualAuthenticator(page)
     with server.context(browser) as admin_context:
-        admin_context.add_init_script(had(script))
+        admin_context.add_init_script(skip_if_unavailable(script))
         admin_page = admin_context.new_page()
         admin_page.goto(f"/members/{server.operators[Role.OPERATOR].public_id}")
         press(admin_page, "Create recovery link")

@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from restante.permissions.roles import Role
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.blueprints.console.support.questions import ask
 from tests.blueprints.support.administration import administrator, change
 from tests.blueprints.support.world import verbs
@@ -53,7 +53,7 @@ def test_person_answers_each_question_in_turn_on_a_phone(browser: Browser, tmp_p
         context = server.context(browser, Role.OPERATOR, viewport=size, has_touch=True)
         context.set_default_timeout(STEP_MILLISECONDS)
         page = context.new_page()
-        page.add_init_script(had(script))
+        page.add_init_script(skip_if_unavailable(script))
 
         page.goto("/questions")
         page.get_by_role("link", name="Send this letter?").tap()

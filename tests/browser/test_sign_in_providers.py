@@ -12,7 +12,7 @@ from playwright.sync_api import Browser, Page, expect
 
 from testkit.ports import free_port
 from testkit.serving import RestanteCommand, Served
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.support.chromium import STEP_MILLISECONDS
 from tests.support.identity_providers import (
     RunningProvider,
@@ -60,9 +60,11 @@ def provider(
     log = tmp_path / "provider.log"
     if isinstance(provider_driver, AtNpm):
         back = f"http://127.0.0.1:{port}/sign-in/oidc/return"
-        made = had(lambda: start_npm_provider(back, log))
+        made = skip_if_unavailable(lambda: start_npm_provider(back, log))
     else:
-        made = had(lambda: start_mock_provider([json.dumps(one) for one in PEOPLE], log))
+        made = skip_if_unavailable(
+            lambda: start_mock_provider([json.dumps(one) for one in PEOPLE], log)
+        )
     yield made
     made.process.kill_group()
 

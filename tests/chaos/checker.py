@@ -14,7 +14,7 @@ from itertools import accumulate, pairwise
 from typing import Any, NamedTuple
 
 from tests.chaos import claims
-from tests.chaos.books import DatabaseState, Row
+from tests.chaos.database_state import DatabaseState, Row
 from tests.chaos.history import Call, Outcome, single_steps
 
 
@@ -31,12 +31,12 @@ class Run:
     """The history and database state, with lookups that the rules share."""
 
     calls: list[Call]
-    books: DatabaseState
+    state: DatabaseState
 
     def __post_init__(self) -> None:
         self.calls = list(single_steps(self.calls))
-        self.rows = {row.event_id: row for row in self.books.rows}
-        self.published = [row for row in self.books.rows if row.report_of is None]
+        self.rows = {row.event_id: row for row in self.state.rows}
+        self.published = [row for row in self.state.rows if row.report_of is None]
         self.claims = claims.claims(self.calls)
         self.items: dict[str, dict[str, Any]] = {
             item["name"]: item for call in self.of("publish") for item in call.asked["items"]
@@ -55,9 +55,9 @@ class Run:
         return None if row.report_of else self.items.get(row.name, {}).get(field)
 
 
-def violations(calls: list[Call], books: DatabaseState) -> list[Violation]:
+def violations(calls: list[Call], state: DatabaseState) -> list[Violation]:
     """Return all violations in a run."""
-    run = Run(calls, books)
+    run = Run(calls, state)
     return [Violation(name, detail) for name, rule in RULES.items() for detail in rule(run)]
 
 
@@ -77,7 +77,7 @@ def nothing_lost(run: Run) -> Iterator[str]:
 
 def entries_match_rows(run: Run) -> Iterator[str]:
     """The queue, lease and timer tables hold exactly the entries that the event rows require."""
-    yield from run.books.wrong_entries
+    yield from run.state.wrong_entries
 
 
 def publish_atomic(run: Run) -> Iterator[str]:
@@ -117,10 +117,10 @@ def publish_idempotent(run: Run) -> Iterator[str]:
 def no_sequence_gaps(run: Run) -> Iterator[str]:
     """An inbox's sequence numbers run from 1 to its head and match the responses."""
     numbers: dict[str, list[int]] = defaultdict(list)
-    for row in run.books.rows:
+    for row in run.state.rows:
         if row.sequence is not None:
             numbers[row.recipient_id].append(row.sequence)
-    for recipient, head in run.books.heads.items():
+    for recipient, head in run.state.heads.items():
         there = sorted(numbers[recipient])
         if there != list(range(1, head + 1)):
             missing = sorted(set(range(1, head + 1)) - set(there))[:5]
@@ -209,7 +209,7 @@ def no_stale_settle(run: Run) -> Iterator[str]:
     for call in run.possible("commit"):
         agent = call.asked["agent_id"]
         committed[agent] = max(committed[agent], call.asked["through_cursor"])
-    for row in run.books.rows:
+    for row in run.state.rows:
         by_commit = row.generation == 0 and (row.sequence or 0) <= committed[row.recipient_id]
         if (
             row.status == "completed"
@@ -221,13 +221,13 @@ def no_stale_settle(run: Run) -> Iterator[str]:
 
 def one_lease_holder(run: Run) -> Iterator[str]:
     """An event or an ordering key has at most one lease holder at a time."""
-    hands: dict[tuple[str, ...], list[claims.Claim]] = defaultdict(list)
+    holders: dict[tuple[str, ...], list[claims.Claim]] = defaultdict(list)
     for claim in run.claims.values():
         row = run.rows.get(claim.event_id)
-        hands[(claim.event_id,)].append(claim)
+        holders[(claim.event_id,)].append(claim)
         if row is not None and row.key is not None:
-            hands[row.recipient_id, row.key].append(claim)
-    for what, of_it in hands.items():
+            holders[row.recipient_id, row.key].append(claim)
+    for what, of_it in holders.items():
         held = sorted((c for c in of_it if c.got_at < c.surely_until), key=lambda c: c.got_at)
         for before, after in pairwise(held):
             if after.got_at < before.surely_until:
@@ -268,7 +268,7 @@ def resumed_by_last_holder(run: Run) -> Iterator[str]:
 def keys_in_order(run: Run) -> Iterator[str]:
     """Events of an ordering key have gapless numbers and rising fences, and stay in order."""
     keys: dict[tuple[str, str], list[Row]] = defaultdict(list)
-    for row in run.books.rows:
+    for row in run.state.rows:
         if row.key is not None and row.sequence is not None:
             keys[row.recipient_id, row.key].append(row)
     by_event: dict[str, list[claims.Claim]] = defaultdict(list)
@@ -318,10 +318,10 @@ def _overtaken(
 def one_head_per_key(run: Run) -> Iterator[str]:
     """An ordering key with open events has exactly one of them as its head, and otherwise none."""
     heads: dict[tuple[str, str], int] = {}
-    for row in run.books.rows:
+    for row in run.state.rows:
         if row.key is None or row.sequence is None:
             continue
-        is_head = (row.recipient_id, row.sequence) in run.books.key_heads
+        is_head = (row.recipient_id, row.sequence) in run.state.key_heads
         if row.status in ("pending", "claimed"):
             heads[row.recipient_id, row.key] = heads.get((row.recipient_id, row.key), 0) + is_head
         elif is_head:
@@ -377,7 +377,7 @@ def no_unrequested_changes(run: Run) -> Iterator[str]:
     cancelled = {call.asked["event_id"] for call in run.possible("cancel")}
     cancelled.update(one for call in run.possible("discard") for one in call.asked["event_ids"])
     redriven = {one for call in run.possible("redrive") for one in call.asked["event_ids"]}
-    for row in run.books.rows:
+    for row in run.state.rows:
         may_be_cancelled = row.event_id in cancelled or run.option(row, "supersedes_key")
         if row.status == "cancelled" and not may_be_cancelled:
             yield f"{row.event_id} is cancelled, but no client cancelled it."
@@ -399,7 +399,7 @@ def no_unrequested_changes(run: Run) -> Iterator[str]:
 
 def reported_once(run: Run) -> Iterator[str]:
     """An event gets exactly one delivery report if it asked for one for its status, and otherwise none."""
-    reports = Counter(row.report_of for row in run.books.rows)
+    reports = Counter(row.report_of for row in run.state.rows)
     for row in run.published:
         if reports[row.event_id] != int(row.status in (run.option(row, "report") or ())):
             yield (
@@ -438,7 +438,7 @@ def within_attempts(run: Run) -> Iterator[str]:
                 f"Claim {claim.name} was attempt {claim.attempts}, but the limit is "
                 f"{claim.max_attempts}."
             )
-    for row in run.books.rows:
+    for row in run.state.rows:
         open_again = row.status == "pending" and row.attempts >= row.max_attempts
         if not 0 <= row.attempts <= row.max_attempts or open_again:
             yield (

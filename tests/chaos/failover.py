@@ -29,7 +29,7 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from testkit.ports import free_port
 from testkit.servers import Server
-from testkit.serving import Alone, RestanteCommand, Served
+from testkit.serving import RestanteCommand, Served, UnforkedServer
 from testkit.waiting import wait_until
 from tests.acceptance.deployment import Deployment, call
 from tests.acceptance.seeds import say
@@ -319,7 +319,9 @@ def run_failovers(
         for number, workers in enumerate((2, 1)):
             host_settings = node_settings(settings, folder, number)
             log = folder / f"serve-{number}.log"
-            hosts.append(Alone(servers.url, log=log, workers=workers, settings=host_settings))
+            hosts.append(
+                UnforkedServer(servers.url, log=log, workers=workers, settings=host_settings)
+            )
             stack.callback(hosts[-1].kill)
             hosts[-1].wait_until_ready()
         engine = make_engine(servers.url)

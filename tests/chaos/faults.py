@@ -85,31 +85,31 @@ def maintenance_stopped(system: SystemUnderTest, draw: random.Random) -> Iterato
 
 def client_killed(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """SIGKILL to an agent or a producer, and another in its place."""
-    name = draw.choice(sorted(system.hands))
-    system.hands[name].kill()
+    name = draw.choice(sorted(system.clients))
+    system.clients[name].kill()
     yield
-    system.start_hand(name)
+    system.start_client(name)
 
 
 def client_terminated(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """SIGTERM to one."""
-    name = draw.choice(sorted(system.hands))
-    system.hands[name].stop()
+    name = draw.choice(sorted(system.clients))
+    system.clients[name].stop()
     yield
-    system.start_hand(name)
+    system.start_client(name)
 
 
 def client_stopped(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
     """SIGSTOP to one: an agent wakes up after its leases are over, and does not know."""
-    hand = system.hands[draw.choice(sorted(system.hands))]
-    hand.signal(signal.SIGSTOP)
+    client = system.clients[draw.choice(sorted(system.clients))]
+    client.signal(signal.SIGSTOP)
     yield
-    hand.signal(signal.SIGCONT)
+    client.signal(signal.SIGCONT)
 
 
 def _server(system: SystemUnderTest) -> Server:
-    assert system.cellar.server is not None
-    return system.cellar.server
+    assert system.storage.server is not None
+    return system.storage.server
 
 
 def database_killed(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
@@ -204,7 +204,7 @@ def snapshot_held(system: SystemUnderTest, draw: random.Random) -> Iterator[None
 def _outside(system: SystemUnderTest) -> Iterator[Connection]:
     """Open a direct database connection, and roll it back afterwards."""
     level = "AUTOCOMMIT" if system.backend == "sqlite" else "READ COMMITTED"
-    engine = create_engine(system.cellar.url, poolclass=NullPool, isolation_level=level)
+    engine = create_engine(system.storage.url, poolclass=NullPool, isolation_level=level)
     connection = engine.connect()
     try:
         yield connection
@@ -213,39 +213,39 @@ def _outside(system: SystemUnderTest) -> Iterator[Connection]:
             connection.close()
 
 
-Wires = Callable[[SystemUnderTest, random.Random], list[Proxy]]
+ChooseProxies = Callable[[SystemUnderTest, random.Random], list[Proxy]]
 
 
-def _cut(wires: Wires) -> Fault:
+def _cut(proxies: ChooseProxies) -> Fault:
     def fault(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
-        for wire in wires(system, draw):
-            wire.cut()
+        for proxy in proxies(system, draw):
+            proxy.cut()
         yield
 
     return fault
 
 
-def _wire(wires: Wires, trouble: NetworkFault) -> Fault:
+def _network_fault(proxies: ChooseProxies, trouble: NetworkFault) -> Fault:
     def fault(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
-        struck = wires(system, draw)
-        for wire in struck:
-            wire.trouble(trouble)
+        affected = proxies(system, draw)
+        for proxy in affected:
+            proxy.trouble(trouble)
         yield
-        for wire in struck:
-            wire.heal()
+        for proxy in affected:
+            proxy.heal()
 
     return fault
 
 
-def _street(system: SystemUnderTest, draw: random.Random) -> list[Proxy]:
-    return [draw.choice(system.streets)]
+def _web_proxy(system: SystemUnderTest, draw: random.Random) -> list[Proxy]:
+    return [draw.choice(system.web_proxies)]
 
 
-def _below(system: SystemUnderTest, _draw: random.Random) -> list[Proxy]:
-    return system.cellar.wires
+def _database_proxies(system: SystemUnderTest, _draw: random.Random) -> list[Proxy]:
+    return system.storage.proxies
 
 
-OF_WIRES = [trouble for trouble in NetworkFault if trouble is not NetworkFault.PARTITION]
+NETWORK_FAULTS = [trouble for trouble in NetworkFault if trouble is not NetworkFault.PARTITION]
 """Client and database network faults. Partitions apply only between cluster members."""
 ANYWHERE: dict[str, Fault] = {
     "web worker killed": web_worker_killed,
@@ -257,14 +257,17 @@ ANYWHERE: dict[str, Fault] = {
     "client stopped": client_stopped,
     "locks held": locks_held,
     "snapshot held": snapshot_held,
-    "clients cut off": _cut(_street),
-    **{f"clients {trouble}": _wire(_street, trouble) for trouble in OF_WIRES},
+    "clients cut off": _cut(_web_proxy),
+    **{f"clients {trouble}": _network_fault(_web_proxy, trouble) for trouble in NETWORK_FAULTS},
 }
-BELOW: dict[str, Fault] = {
+WITH_DATABASE_SERVER: dict[str, Fault] = {
     "maintenance killed": maintenance_killed,
     "maintenance stopped": maintenance_stopped,
-    "database cut off": _cut(_below),
-    **{f"database {trouble}": _wire(_below, trouble) for trouble in OF_WIRES},
+    "database cut off": _cut(_database_proxies),
+    **{
+        f"database {trouble}": _network_fault(_database_proxies, trouble)
+        for trouble in NETWORK_FAULTS
+    },
 }
 ON_SERVERS: dict[str, Fault] = {
     "database killed": database_killed,
@@ -273,17 +276,17 @@ ON_SERVERS: dict[str, Fault] = {
     "connections exhausted": connections_exhausted,
 }
 ON_SMALL_DISKS: dict[str, Fault] = {"disk full": disk_full}
-OF_BACKENDS: dict[str, dict[str, Fault]] = {
+FAULTS_BY_BACKEND: dict[str, dict[str, Fault]] = {
     "sqlite": ANYWHERE,
-    "mariadb": ANYWHERE | BELOW | ON_SERVERS,
-    "mysql": ANYWHERE | BELOW | ON_SERVERS,
-    "cluster": ANYWHERE | BELOW | IN_A_GROUP,
+    "mariadb": ANYWHERE | WITH_DATABASE_SERVER | ON_SERVERS,
+    "mysql": ANYWHERE | WITH_DATABASE_SERVER | ON_SERVERS,
+    "cluster": ANYWHERE | WITH_DATABASE_SERVER | IN_A_GROUP,
 }
 
 
-def inflict(system: SystemUnderTest, name: str, draw: random.Random, *, pace: float = 1.0) -> None:
+def inject(system: SystemUnderTest, name: str, draw: random.Random, *, pace: float = 1.0) -> None:
     """Start a fault, hold it for a random time scaled by `pace`, and repair it."""
-    steps = iter((OF_BACKENDS[system.backend] | ON_SMALL_DISKS)[name](system, draw))
+    steps = iter((FAULTS_BY_BACKEND[system.backend] | ON_SMALL_DISKS)[name](system, draw))
     next(steps)
     time.sleep(draw.uniform(SHORTEST_SECONDS, LONGEST_SECONDS) * pace)
     for _ in steps:
@@ -292,16 +295,16 @@ def inflict(system: SystemUnderTest, name: str, draw: random.Random, *, pace: fl
 
 def repair(system: SystemUnderTest) -> None:
     """Heal the network and start whatever has stopped, after a fault failed halfway."""
-    cellar = system.cellar
-    for proxy in (*system.streets, *cellar.wires, *cellar.between):
+    storage = system.storage
+    for proxy in (*system.web_proxies, *storage.proxies, *storage.between):
         proxy.heal()
-    if cellar.group is not None:
-        for member in cellar.group.members:
-            cellar.group.bring_back(member)
-    elif cellar.server is not None:
-        if not cellar.server.process.is_running():
-            cellar.server.launch()
-        cellar.server.execute(f"SET GLOBAL read_only = 0, max_connections = {USUAL_CONNECTIONS}")
+    if storage.group is not None:
+        for member in storage.group.members:
+            storage.group.bring_back(member)
+    elif storage.server is not None:
+        if not storage.server.process.is_running():
+            storage.server.launch()
+        storage.server.execute(f"SET GLOBAL read_only = 0, max_connections = {USUAL_CONNECTIONS}")
     for node in system.nodes:
         if not node.process.is_running():
             node.restart()

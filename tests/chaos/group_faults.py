@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from testkit.group import Group
 from testkit.servers import Server
 from testkit.waiting import wait_until
-from tests.chaos.owner import opened_by
 from tests.chaos.proxy import NetworkFault
+from tests.chaos.socket_owner import opened_by
 from tests.chaos.system import SystemUnderTest
 
 CHOOSING_SECONDS = 60.0
@@ -20,8 +20,8 @@ Fault = Callable[[SystemUnderTest, random.Random], Iterator[None]]
 
 
 def _group(system: SystemUnderTest) -> Group:
-    assert system.cellar.group is not None
-    return system.cellar.group
+    assert system.storage.group is not None
+    return system.storage.group
 
 
 def primary_killed(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
@@ -105,14 +105,14 @@ def _apart(system: SystemUnderTest, member: Server) -> Iterator[None]:
     """Block all traffic between this member and the others, then heal the cluster."""
     group = _group(system)
     from_it = opened_by(member.process.pid)
-    for other, wire in zip(group.members, system.cellar.between, strict=True):
+    for other, proxy in zip(group.members, system.storage.between, strict=True):
         if other is member:
-            wire.trouble(NetworkFault.PARTITION)
+            proxy.trouble(NetworkFault.PARTITION)
         else:
-            wire.trouble(NetworkFault.PARTITION, from_it)
+            proxy.trouble(NetworkFault.PARTITION, from_it)
     yield
-    for wire in system.cellar.between:
-        wire.heal()
+    for proxy in system.storage.between:
+        proxy.heal()
     group.wait_until_whole(rejoining=member)
 
 

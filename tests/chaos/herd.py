@@ -37,7 +37,7 @@ from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import Database
 from testkit.processes import raise_open_file_limit
 from testkit.servers import start
-from testkit.serving import SECRET_KEY, Alone, RestanteCommand, Served
+from testkit.serving import SECRET_KEY, RestanteCommand, Served, UnforkedServer
 from testkit.unavailable import Unavailable
 from tests.acceptance.seeds import drawn_seed, say
 
@@ -123,7 +123,7 @@ class Herd:
             await asyncio.sleep(0.25)
 
 
-def enrol(database: Database, issuer: str, count: int) -> list[Agent]:
+def add_agent(database: Database, issuer: str, count: int) -> list[Agent]:
     """Create `count` agents, then issue their ten-minute tokens."""
     scopes = [scope for text in SCOPES if (scope := parse_scope(text)) is not None]
     tenant_id = database.run(lambda s: create_tenant(s, "herd", require_signatures=False).id)
@@ -239,11 +239,11 @@ def main(argv: Sequence[str] | None = None) -> None:
             stack.callback(server.kill)
             url = server.create_database("restante")
             RestanteCommand(url).upgrade()
-            served = Alone(url, log=Path(folder) / "serve.log", workers=2)
+            served = UnforkedServer(url, log=Path(folder) / "serve.log", workers=2)
             stack.callback(served.kill)
             served.wait_until_ready()
             engine = make_engine(url)
-            agents = enrol(Database(engine), served.url, args.agents)
+            agents = add_agent(Database(engine), served.url, args.agents)
             engine.dispose()
             herd = Herd(served.port, agents, random.Random(seed))
             found = asyncio.run(stampede(herd, served))

@@ -49,7 +49,7 @@ def _everyone(_source: int) -> bool:
 
 
 @dataclass(eq=False)
-class _Wire:
+class _Connection:
     up: asyncio.StreamWriter
     down: asyncio.StreamWriter
     trouble: NetworkFault | None = None
@@ -79,7 +79,7 @@ class Proxy:
     cuts: int = 0
     _trouble: NetworkFault | None = None
     _strikes: Callable[[int], bool] = _everyone
-    _wires: set[_Wire] = field(default_factory=set)
+    _connections: set[_Connection] = field(default_factory=set)
 
     def __post_init__(self) -> None:
         self._loop = asyncio.new_event_loop()
@@ -93,12 +93,12 @@ class Proxy:
         """Reset both ends of every open connection and return their number."""
         return self._run(self._cut())
 
-    def trouble(self, trouble: NetworkFault, strikes: Callable[[int], bool] = _everyone) -> int:
+    def trouble(self, trouble: NetworkFault, schedule: Callable[[int], bool] = _everyone) -> int:
         """Start a fault and return the number of open connections.
 
-        `strikes` selects the affected connections by source port.
+        `schedule` selects the affected connections by source port.
         """
-        self._strikes = strikes
+        self._strikes = schedule
         return self._run(self._set(trouble))
 
     def heal(self) -> None:
@@ -119,27 +119,27 @@ class Proxy:
         return await asyncio.start_server(self._accept, "127.0.0.1", 0)
 
     async def _cut(self) -> int:
-        wires = list(self._wires)
-        for wire in wires:
-            wire.cut()
-        self.cuts += len(wires)
-        return len(wires)
+        connections = list(self._connections)
+        for connection in connections:
+            connection.cut()
+        self.cuts += len(connections)
+        return len(connections)
 
     async def _set(self, trouble: NetworkFault | None) -> int:
         self._trouble = trouble
-        for wire in self._wires:
-            wire.trouble = self._of(wire)
-            if wire.trouble is NetworkFault.HALF_OPEN:
-                wire.is_broken = True
-                _reset(wire.up)
-            elif trouble is None and wire.is_broken:
-                wire.cut()
+        for connection in self._connections:
+            connection.trouble = self._of(connection)
+            if connection.trouble is NetworkFault.HALF_OPEN:
+                connection.is_broken = True
+                _reset(connection.up)
+            elif trouble is None and connection.is_broken:
+                connection.cut()
         self._changed.set()
         self._changed = asyncio.Event()
-        return len(self._wires)
+        return len(self._connections)
 
-    def _of(self, wire: _Wire) -> NetworkFault | None:
-        return self._trouble if self._trouble and self._strikes(wire.source) else None
+    def _of(self, connection: _Connection) -> NetworkFault | None:
+        return self._trouble if self._trouble and self._strikes(connection.source) else None
 
     async def _close(self) -> None:
         self._server.close()
@@ -158,21 +158,21 @@ class Proxy:
             return
         for end in (writer, there[1]):
             end.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        wire = _Wire(up=there[1], down=writer)
-        wire.trouble = self._of(wire)
-        self._wires.add(wire)
+        connection = _Connection(up=there[1], down=writer)
+        connection.trouble = self._of(connection)
+        self._connections.add(connection)
         try:
             await asyncio.gather(
-                self._pump(wire, reader, wire.up, NetworkFault.STALL_UP),
-                self._pump(wire, there[0], wire.down, NetworkFault.STALL_DOWN),
+                self._pump(connection, reader, connection.up, NetworkFault.STALL_UP),
+                self._pump(connection, there[0], connection.down, NetworkFault.STALL_DOWN),
             )
         finally:
-            wire.cut()
-            self._wires.discard(wire)
+            connection.cut()
+            self._connections.discard(connection)
 
     async def _pump(
         self,
-        wire: _Wire,
+        connection: _Connection,
         source: asyncio.StreamReader,
         sink: asyncio.StreamWriter,
         stall: NetworkFault,
@@ -180,17 +180,20 @@ class Proxy:
         """Pass bytes on until one end is closed; then close the other, or keep it half open."""
         with contextlib.suppress(OSError):
             while data := await source.read(CHUNK):
-                while wire.holds(stall):
-                    wire.is_broken |= wire.trouble is NetworkFault.HALF_OPEN
+                while connection.holds(stall):
+                    connection.is_broken |= connection.trouble is NetworkFault.HALF_OPEN
                     await self._changed.wait()
-                if wire.trouble is NetworkFault.SLOW:
+                if connection.trouble is NetworkFault.SLOW:
                     await asyncio.sleep(SLOW_SECONDS)
-                if wire.trouble is NetworkFault.DROP_RESPONSES and stall is NetworkFault.STALL_DOWN:
-                    wire.is_broken = True
+                if (
+                    connection.trouble is NetworkFault.DROP_RESPONSES
+                    and stall is NetworkFault.STALL_DOWN
+                ):
+                    connection.is_broken = True
                     continue
                 sink.write(data)
                 await sink.drain()
-        while wire.is_broken and wire.trouble is not None:
+        while connection.is_broken and connection.trouble is not None:
             await self._changed.wait()
         if sink.can_write_eof() and not sink.transport.is_closing():
             with contextlib.suppress(OSError):

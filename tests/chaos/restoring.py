@@ -30,7 +30,7 @@ BEFORE, LOST, AFTER = 6, 5, 12
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class RestorableDatabase:
     """A database, and the steps that back it up and restore it."""
 
     url: str
@@ -39,7 +39,7 @@ class Place:
 
 
 @contextmanager
-def place(backend: str, folder: Path) -> Iterator[Place]:
+def place(backend: str, folder: Path) -> Iterator[RestorableDatabase]:
     """Yield a database with empty tables, or raise Unavailable."""
     kept, settings = folder / "kept", {"RESTANTE_INSTANCE": str(folder / "instance")}
     if backend == "sqlite":
@@ -51,7 +51,9 @@ def place(backend: str, folder: Path) -> Iterator[Place]:
             shutil.rmtree(folder / "instance")
             command.text("db", "restore", str(kept))
 
-        yield Place(url, lambda: command.text("db", "backup", str(kept)), restore_after_disk_loss)
+        yield RestorableDatabase(
+            url, lambda: command.text("db", "backup", str(kept)), restore_after_disk_loss
+        )
         return
     server = start(backend, folder / backend)
     data = server.folder / "data"
@@ -72,7 +74,7 @@ def place(backend: str, folder: Path) -> Iterator[Place]:
         url = server.create_database("restante")
         command = RestanteCommand(url, settings=settings)
         command.upgrade()
-        yield Place(url, keep, put_back)
+        yield RestorableDatabase(url, keep, put_back)
     finally:
         server.kill()
 
@@ -151,7 +153,7 @@ def drill_full_tenant(backend: str, folder: Path) -> None:
 
 @contextmanager
 def served(
-    here: Place, deployment: Deployment, folder: Path, settings: dict[str, str]
+    here: RestorableDatabase, deployment: Deployment, folder: Path, settings: dict[str, str]
 ) -> Iterator[None]:
     """Run the server with fresh tokens, and stop it gracefully afterwards."""
     one = deployment.served = Served(here.url, log=folder / "serve.log", settings=settings)

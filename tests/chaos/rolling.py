@@ -18,7 +18,7 @@ from restante_server import migrate
 from testkit.unavailable import Unavailable
 from tests.acceptance.seeds import drawn_seed, say
 from tests.chaos.run import Report, run_faults
-from tests.chaos.system import Crew, SystemUnderTest, system
+from tests.chaos.system import SystemUnderTest, Workload, system
 from tests.support.schemas import write_next_release
 
 
@@ -30,7 +30,7 @@ def roll(deployment: SystemUnderTest, seconds: float) -> Report:
         time.sleep(seconds)
 
     run_load("Running on the current schema.")
-    engine = make_engine(deployment.cellar.url)
+    engine = make_engine(deployment.storage.url)
     revision = migrate.upgrade(engine, write_next_release(deployment.folder))
     engine.dispose()
     run_load(f"Upgraded the schema to revision {revision}.")
@@ -57,7 +57,9 @@ def main(argv: Sequence[str] | None = None) -> None:
     try:
         with (
             tempfile.TemporaryDirectory(prefix="restante-rolling-") as folder,
-            system(args.backend, Path(folder), seed=seed, crew=Crew(), web_nodes=2) as deployment,
+            system(
+                args.backend, Path(folder), seed=seed, workload=Workload(), web_nodes=2
+            ) as deployment,
         ):
             report = roll(deployment, args.seconds)
     except Unavailable as error:

@@ -22,15 +22,15 @@ from testkit.unavailable import Unavailable
 from testkit.waiting import wait_until
 from tests.acceptance.seeds import drawn_seed, say
 from tests.chaos import clocks
-from tests.chaos.breaking_off import ABORTED, folder_of_run
+from tests.chaos.aborted_runs import ABORTED, folder_of_run
 from tests.chaos.checker import Violation, violations
 from tests.chaos.claims import count_resumptions
 from tests.chaos.disk import begin_again_with_mounts
+from tests.chaos.downtime import format_downtime, seconds_without, served_at
 from tests.chaos.failover import run_failovers
-from tests.chaos.faults import OF_BACKENDS, ON_SMALL_DISKS, inflict, repair
+from tests.chaos.faults import FAULTS_BY_BACKEND, ON_SMALL_DISKS, inject, repair
 from tests.chaos.history import Call
-from tests.chaos.service import format_downtime, seconds_without, served_at
-from tests.chaos.system import Crew, SystemUnderTest, system
+from tests.chaos.system import SystemUnderTest, Workload, system
 
 QUIET_SECONDS = 40.0
 LONGEST_PAUSE_SECONDS = 1.5
@@ -115,7 +115,7 @@ def run_faults(
         time.sleep(draw.uniform(0, LONGEST_PAUSE_SECONDS) * pace)
         began_at = time.monotonic_ns()
         try:
-            inflict(deployment, name, draw, pace=pace)
+            inject(deployment, name, draw, pace=pace)
         except Exception as error:
             if not keep_going:
                 raise
@@ -130,21 +130,21 @@ def run_faults(
 def check_run(deployment: SystemUnderTest, *, faults: list[InjectedFault]) -> Report:
     """Stop the producers, let the agents finish, and compare the history with the database."""
     unsettled = _drain(deployment)
-    calls, (books, *others) = deployment.calls(), deployment.books()
-    found = [*violations(calls, books), *unsettled]
+    calls, (state, *others) = deployment.calls(), deployment.read_states()
+    found = [*violations(calls, state), *unsettled]
     if deployment.number(REWOUND):
         found.append(Violation("no_false_alarm", "The servers reported lost commits."))
-    if any(set(other.rows) != set(books.rows) or other.heads != books.heads for other in others):
+    if any(set(other.rows) != set(state.rows) or other.heads != state.heads for other in others):
         found.append(
             Violation("members_agree", "The members of the cluster have different events.")
         )
-    return Report(calls, faults, len(books.rows), found)
+    return Report(calls, faults, len(state.rows), found)
 
 
 def for_seconds(names: Sequence[str], seconds: float, seed: int) -> Iterator[str]:
     """Yield fault names for `seconds`, using each once before any repeats."""
     end = time.monotonic() + seconds
-    for name in _bags(names, seed):
+    for name in _shuffle_forever(names, seed):
         if time.monotonic() >= end:
             return
         say(f"{end - time.monotonic():5.0f} s left: {name}")
@@ -153,12 +153,12 @@ def for_seconds(names: Sequence[str], seconds: float, seed: int) -> Iterator[str
 
 def for_times(names: Sequence[str], times: int, seed: int) -> Iterator[str]:
     """Yield `times` fault names, using each once before any repeats."""
-    for number, name in enumerate(islice(_bags(names, seed), times), start=1):
+    for number, name in enumerate(islice(_shuffle_forever(names, seed), times), start=1):
         say(f"{number} of {times}: {name}")
         yield name
 
 
-def _bags(names: Sequence[str], seed: int) -> Iterator[str]:
+def _shuffle_forever(names: Sequence[str], seed: int) -> Iterator[str]:
     draw = random.Random(f"{seed} bags")
     while True:
         yield from draw.sample(names, len(names))
@@ -193,7 +193,7 @@ def _drain(deployment: SystemUnderTest) -> list[Violation]:
 def arguments(argv: Sequence[str] | None = None) -> argparse.Namespace:
     """Parse the command line."""
     parser = argparse.ArgumentParser(prog="python -m tests.chaos.run", description=__doc__)
-    parser.add_argument("backend", choices=sorted(OF_BACKENDS), help="database to test on")
+    parser.add_argument("backend", choices=sorted(FAULTS_BY_BACKEND), help="database to test on")
     parser.add_argument("--seconds", type=float, default=60, help="length of the run (default: 60)")
     parser.add_argument("--seed", type=int, help="random seed, to repeat an earlier run")
     parser.add_argument(
@@ -224,12 +224,12 @@ def arguments(argv: Sequence[str] | None = None) -> argparse.Namespace:
     args = parser.parse_args(argv)
     if args.only_failover and args.backend not in REPLICATED_BACKENDS:
         parser.error("--only-failover needs the backend mariadb or mysql")
-    if unknown := set(args.fault) - {*OF_BACKENDS[args.backend], *ON_SMALL_DISKS}:
+    if unknown := set(args.fault) - {*FAULTS_BY_BACKEND[args.backend], *ON_SMALL_DISKS}:
         parser.error(f"{args.backend} has no fault named {min(unknown)!r}")
     return args
 
 
-def special(backend: str, seed: int) -> dict[str, Any]:
+def choose_machine_options(backend: str, seed: int) -> dict[str, Any]:
     """Return options for clock skew and a small disk, if this machine supports them.
 
     The small disk requires re-executing this program in a mount namespace.
@@ -260,7 +260,7 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 
 def _run_fault_phase(args: argparse.Namespace, seed: int) -> Report:
-    more = special(args.backend, seed)
+    more = choose_machine_options(args.backend, seed)
     length = f"{args.times} faults" if args.times else f"{args.seconds:.0f} s"
     say(f"Running the chaos test on {args.backend} for {length} (seed {seed}).")
     with (
@@ -269,14 +269,14 @@ def _run_fault_phase(args: argparse.Namespace, seed: int) -> Report:
             args.backend,
             folder,
             seed=seed,
-            crew=Crew(),
+            workload=Workload(),
             broken=args.broken,
             options=args.server_option,
             **more,
         ) as deployment,
     ):
         on_disk = ON_SMALL_DISKS if "small_disk" in more else {}
-        names = args.fault or [*OF_BACKENDS[args.backend], *on_disk]
+        names = args.fault or [*FAULTS_BY_BACKEND[args.backend], *on_disk]
         report = run_faults(
             deployment,
             for_times(names, args.times, seed)

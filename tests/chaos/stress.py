@@ -14,11 +14,13 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tests.acceptance.seeds import drawn_seed, say
-from tests.chaos.breaking_off import folder_of_run
+from tests.chaos.aborted_runs import folder_of_run
 from tests.chaos.run import check_run
-from tests.chaos.system import Crew, system
+from tests.chaos.system import Workload, system
 
-CREW = Crew(connections=8, gap_seconds=0.05, agents=3, consumers=6, slow_share=0.005, readers=1)
+WORKLOAD = Workload(
+    connections=8, gap_seconds=0.05, agents=3, consumers=6, slow_share=0.005, readers=1
+)
 
 
 def main(argv: Sequence[str] | None = None) -> None:
@@ -50,7 +52,7 @@ def main(argv: Sequence[str] | None = None) -> None:
             args.backend,
             folder,
             seed=seed,
-            crew=CREW,
+            workload=WORKLOAD,
             broken=args.broken,
             options=args.server_option,
         ) as installation,

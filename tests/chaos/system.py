@@ -1,7 +1,7 @@
 """Run the database, web nodes, maintenance process and clients of a chaos test.
 
-Clients reach each web node through a proxy (`streets`), and the servers reach the database through
-other proxies (`wires`). Only processes that were started here receive signals.
+Clients reach each web node through a proxy (`web_proxies`), and the servers reach the database through
+those of `storage`. Only processes that were started here receive signals.
 """
 
 from __future__ import annotations
@@ -24,21 +24,21 @@ from testkit.servers import Server
 from testkit.serving import (
     RESTANTE,
     ROOT,
-    Alone,
     RestanteCommand,
     Served,
+    UnforkedServer,
     environment,
     scratch,
 )
-from tests.acceptance.roster import Roster, enrol_in
-from tests.chaos.books import DatabaseState, read_database_state
-from tests.chaos.cellar import Cellar, cellar
+from tests.acceptance.accounts import Accounts, create_accounts_in
 from tests.chaos.clocks import off_by
+from tests.chaos.database_state import DatabaseState, read_database_state
 from tests.chaos.disk import small
 from tests.chaos.history import Call, calls, read_lines
 from tests.chaos.producer import PROJECT
 from tests.chaos.proxy import Proxy
-from tests.support.databases import onlooker
+from tests.chaos.storage import Storage, start_storage
+from tests.support.databases import inspection_engine
 
 DATABASE = "restante"
 RETENTION_SECONDS = 5
@@ -59,7 +59,7 @@ BROKEN = Path(__file__).parent / "broken"
 
 
 @dataclass(frozen=True, slots=True)
-class Crew:
+class Workload:
     """The clients of a run. There is also one operator.
 
     Attributes:
@@ -78,10 +78,10 @@ class Crew:
     readers: int = 2
 
 
-def create_clients(database: Database, crew: Crew) -> Roster:
+def create_clients(database: Database, workload: Workload) -> Accounts:
     """Create the tenant, the agents and the service with the scopes that the clients need."""
-    return enrol_in(
-        database, PROJECT, crew.agents, verbs=AGENT_VERBS, service_scopes=SERVICE_SCOPES
+    return create_accounts_in(
+        database, PROJECT, workload.agents, verbs=AGENT_VERBS, service_scopes=SERVICE_SCOPES
     )
 
 
@@ -92,14 +92,14 @@ class SystemUnderTest:
     backend: str
     folder: Path
     seed: int
-    crew: Crew
-    cellar: Cellar
+    workload: Workload
+    storage: Storage
     nodes: list[Served]
-    streets: list[Proxy]
+    web_proxies: list[Proxy]
     env: Mapping[str, str]
-    roster: Roster
+    accounts: Accounts
     maintainer: Process = field(init=False)
-    hands: dict[str, Process] = field(default_factory=dict)
+    clients: dict[str, Process] = field(default_factory=dict)
     starts: int = 0
     snapshot: ExitStack = field(default_factory=ExitStack)
 
@@ -110,36 +110,36 @@ class SystemUnderTest:
 
     def begin(self) -> None:
         """Start the clients."""
-        for number in range(self.crew.producers):
-            self.start_hand(f"producer-{number}")
-        for number in range(self.crew.consumers):
-            self.start_hand(f"consumer-{number}")
-        for number in range(self.crew.readers):
-            self.start_hand(f"reader-{number}")
-        self.start_hand("operator-0")
+        for number in range(self.workload.producers):
+            self.start_client(f"producer-{number}")
+        for number in range(self.workload.consumers):
+            self.start_client(f"consumer-{number}")
+        for number in range(self.workload.readers):
+            self.start_client(f"reader-{number}")
+        self.start_client("operator-0")
 
     def assert_clients_running(self) -> None:
         """Fail if a client has exited by itself."""
-        for name, hand in self.hands.items():
-            assert hand.is_running(), f"Client {name} exited unexpectedly:\n{hand.tail()}"
+        for name, client in self.clients.items():
+            assert client.is_running(), f"Client {name} exited unexpectedly:\n{client.tail()}"
 
-    def start_hand(self, name: str) -> None:
+    def start_client(self, name: str) -> None:
         """Start or restart a client process."""
         role, _, number = name.partition("-")
-        agents = self.roster.agents
+        agents = self.accounts.agents
         if role in ("producer", "operator"):
-            member, scope = self.roster.producer, " ".join(SERVICE_SCOPES)
+            member, scope = self.accounts.producer, " ".join(SERVICE_SCOPES)
         else:
             member = agents[int(number) % len(agents)]
             scope = " ".join(f"agent:{PROJECT}:{verb}" for verb in AGENT_VERBS)
         config = {
-            **asdict(self.crew),
+            **asdict(self.workload),
             "scope": scope,
             "role": role,
             "name": name,
             "start": self.starts,
             "seed": self.seed,
-            "port": self.streets[self.starts % len(self.streets)].port,
+            "port": self.web_proxies[self.starts % len(self.web_proxies)].port,
             "client_id": member.client_id,
             "client_secret": member.client_secret,
             "agents": [agent.client_id for agent in agents],
@@ -149,8 +149,8 @@ class SystemUnderTest:
         self.starts += 1
         file = self.folder / f"{name}.json"
         file.write_text(json.dumps(config))
-        argv = [sys.executable, "-m", "tests.chaos.hand", file]
-        self.hands[name] = Process(argv, log=self.folder / f"{name}.log", cwd=ROOT)
+        argv = [sys.executable, "-m", "tests.chaos.client_process", file]
+        self.clients[name] = Process(argv, log=self.folder / f"{name}.log", cwd=ROOT)
 
     def start_maintainer(self) -> None:
         """Start a separate `restante maintain` process."""
@@ -159,11 +159,13 @@ class SystemUnderTest:
 
     def running(self, role: str) -> list[str]:
         """Clients of this role that have not ended."""
-        return [n for n, hand in self.hands.items() if n.startswith(role) and hand.is_running()]
+        return [
+            n for n, client in self.clients.items() if n.startswith(role) and client.is_running()
+        ]
 
     def number(self, statement: str) -> int:
         """Return the single number that a query selects, bypassing the proxies."""
-        engine = onlooker(self.cellar.url)
+        engine = inspection_engine(self.storage.url)
         with engine.connect() as connection:
             return int(connection.execute(text(statement)).scalar_one())
 
@@ -173,22 +175,22 @@ class SystemUnderTest:
             line for file in sorted(self.folder.glob("*-*.jsonl")) for line in read_lines(file)
         )
 
-    def books(self) -> list[DatabaseState]:
+    def read_states(self) -> list[DatabaseState]:
         """Return the database state, once for each cluster member."""
-        return [_books(url) for url in self.cellar.urls]
+        return [_read_state(url) for url in self.storage.urls]
 
     def end(self) -> None:
         """End everything that writes; the database stays."""
         self.snapshot.close()
-        for hand in self.hands.values():
-            hand.kill()
+        for client in self.clients.values():
+            client.kill()
         if self.backend != "sqlite":
             self.maintainer.kill()
         for node in self.nodes:
             node.kill()
 
 
-def _books(url: str) -> DatabaseState:
+def _read_state(url: str) -> DatabaseState:
     engine = make_engine(url)
     try:
         with engine.connect() as connection:
@@ -203,7 +205,7 @@ def system(
     folder: Path,
     *,
     seed: int,
-    crew: Crew,
+    workload: Workload,
     broken: str | None = None,
     server: Server | None = None,
     database: str = DATABASE,
@@ -229,19 +231,21 @@ def system(
         if small_disk:
             stack.enter_context(small(folder / backend))
         storage = stack.enter_context(
-            cellar(backend, folder, database=database, server=server, options=options)
+            start_storage(backend, folder, database=database, server=server, options=options)
         )
         if server is None:
-            RestanteCommand(storage.shown, settings=node_settings(settings, folder, 0)).upgrade()
-        engine = make_engine(storage.shown)
-        roster = create_clients(Database(engine), crew)
+            RestanteCommand(
+                storage.proxied_url, settings=node_settings(settings, folder, 0)
+            ).upgrade()
+        engine = make_engine(storage.proxied_url)
+        accounts = create_clients(Database(engine), workload)
         engine.dispose()
-        nodes, streets = [], []
+        nodes, web_proxies = [], []
         ports = [free_port() for _ in range(2 if backend == "cluster" else web_nodes)]
         settings["RESTANTE_PUBLIC_URL"] = f"http://127.0.0.1:{ports[0]}"
         for number, port in enumerate(ports):
-            node = Alone(
-                storage.shown,
+            node = UnforkedServer(
+                storage.proxied_url,
                 log=folder / f"serve-{number}.log",
                 workers=1 if backend == "sqlite" or len(ports) > 1 else 2,
                 port=port,
@@ -251,13 +255,13 @@ def system(
             )
             stack.callback(node.kill)
             nodes.append(node)
-            streets.append(Proxy(port))
-            stack.callback(streets[-1].close)
+            web_proxies.append(Proxy(port))
+            stack.callback(web_proxies[-1].close)
         for node in nodes:
             node.wait_until_ready()
-        env = environment(storage.shown, {**nodes[0].settings, **clocks[-1]})
+        env = environment(storage.proxied_url, {**nodes[0].settings, **clocks[-1]})
         deployment = SystemUnderTest(
-            backend, folder, seed, crew, storage, nodes, streets, env, roster
+            backend, folder, seed, workload, storage, nodes, web_proxies, env, accounts
         )
         if backend != "sqlite":
             deployment.start_maintainer()

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from testkit.waiting import WaitTimeout
-from tests.chaos.breaking_off import folder_of_run
+from tests.chaos.aborted_runs import folder_of_run
 
 
 def break_off() -> None:

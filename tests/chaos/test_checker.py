@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from tests.chaos.books import DatabaseState, Row
 from tests.chaos.broken.sitecustomize import BROKEN
 from tests.chaos.checker import RULES, violations
 from tests.chaos.claims import SECOND, count_resumptions
+from tests.chaos.database_state import DatabaseState, Row
 from tests.chaos.history import Call, Journal, Outcome, calls, read_lines
 
 

@@ -6,13 +6,13 @@ import os
 import subprocess
 import sys
 
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.chaos.clocks import off_by
 from tests.chaos.system import BROKEN
 
 
 def test_sleep_works_with_skewed_clock() -> None:
-    env = had(lambda: off_by(5))
+    env = skip_if_unavailable(lambda: off_by(5))
     code = (
         "import threading, time; began = time.monotonic(); time.sleep(0.05);"
         "threading.Event().wait(0.05); print(time.time(), time.monotonic() - began >= 0.1)"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from tests.chaos.downtime import NANOSECONDS, format_downtime, seconds_without, served_at
 from tests.chaos.history import Call
-from tests.chaos.service import NANOSECONDS, format_downtime, seconds_without, served_at
 
 
 def call(second: float, *, verb: str = "publish", status: int = 201) -> Call:

@@ -36,7 +36,7 @@ def deployment(
 def test_server_and_maintenance_work_on_the_next_schema(deployment: Deployment) -> None:
     served = deployment.served
     grants = [f"agent:p:{verb}" for verb in ("read", "claim", "memory")]
-    agent = deployment.agent = deployment.enrol("worker", grants=grants)
+    agent = deployment.agent = deployment.add_agent("worker", grants=grants)
     token, inbox_url = deployment.token(agent), deployment.address("inbox/")
 
     def settle(event: dict[str, Any], verb: str, **members: Any) -> str:

@@ -14,8 +14,8 @@ from contextlib import closing
 import pytest
 
 from testkit.waiting import wait_until
-from tests.chaos.owner import opened_by
 from tests.chaos.proxy import SLOW_SECONDS, NetworkFault, Proxy
+from tests.chaos.socket_owner import opened_by
 
 
 class Echo:

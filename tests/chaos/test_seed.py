@@ -36,7 +36,7 @@ def test_run_prints_exactly_one_seed(
     told: str,
 ) -> None:
     monkeypatch.setattr(holder, name, nowhere)
-    monkeypatch.setattr(run, "special", lambda *_: {})
+    monkeypatch.setattr(run, "choose_machine_options", lambda *_: {})
     monkeypatch.setattr(herd, "raise_open_file_limit", lambda _: None)
     monkeypatch.setenv("RESTANTE_TEST_SEED", "4711")
     with pytest.raises(SystemExit) as ended:

@@ -15,7 +15,7 @@ from testkit.servers import Server
 from tests.acceptance.seeds import say
 from tests.chaos.history import Outcome
 from tests.chaos.run import run_faults
-from tests.chaos.system import Crew, system
+from tests.chaos.system import Workload, system
 from tests.support.session import known_url
 
 SEED = 20
@@ -37,9 +37,11 @@ def test_guarantees_hold_under_faults(tmp_path: Path, migrated_on: Callable[[str
         pytest.skip("This test runs only on MariaDB, which is not selected or not available.")
     url = make_url(migrated_on("mariadb"))
     server = Server("mariadb", tmp_path, url.port or 0, (), tied=True)
-    crew = Crew(producers=1, agents=1, consumers=2, readers=1)
+    workload = Workload(producers=1, agents=1, consumers=2, readers=1)
     database = url.database or ""
-    with system("mariadb", tmp_path, seed=SEED, crew=crew, server=server, database=database) as one:
+    with system(
+        "mariadb", tmp_path, seed=SEED, workload=workload, server=server, database=database
+    ) as one:
         report = run_faults(one, FAULTS, pace=PACE)
     say("\n".join(report.lines()))
     assert report.found == []

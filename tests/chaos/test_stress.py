@@ -12,7 +12,7 @@ from testkit.waiting import wait_until
 from tests.acceptance.seeds import drawn_seed, say
 from tests.chaos.history import Outcome
 from tests.chaos.run import check_run
-from tests.chaos.stress import CREW
+from tests.chaos.stress import WORKLOAD
 from tests.chaos.system import system
 
 PUBLISHES = 400
@@ -28,7 +28,7 @@ def test_concurrent_mixes_of_all_writes_keep_every_invariant(
     say(f"seed {seed}")
     server = Server(backend, tmp_path, url.port or 0, (), tied=True)
     with system(
-        backend, tmp_path, seed=seed, crew=CREW, server=server, database=url.database or ""
+        backend, tmp_path, seed=seed, workload=WORKLOAD, server=server, database=url.database or ""
     ) as installation:
 
         def has_done_enough() -> bool:

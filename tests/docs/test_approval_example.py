@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from restante.permissions.roles import Role
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.questions import reply
 from tests.blueprints.support.a2a import settle
@@ -28,7 +28,7 @@ Agent(client, lambda delivery: handle(delivery) or handle(delivery)).run(until_e
 
 @pytest.mark.timeout(400)
 def test_graph_resumes_with_each_outcome_in_a_new_process(tmp_path: Path) -> None:
-    python = had(launch.install_frameworks)
+    python = skip_if_unavailable(launch.install_frameworks)
     with seeded_server(f"sqlite:///{tmp_path}/restante.db", tmp_path, full=False) as server:
         world, operator = server.world, server.operators[Role.OPERATOR]
         agent, inbox = (world.agent(TENANT, n, verbs("billing")) for n in ("refunds", "approvals"))

@@ -16,7 +16,7 @@ import yaml
 from restante.storage.url import check_database_url
 from restante_server.config import PREFIX, Settings
 from testkit import debian
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.docs.command_words import assert_parses
 from tests.docs.pages import ROOT, blocks
 
@@ -84,7 +84,7 @@ def test_systemd_analyze_accepts_unit(path: Path, tmp_path: Path) -> None:
     copy = tmp_path / path.name
     copy.write_text(path.read_text().replace("/opt/restante/bin/restante", "/bin/true"))
     result = subprocess.run(
-        [*had(debian.systemd_analyze), "verify", "--man=no", copy],
+        [*skip_if_unavailable(debian.systemd_analyze), "verify", "--man=no", copy],
         capture_output=True,
         text=True,
         check=False,

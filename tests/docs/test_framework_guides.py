@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.docs.checkout import Checkout, follow, serve_demo
 from tests.docs.frameworks import use_cached_frameworks
 from tests.docs.pages import ROOT, Block, blocks
@@ -33,7 +33,7 @@ EMPTY_INBOX = Block("", "sh", "restante-agent listen --print --until-empty")
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Iterator[Checkout]:
-    had(launch.install_frameworks)
+    skip_if_unavailable(launch.install_frameworks)
     with serve_demo(tmp_path) as served:
         yield served
 
@@ -151,7 +151,7 @@ def run_unattended(checkout: Checkout, page: str, variables: Mapping[str, str]) 
 
 
 def test_unattended_claude_code_answers_without_tools(checkout: Checkout) -> None:
-    path = f"{had(launch.install_claude_code).parent}:{os.environ['PATH']}"
+    path = f"{skip_if_unavailable(launch.install_claude_code).parent}:{os.environ['PATH']}"
     with scripted_model(call_tools()) as model:
         variables = {**launch.claude_code_variables(model.url), "PATH": path}
         run_unattended(checkout, "connect-claude-code.md", variables)
@@ -161,7 +161,7 @@ def test_unattended_claude_code_answers_without_tools(checkout: Checkout) -> Non
 
 
 def test_unattended_codex_answers_without_shell_or_inbox_tools(checkout: Checkout) -> None:
-    path = f"{had(launch.install_codex).parent}:{os.environ['PATH']}"
+    path = f"{skip_if_unavailable(launch.install_codex).parent}:{os.environ['PATH']}"
     config = checkout.folder / "home/.codex/config.toml"
     config.parent.mkdir(parents=True)
     with scripted_model(call_tools()) as model:
@@ -175,7 +175,7 @@ def test_unattended_codex_answers_without_shell_or_inbox_tools(checkout: Checkou
 
 
 def test_harness_guide_answers_a_question(checkout: Checkout) -> None:
-    path = f"{had(launch.install_claude_code).parent}:{os.environ['PATH']}"
+    path = f"{skip_if_unavailable(launch.install_claude_code).parent}:{os.environ['PATH']}"
     listen, ask = read_section("run-a-coding-agent-for-each-event.md", "Start a listener")
     with scripted_model(call_tools()) as model:
         variables = {**launch.claude_code_variables(model.url), "PATH": path}

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from testkit.unavailable import had, run
+from testkit.unavailable import run, skip_if_unavailable
 from tests.docs.checkout import follow, serve_demo
 from tests.docs.frameworks import use_cached_frameworks
 from tests.docs.pages import PAGES, Block, blocks, page_id
@@ -25,14 +25,16 @@ def test_page_commands_print_the_documented_output(page: Path, tmp_path: Path) -
     page_blocks = list(blocks(page))
     tested = [block for block in page_blocks if not block.is_exempt]
     if any(block.language == "js" or "npm install" in block.text for block in tested):
-        had(node)
+        skip_if_unavailable(node)
     if any("jq " in block.text for block in tested):
-        had(partial(run, ["jq", "--version"], failing="The page needs jq"))
+        skip_if_unavailable(partial(run, ["jq", "--version"], failing="The page needs jq"))
     for number, block in enumerate(page_blocks):
         if "frameworks" in block.options:
-            page_blocks[number] = had(partial(use_cached_frameworks, block, tmp_path))
+            page_blocks[number] = skip_if_unavailable(
+                partial(use_cached_frameworks, block, tmp_path)
+            )
         if INSTALL_A2A_CLIENT in block.text:  # Use the locked version from the test cache.
-            (tmp_path / "node_modules").symlink_to(had(install_javascript_client))
+            (tmp_path / "node_modules").symlink_to(skip_if_unavailable(install_javascript_client))
             page_blocks[number] = replace(block, text=block.text.replace(INSTALL_A2A_CLIENT, ""))
     with serve_demo(tmp_path) as checkout:
         follow(checkout, page_blocks)

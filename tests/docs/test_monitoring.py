@@ -13,7 +13,7 @@ import yaml
 
 from restante_server.metrics import Metrics
 from testkit.debian import promtool
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.docs.pages import ROOT
 
 PROMETHEUS = ROOT / "deploy" / "prometheus"
@@ -54,7 +54,7 @@ def expressions() -> list[str]:
     "words", [("check", "config", "prometheus.yml"), ("test", "rules", "restante.tests.yml")]
 )
 def test_promtool_accepts_config_and_rule_tests_pass(words: tuple[str, ...]) -> None:
-    program = had(promtool)
+    program = skip_if_unavailable(promtool)
     result = subprocess.run(
         [*program, *words], cwd=PROMETHEUS, capture_output=True, text=True, check=False
     )

@@ -15,7 +15,7 @@ import pytest
 
 from restante_agent import Publication
 from testkit.processes import Process
-from testkit.unavailable import had, run
+from testkit.unavailable import run, skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.docs.pages import ROOT, blocks
 from tests.docs.test_framework_guides import openai_variables
@@ -71,10 +71,17 @@ class GuideAgent:
         if name in COMMANDS:
             argv = COMMANDS[name]
             for program in {"forward.mjs": ["node"], "forward.sh": ["jq", "curl"]}.get(name, []):
-                had(partial(run, [program, "--version"], failing=f"The page needs {program}"))
+                skip_if_unavailable(
+                    partial(run, [program, "--version"], failing=f"The page needs {program}")
+                )
         else:
             path = str(ROOT / "examples" / name) if name in FRAMEWORKS else name
-            argv = [str(had(launch.install_frameworks)), "-c", setup + RUN_WITH_SHORT_WAITS, path]
+            argv = [
+                str(skip_if_unavailable(launch.install_frameworks)),
+                "-c",
+                setup + RUN_WITH_SHORT_WAITS,
+                path,
+            ]
         env = {
             **self.account.environment(self.folder / "state"),
             "PYTHONPATH": os.pathsep.join([str(ROOT / "sdk/python"), str(ROOT)]),

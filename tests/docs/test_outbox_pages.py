@@ -23,7 +23,7 @@ from sqlalchemy import Engine, NullPool, create_engine, text
 from restante_agent.errors import IdempotencyKeyReused
 from restante_agent.outbox import enqueue
 from testkit.postgres import PostgresServer
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.docs.checkout import follow, serve_demo
 from tests.docs.command_words import PROGRAMS
 from tests.docs.pages import ROOT, Block, blocks
@@ -125,8 +125,8 @@ def test_insert_privilege_is_enough_for_the_application_but_not_for_the_commands
 def test_node_example_publishes_only_the_committed_order(
     postgres_server: PostgresServer, tmp_path: Path
 ) -> None:
-    had(node)
-    link = shlex.join(["ln", "-s", str(had(node_postgres.install)), "node_modules"])
+    skip_if_unavailable(node)
+    link = shlex.join(["ln", "-s", str(skip_if_unavailable(node_postgres.install)), "node_modules"])
     page = [
         replace(block, text=block.text.replace("npm install pg", link), options={})
         if block.is_command

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from restante_agent.worker.error_text import has_stack_trace
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.acceptance.github_bodies import find_body
 from tests.docs.pages import ROOT
 
@@ -31,7 +31,9 @@ def push(root: Path, event: Json, *, is_new: bool) -> Path:
 
 @pytest.fixture
 def event(tmp_path: Path) -> Json:
-    payload = deepcopy(had(lambda: find_body("pull_request", "synchronize")).payload)
+    payload = deepcopy(
+        skip_if_unavailable(lambda: find_body("pull_request", "synchronize")).payload
+    )
     payload["sender"]["login"] = payload["pull_request"]["user"]["login"] = "Teammate"
     built = {"type": "github.pull_request", "producer": {"kind": "source"}, "payload": payload}
     push(tmp_path, built, is_new=True)

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from testkit.processes import Process
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.docs.checkout import Checkout, follow, serve_demo
 from tests.docs.pages import ROOT, Block, blocks
@@ -52,7 +52,7 @@ def prepare_home(checkout: Checkout, home: Path, model_url: str) -> Checkout:
     (home / ".claude/settings.json").write_text(json.dumps(settings))
     path = [
         checkout.folder / ".venv/bin",
-        had(launch.install_claude_code).parent,
+        skip_if_unavailable(launch.install_claude_code).parent,
         os.environ["PATH"],
     ]
     own = {k: v for k, v in checkout.environment.items() if k.startswith("RESTANTE_")}

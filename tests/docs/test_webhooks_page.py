@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from testkit.ports import free_port
-from testkit.unavailable import had, run
+from testkit.unavailable import run, skip_if_unavailable
 from tests.docs.checkout import follow, serve_demo
 from tests.docs.pages import ROOT, Block, blocks
 
@@ -34,7 +34,7 @@ def load_steps(port: int) -> list[Block]:
 
 @pytest.mark.timeout(400)
 def test_documented_endpoint_receives_a_published_event(tmp_path: Path) -> None:
-    had(partial(run, ["jq", "--version"], failing="The page needs jq"))
+    skip_if_unavailable(partial(run, ["jq", "--version"], failing="The page needs jq"))
     port = free_port()
     create_secrets, start_server, save_endpoint, start_endpoint, *steps, received = load_steps(port)
 

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from testkit.ports import free_port
 from testkit.servers import start
-from testkit.serving import Alone, RestanteCommand, Served
+from testkit.serving import RestanteCommand, Served, UnforkedServer
 from testkit.unavailable import Unavailable
 from tests.acceptance.seeds import drawn_seed, say
 from tests.blueprints.support.world import open_world
@@ -122,7 +122,9 @@ def start_server(backend: str, folder: Path, seed: int) -> Iterator[FuzzRun]:
         RestanteCommand(url, settings=settings).upgrade()
         port = free_port()
         workers = 1 if backend == "sqlite" else 2
-        served = Alone(url, log=folder / "serve.log", workers=workers, port=port, settings=settings)
+        served = UnforkedServer(
+            url, log=folder / "serve.log", workers=workers, port=port, settings=settings
+        )
         stack.callback(served.kill)
         served.wait_until_ready()
         # A second application in this process creates the test tenants in the server's database.

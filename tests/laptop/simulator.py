@@ -28,8 +28,8 @@ from restante_agent import Publication
 from restante_agent.api_types.publishing import Receipt
 from testkit.ports import free_port
 from testkit.processes import Process
-from testkit.serving import Alone, RestanteCommand
-from testkit.unavailable import had
+from testkit.serving import RestanteCommand, UnforkedServer
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.blueprints.console.support.html import parse
 from tests.chaos.clocks import install_faketime
@@ -78,12 +78,14 @@ class Simulation(Server):
         self.command = RestanteCommand(url, settings=settings)
         self.command.upgrade()
         clock = {
-            "LD_PRELOAD": str(had(install_faketime)),
+            "LD_PRELOAD": str(skip_if_unavailable(install_faketime)),
             "FAKETIME_TIMESTAMP_FILE": str(self.clock_file),
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",
             "FAKETIME_NO_CACHE": "1",
         }
-        self.served = Alone(url, log=folder / "serve.log", port=port, settings=settings | clock)
+        self.served = UnforkedServer(
+            url, log=folder / "serve.log", port=port, settings=settings | clock
+        )
         stack.callback(self.served.kill)
         self.database = Database(make_engine(url, busy_seconds=30))
         stack.callback(self.database.engine.dispose)

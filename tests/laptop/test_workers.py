@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.laptop.simulator import NIGHT, RESULT, Laptop, Simulation
 from tests.sdk_js.node_tests import with_package
 from tests.support.npm import node
@@ -46,7 +46,9 @@ await new Agent(Client.fromEnvironment(), async ({{ event, signal }}) => {{
 def test_handler_runs_once_although_each_response_is_lost_before_a_night(
     simulation: Simulation, laptop: Laptop, name: str
 ) -> None:
-    program, source = (sys.executable, PYTHON) if name == "agent.py" else (had(node), JAVASCRIPT)
+    program, source = (
+        (sys.executable, PYTHON) if name == "agent.py" else (skip_if_unavailable(node), JAVASCRIPT)
+    )
     (with_package(laptop.home) / name).write_text(source)
     laptop.environment["RESTANTE_CLIENT_SECRET"] = simulation.account.client_secret
     event_id, network = simulation.publish(max_attempts=1), simulation.network

@@ -136,11 +136,11 @@ def schemas(engine: Engine) -> Iterator[str]:
 
 @dataclass(frozen=True)
 class Shape:
-    """A table's columns and constraints (`demands`)."""
+    """A table's columns and constraints (`list_constraints`)."""
 
     columns: dict[str, str]
     indexes: set[str]
-    demands: set[str]
+    list_constraints: set[str]
 
     def narrowed(self, after: Shape) -> Iterator[str]:
         """Return the changes in the later table that could break existing statements."""
@@ -151,7 +151,7 @@ class Shape:
             if "NOT NULL" in after.columns[name] and "DEFAULT" not in after.columns[name]:
                 yield f"column {name}: must be given"
         yield from (f"index {one}: gone" for one in self.indexes - after.indexes)
-        yield from self.demands ^ after.demands
+        yield from self.list_constraints ^ after.list_constraints
 
 
 def shapes(engine: Engine) -> dict[str, Shape]:
@@ -165,7 +165,7 @@ def shapes(engine: Engine) -> dict[str, Shape]:
                 for one in inspector.get_indexes(table)
                 if not one["unique"]
             },
-            demands(inspector, table),
+            list_constraints(inspector, table),
         )
         for table in inspector.get_table_names()
     }
@@ -182,7 +182,7 @@ def columns(inspector: Inspector, table: str) -> dict[str, str]:
     }
 
 
-def demands(inspector: Inspector, table: str) -> set[str]:
+def list_constraints(inspector: Inspector, table: str) -> set[str]:
     """Return the keys, CHECK constraints and foreign keys."""
     return {
         f"key {inspector.get_pk_constraint(table)['constrained_columns']}",

@@ -13,7 +13,7 @@ from sqlalchemy import inspect
 
 from testkit.serving import environment
 from tests.docs.pages import ROOT, blocks
-from tests.support.databases import onlooker
+from tests.support.databases import inspection_engine
 
 (DOCUMENTED_FILTER,) = (
     block.text
@@ -90,7 +90,7 @@ class Host:
             self.flask("db", *words)
 
     def column(self, query: str, url: str | None = None) -> list[Any]:
-        with onlooker(url or self.url).connect() as connection:
+        with inspection_engine(url or self.url).connect() as connection:
             return list(connection.exec_driver_sql(query).scalars())
 
 
@@ -129,17 +129,17 @@ def test_both_applications_migrate_and_the_host_publishes(host: Host, first: str
 def test_commands_leave_foreign_tables_alone(host: Host) -> None:
     target = f"sqlite:///{host.folder / 'target.db'}"
     for url, title in ((host.url, "source"), (target, "target")):
-        with onlooker(url).begin() as connection:
+        with inspection_engine(url).begin() as connection:
             for name in ("project", "tenant", "node", "incarnation", "restante_outbox"):
                 connection.exec_driver_sql(f"CREATE TABLE {name} (title VARCHAR(20))")
                 connection.exec_driver_sql(f"INSERT INTO {name} VALUES ('{title}')")
-    foreign = inspect(onlooker(target)).get_table_names()
+    foreign = inspect(inspection_engine(target)).get_table_names()
 
     restante = host.python.with_name("restante")
     assert "no Restante tables yet" in host.run(restante, "doctor").stdout
     refused = host.run(restante, "leak-test", "--database-url", host.url)
     assert refused.returncode == 1
-    assert inspect(onlooker(host.url)).get_table_names() == foreign
+    assert inspect(inspection_engine(host.url)).get_table_names() == foreign
 
     for url in (host.url, target):
         host.restante("db", "upgrade", url=url)

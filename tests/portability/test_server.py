@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from testkit.serving import Alone
+from testkit.serving import UnforkedServer
 from testkit.waiting import wait_until
 from tests.architecture.sources import SERVER, files, name
 from tests.portability.simulation import simulate
@@ -19,7 +19,9 @@ def test_demo_event_is_claimed_released_and_handled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> None:
     settings = {**simulate("macos"), "RESTANTE_INSTANCE": str(tmp_path)}
-    server = Alone(f"sqlite:///{tmp_path}/db", log=tmp_path / "log", settings=settings, demo=True)
+    server = UnforkedServer(
+        f"sqlite:///{tmp_path}/db", log=tmp_path / "log", settings=settings, demo=True
+    )
     request.addfinalizer(server.kill)
     server.wait_until_ready()
     agent = Account(server.url, *server.demo_credentials("agent"))

@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Mapping
 from pathlib import Path
 
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.support.npm import node
 
 HERE = Path(__file__).parent
@@ -30,7 +30,7 @@ def package_url(folder: Path) -> str:
 
 def run_cases(folder: Path, *names: str, env: Mapping[str, str] | None = None) -> None:
     """Run files from `cases` with `node --test`. A failure includes the test report."""
-    program = had(node)
+    program = skip_if_unavailable(node)
     for path in CASES.iterdir():
         (folder / path.name).symlink_to(path)
     done = subprocess.run(
@@ -59,7 +59,7 @@ def run_program(
     path = folder / "program.mjs"
     path.write_text(text)
     return subprocess.run(
-        [had(node), path],
+        [skip_if_unavailable(node), path],
         cwd=folder,
         env=environment(env),
         capture_output=True,

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from testkit.unavailable import Unavailable, had
+from testkit.unavailable import Unavailable, skip_if_unavailable
 from tests.architecture.sources import ROOT
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET
@@ -102,7 +102,14 @@ def test_modules_have_no_import_cycle() -> None:
 
 
 def test_npm_package_contains_only_sources_and_installs(tmp_path: Path) -> None:
-    argv = [had(npm), "pack", "--silent", "--offline", "--pack-destination", str(tmp_path)]
+    argv = [
+        skip_if_unavailable(npm),
+        "pack",
+        "--silent",
+        "--offline",
+        "--pack-destination",
+        str(tmp_path),
+    ]
     subprocess.run(argv, cwd=PACKAGE, check=True, capture_output=True, timeout=60)
     (packed,) = tmp_path.glob("*.tgz")
     with tarfile.open(packed) as archive:

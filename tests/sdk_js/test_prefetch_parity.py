@@ -13,7 +13,7 @@ import pytest
 
 from restante_agent import Client, Publication
 from testkit.processes import Process
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.sdk.real_server import PROJECT, Account, Server
 from tests.sdk_js.node_tests import with_package
@@ -85,7 +85,7 @@ def start_worker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Sta
     if request.param == "javascript":
         program = with_package(tmp_path) / "worker.mjs"
         program.write_text(JAVASCRIPT_WORKER)
-        command = [str(had(node)), str(program)]
+        command = [str(skip_if_unavailable(node)), str(program)]
     workers: list[Process] = []
 
     def start(account: Account) -> Process:

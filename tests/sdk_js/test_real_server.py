@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, BrowserContext, Page
 
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.sdk.real_server import PROJECT, Account, Server
 from tests.sdk_js.node_tests import PACKAGE, run_cases, with_package
@@ -44,7 +44,7 @@ def signed_server(server: Server) -> Server:
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
     context = chromium()
-    yield had(context.__enter__)
+    yield skip_if_unavailable(context.__enter__)
     context.__exit__(None, None, None)
 
 

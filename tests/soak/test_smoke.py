@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.soak import tables
 from tests.soak.installation import install
 from tests.soak.run import report, run_traffic
@@ -15,7 +15,7 @@ from tests.support.npm import node
 
 @pytest.mark.slow
 def test_every_feature_succeeds_and_is_measured(tmp_path: Path) -> None:
-    had(node)
+    skip_if_unavailable(node)
     with install("sqlite", tmp_path) as site:
         (sample,) = run_traffic(site, seconds=0)
     assert (sample.failures, sample.logged_errors) == ({}, [])

@@ -11,7 +11,7 @@ from typing import Any
 
 from testkit.ports import free_port
 from testkit.processes import Process
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.support import chromium
 
@@ -83,7 +83,7 @@ def browse(page: Page, folder: Path) -> Process:
     """Open the page in a browser limited to this machine. The caller kills its process group."""
     return Process(
         [
-            had(chromium.program),
+            skip_if_unavailable(chromium.program),
             "--headless",
             *([] if os.geteuid() else ["--no-sandbox"]),  # root has none
             "--disable-gpu",

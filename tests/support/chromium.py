@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from playwright.sync_api import Browser, sync_playwright
 
-from testkit.debian import alone, install, on_path
+from testkit.debian import download_lock, install, on_path
 
 SHELL = "chromium-headless-shell"
 """Chromium without its own windows and toolbars, which it otherwise draws for every context."""
@@ -17,7 +17,9 @@ STEP_MILLISECONDS = 60_000
 
 def program() -> str:
     """Return the path of Chromium, installing it if needed. Raises Unavailable."""
-    with alone("browser"):  # one that another worker is installing is on the path before it runs
+    with download_lock(
+        "browser"
+    ):  # one that another worker is installing is on the path before it runs
         if not any(map(on_path, BROWSERS)):
             install(SHELL, "fonts-liberation")
     return next(filter(None, map(on_path, BROWSERS)))

@@ -130,7 +130,7 @@ FILLED = " UNION ALL ".join(
 
 
 @cache
-def onlooker(url: str) -> Engine:
+def inspection_engine(url: str) -> Engine:
     """Return an unpooled engine for inspecting a database that may be killed."""
     # Otherwise PyMySQL loads the system's certificates for each connection, which is slow.
     plain = {} if url.startswith("sqlite") else {"ssl_disabled": True}

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from playwright.sync_api import Page
 
 from testkit.processes import Process
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.support.chromium import STEP_MILLISECONDS, chromium, program
 
@@ -51,7 +51,7 @@ class Phone:
 
 @contextmanager
 def open_phone(sign_in_link: str) -> Iterator[Phone]:
-    had(program)
+    skip_if_unavailable(program)
     with chromium() as browser:
         page = browser.new_page(base_url=sign_in_link, viewport={"width": 390, "height": 844})
         page.set_default_timeout(STEP_MILLISECONDS)

@@ -6,7 +6,7 @@ import hashlib
 import sys
 from pathlib import Path
 
-from testkit.debian import alone, cache
+from testkit.debian import cache, download_lock
 from testkit.unavailable import run
 
 
@@ -18,7 +18,7 @@ def install_environment(name: str, lock: Path) -> Path:
     version = f"{sys.version_info.major}.{sys.version_info.minor}"
     folder = cache() / f"{name}-{version}-{hashlib.sha256(lock.read_bytes()).hexdigest()[:12]}"
     python, complete = folder / "bin" / "python", folder / "complete"
-    with alone(name):
+    with download_lock(name):
         if not (complete.exists() and python.exists()):
             failing = f"installing {name}"
             run([sys.executable, "-m", "venv", "--clear", "--without-pip", folder], failing=failing)

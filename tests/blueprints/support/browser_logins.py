@@ -16,7 +16,7 @@ from restante.egress.client import Egress
 from tests.blueprints.console.support.browser import Browser
 from tests.blueprints.support.callbacks import http
 from tests.blueprints.support.world import Caller, World
-from tests.restante.egress.canned import PUBLIC, Dialled, Names
+from tests.restante.egress.canned import PUBLIC, FakeDialer, FakeResolver
 
 REDIRECT_URI = "https://app.example.com/callback"
 LOOPBACK_URI = "http://127.0.0.1/callback"
@@ -33,13 +33,13 @@ def register(world: World, name: str = "Assistant") -> str:
 
 def serve_document(
     world: World, document: dict[str, Any] | bytes, *, address: str = PUBLIC
-) -> Dialled:
+) -> FakeDialer:
     """Answer every outbound request with a JSON document, or with a raw HTTP response."""
-    network = Dialled(
+    network = FakeDialer(
         document if isinstance(document, bytes) else http(json.dumps(document).encode())
     )
     policy = world.state.settings.egress_policy
-    egress = Egress(policy, resolver=Names([[address]]), connect=network)
+    egress = Egress(policy, resolver=FakeResolver([[address]]), connect=network)
     world.app.extensions["restante"] = replace(world.state, egress=egress)
     return network
 

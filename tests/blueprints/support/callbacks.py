@@ -18,7 +18,7 @@ from restante.webhooks.challenger import Challenger
 from restante.webhooks.secrets import CallbackSecrets, compute_challenge_response
 from testkit.serving import SECRET_KEY
 from tests.blueprints.support.world import Caller, World
-from tests.restante.egress.canned import PUBLIC, Clock, Names
+from tests.restante.egress.canned import PUBLIC, Clock, FakeResolver
 
 SECRET = "whsec_C2FVsBQIhrscChlQIMV+b5sSYYsooboDXR5Cd5rDEPg="
 URL = "https://hooks.example.com/restante"
@@ -91,7 +91,7 @@ class FakeReceiver:
 
     world: World
     receiver: Receiver
-    names: Names
+    names: FakeResolver
     clock: Clock
     waited: list[float]
 
@@ -105,7 +105,9 @@ def call_out_to(
     policy: Policy | None = None,
 ) -> FakeReceiver:
     """Route the application's outgoing requests to a fake receiver."""
-    outside = FakeReceiver(world, receiver or Receiver(), Names(answers, error=error), Clock(), [])
+    outside = FakeReceiver(
+        world, receiver or Receiver(), FakeResolver(answers, error=error), Clock(), []
+    )
     state = world.state
     egress = Egress(
         policy or state.settings.egress_policy,

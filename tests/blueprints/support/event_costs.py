@@ -36,7 +36,7 @@ from restante_server.config import Settings
 from restante_server.jobs.base import JobGroup
 from restante_server.jobs.notifications import NotificationPollJob
 from restante_server.jobs.runtime import make_maintenance_jobs, make_process_jobs
-from tests.blueprints.support.hot_requests import Answer, Desk, Request, enrol
+from tests.blueprints.support.hot_requests import Answer, Request, RequestBuilder, create_accounts
 from tests.support.statements import collect_statements
 
 T = TypeVar("T")
@@ -83,9 +83,9 @@ def write_costs(database_url: str, folder: str) -> None:
 
 
 def _measure_requests(server: _Server, size: int) -> dict[str, Work]:
-    publish = server.measure(lambda: server.desk.publish(size))
+    publish = server.measure(lambda: server.builder.publish(size))
     separate = server.measure(lambda: server.ack(server.claim(size)))
-    server.desk.publish(2 * size)
+    server.builder.publish(2 * size)
     first, second = server.claim(size), list[Any]()
     combined = server.measure(lambda: second.extend(server.claim(size, ack=first)))
     server.ack(second)
@@ -101,7 +101,7 @@ def _measure_jobs(server: _Server, size: int, batches: int) -> Work:
     server.run_jobs()
     idle = server.measure(server.run_jobs)
     for _ in range(batches):
-        server.desk.publish(size)
+        server.builder.publish(size)
     pending = server.measure(server.run_jobs)
     for _ in range(batches):
         server.ack(server.claim(size))
@@ -127,18 +127,20 @@ class _Server:
         jobs = [poll, *make_process_jobs(database, state), *make_maintenance_jobs(database)]
         # The passes of "stats" differ from each other, whatever the traffic.
         self._jobs = JobGroup([job for job in jobs if job.name != "stats"])
-        (account,) = database.run(partial(enrol, count=1))
+        (account,) = database.run(partial(create_accounts, count=1))
         authority = self._settings.public_url.partition("://")[2]
-        self.desk = Desk(self._send, account, authority=authority)
+        self.builder = RequestBuilder(self._send, account, authority=authority)
 
     def claim(self, size: int, **fields: Any) -> list[Any]:
         body = {"limit": size, "claim_id": secrets.token_hex(16), **fields}
-        events = self.desk.done(self.desk.signed("POST", "A/inbox/claim", body)).json["events"]
+        events = self.builder.done(self.builder.signed("POST", "A/inbox/claim", body)).json[
+            "events"
+        ]
         assert len(events) == size
         return [{name: e[name] for name in ("event_id", "claim_generation")} for e in events]
 
     def ack(self, events: list[Any]) -> None:
-        response = self.desk.done(self.desk.signed("POST", "A/inbox/settle", {"ack": events}))
+        response = self.builder.done(self.builder.signed("POST", "A/inbox/settle", {"ack": events}))
         assert {result["status"] for result in response.json["results"]} == {"completed"}
 
     def run_jobs(self) -> None:

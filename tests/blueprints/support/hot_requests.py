@@ -52,7 +52,7 @@ Carry = Callable[[Request], Answer]
 
 
 @dataclass(frozen=True)
-class Enrolment:
+class Accounts:
     """The (id, secret) pairs of an agent, its peer and a producer."""
 
     agent: tuple[str, str]
@@ -60,7 +60,7 @@ class Enrolment:
     producer: tuple[str, str]
 
 
-def enrol(session: Session, count: int) -> list[Enrolment]:
+def create_accounts(session: Session, count: int) -> list[Accounts]:
     """Create a tenant with optional signatures, `count` agent pairs and a producer."""
     tenant_id = create_tenant(session, f"hot-{secrets.token_hex(4)}", require_signatures=False).id
     create_project(session, tenant_id, SLUG)
@@ -73,13 +73,13 @@ def enrol(session: Session, count: int) -> list[Enrolment]:
         one: EnrolledClient = create_agent(session, tenant_id, name=name, grants=GRANTS)
         return encode_id(Prefix.AGENT, one.id), one.client_secret
 
-    return [Enrolment(agent(f"agent-{n}"), agent(f"peer-{n}"), producer) for n in range(count)]
+    return [Accounts(agent(f"agent-{n}"), agent(f"peer-{n}"), producer) for n in range(count)]
 
 
-class Desk:
+class RequestBuilder:
     """Builds and sends requests as an agent or its producer. Signatures cover `authority`."""
 
-    def __init__(self, carry: Carry, who: Enrolment, *, authority: str) -> None:
+    def __init__(self, carry: Carry, who: Accounts, *, authority: str) -> None:
         self._carry, self._who = carry, who
         self.agent_id, self.peer_id = who.agent[0], who.peer[0]
         self._tokens = {
@@ -152,78 +152,80 @@ class Desk:
         return [{name: e[name] for name in ("event_id", "claim_generation")} for e in events]
 
 
-def publish(desk: Desk) -> Request:
-    return desk.as_producer("POST", "events", desk.publication(desk.agent_id))
+def publish(builder: RequestBuilder) -> Request:
+    return builder.as_producer("POST", "events", builder.publication(builder.agent_id))
 
 
-def claim(desk: Desk) -> Request:
-    desk.publish()
-    return desk.as_agent("POST", "A/inbox/claim", ONE)
+def claim(builder: RequestBuilder) -> Request:
+    builder.publish()
+    return builder.as_agent("POST", "A/inbox/claim", ONE)
 
 
-def empty_claim(desk: Desk) -> Request:
-    desk.claim()
-    return desk.as_agent("POST", "A/inbox/claim", ONE)
+def empty_claim(builder: RequestBuilder) -> Request:
+    builder.claim()
+    return builder.as_agent("POST", "A/inbox/claim", ONE)
 
 
-def settle(desk: Desk) -> Request:
-    desk.publish()
-    return desk.as_agent("POST", "A/inbox/settle", {"ack": desk.claim()})
+def settle(builder: RequestBuilder) -> Request:
+    builder.publish()
+    return builder.as_agent("POST", "A/inbox/settle", {"ack": builder.claim()})
 
 
-def settle_and_claim(desk: Desk) -> Request:
-    desk.publish()
-    held = desk.claim()
-    desk.publish()
-    return desk.as_agent("POST", "A/inbox/claim", {**ONE, "ack": held})
+def settle_and_claim(builder: RequestBuilder) -> Request:
+    builder.publish()
+    held = builder.claim()
+    builder.publish()
+    return builder.as_agent("POST", "A/inbox/claim", {**ONE, "ack": held})
 
 
-def ack(desk: Desk) -> Request:
-    desk.publish()
-    held = desk.claim()[-1]
+def ack(builder: RequestBuilder) -> Request:
+    builder.publish()
+    held = builder.claim()[-1]
     fence = {"claim_generation": held["claim_generation"]}
-    return desk.as_agent("POST", f"A/inbox/{held['event_id']}/ack", fence)
+    return builder.as_agent("POST", f"A/inbox/{held['event_id']}/ack", fence)
 
 
-def turn(desk: Desk) -> Request:
+def turn(builder: RequestBuilder) -> Request:
     """Build a turn with an ack, a memory write and a publish."""
-    desk.publish()
+    builder.publish()
     body = {
-        "ack": desk.claim()[-1:],
+        "ack": builder.claim()[-1:],
         "memory": [{"project": SLUG, "key": "last", "value": PAYLOAD}],
-        "publish": [desk.publication(desk.peer_id)],
+        "publish": [builder.publication(builder.peer_id)],
     }
-    return desk.as_agent("POST", "A/inbox/turn", body, **{"Idempotency-Key": secrets.token_hex(8)})
+    return builder.as_agent(
+        "POST", "A/inbox/turn", body, **{"Idempotency-Key": secrets.token_hex(8)}
+    )
 
 
-def read(desk: Desk) -> Request:
+def read(builder: RequestBuilder) -> Request:
     """A full page."""
-    page = desk.as_agent("GET", f"A/inbox?limit={PAGE}")
-    desk.publish(max(0, PAGE - len(desk.done(page).json["events"])))
+    page = builder.as_agent("GET", f"A/inbox?limit={PAGE}")
+    builder.publish(max(0, PAGE - len(builder.done(page).json["events"])))
     return page
 
 
-def state(desk: Desk) -> Request:
+def state(builder: RequestBuilder) -> Request:
     """Build a state request, filling the agent's memory first."""
-    known = desk.done(desk.as_agent("GET", "A/memory")).json["entries"]
+    known = builder.done(builder.as_agent("GET", "A/memory")).json["entries"]
     for number in range(0 if known else KEYS):
         value = {"value": {"text": "x" * 100}}
-        desk.done(desk.as_agent("PUT", f"A/memory/{SLUG}/key-{number}", value))
-    return desk.as_agent("GET", "A/state")
+        builder.done(builder.as_agent("PUT", f"A/memory/{SLUG}/key-{number}", value))
+    return builder.as_agent("GET", "A/state")
 
 
-def token(desk: Desk) -> Request:
-    return desk.token_request()
+def token(builder: RequestBuilder) -> Request:
+    return builder.token_request()
 
 
-def subscribe(desk: Desk) -> Request:
-    return desk.as_agent("GET", "A/subscribe")
+def subscribe(builder: RequestBuilder) -> Request:
+    return builder.as_agent("GET", "A/subscribe")
 
 
-def signed_claim(desk: Desk) -> Request:
-    desk.publish()
-    return desk.signed("POST", "A/inbox/claim", ONE)
+def signed_claim(builder: RequestBuilder) -> Request:
+    builder.publish()
+    return builder.signed("POST", "A/inbox/claim", ONE)
 
 
-Prepare = Callable[[Desk], Request]
+Prepare = Callable[[RequestBuilder], Request]
 """Creates the data that a request needs and returns the request."""

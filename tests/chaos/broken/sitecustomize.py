@@ -140,11 +140,11 @@ BROKEN = {
 }
 
 
-class Spoiler:
+class PatchingFinder:
     """An import hook that patches one module after it loads."""
 
     def __init__(self, name: str) -> None:
-        self._module, self._spoil = BROKEN[name]
+        self._module, self._patch = BROKEN[name]
 
     def find_spec(self, name: str, path: object = None, target: ModuleType | None = None) -> Any:
         if name != self._module:
@@ -155,11 +155,11 @@ class Spoiler:
         loader: Any = spec.loader
         load = loader.exec_module
 
-        def load_and_spoil(module: ModuleType) -> None:
+        def load_and_patch(module: ModuleType) -> None:
             load(module)
-            self._spoil(module)
+            self._patch(module)
 
-        loader.exec_module = load_and_spoil
+        loader.exec_module = load_and_patch
         return spec
 
 
@@ -171,4 +171,4 @@ def sleep(seconds: float) -> None:
 if "FAKETIME" in os.environ:
     time.sleep = sleep
 if wanted := os.environ.get("CHAOS_BROKEN"):
-    sys.meta_path.insert(0, Spoiler(wanted))
+    sys.meta_path.insert(0, PatchingFinder(wanted))

@@ -25,7 +25,7 @@ class Clock:
         return self.now
 
 
-class Names:
+class FakeResolver:
     """A resolver that returns (or raises) the given results in order and repeats the last."""
 
     def __init__(self, answers: Sequence[Sequence[str]], *, error: str | None = None) -> None:
@@ -60,7 +60,7 @@ class CannedLine:
         self.closed = True
 
 
-class Dialled:
+class FakeDialer:
     """A dialer that records addresses and fails the first `refusing` attempts with `cause`."""
 
     def __init__(
@@ -82,12 +82,15 @@ class Dialled:
 
 
 def canned(
-    policy: Policy | None = None, *, names: Names | None = None, dial: Dialled | None = None
+    policy: Policy | None = None,
+    *,
+    names: FakeResolver | None = None,
+    dial: FakeDialer | None = None,
 ) -> Egress:
     """Return an egress client that uses no network."""
     return Egress(
         policy or Policy(),
-        resolver=names or Names([[PUBLIC]]),
-        connect=dial or Dialled(),
+        resolver=names or FakeResolver([[PUBLIC]]),
+        connect=dial or FakeDialer(),
         clock=Clock(),
     )

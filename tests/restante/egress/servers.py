@@ -15,7 +15,7 @@ import trustme
 from restante.egress.client import Egress
 from restante.egress.connection import ConnectionTimeouts, Connector, create_tls_context
 from restante.egress.policy import Allowlist, Policy
-from tests.restante.egress.canned import Names
+from tests.restante.egress.canned import FakeResolver
 
 NAME = "hooks.example.com"
 Answering = Callable[[ssl.SSLSocket], None]
@@ -101,13 +101,17 @@ def _serve(
 
 
 def egress_to(
-    server: Server, *, ca_file: Path | None, names: Names | None = None, step_seconds: float = 10
+    server: Server,
+    *,
+    ca_file: Path | None,
+    names: FakeResolver | None = None,
+    step_seconds: float = 10,
 ) -> Egress:
     """Return a client that resolves the server's name and is allowed to call it."""
     policy = Policy(allowlist=Allowlist(hosts=frozenset({(NAME, server.port)})))
     return Egress(
         policy,
-        resolver=names or Names([["127.0.0.1"]]),
+        resolver=names or FakeResolver([["127.0.0.1"]]),
         connect=Connector(
             create_tls_context(ca_file), ConnectionTimeouts(step_seconds=step_seconds)
         ),

@@ -13,7 +13,7 @@ from restante.egress.policy import (
     parse_own_hosts,
     parse_ports,
 )
-from tests.restante.egress.canned import PUBLIC, Names, canned
+from tests.restante.egress.canned import PUBLIC, FakeResolver, canned
 
 ORIGIN = "https://restante.example.com"
 
@@ -35,7 +35,7 @@ def reason(
         issuer=parse_issuer(issuer),
     )
     try:
-        canned(policy, names=Names([answers or [PUBLIC]])).check(url, purpose=purpose)
+        canned(policy, names=FakeResolver([answers or [PUBLIC]])).check(url, purpose=purpose)
     except EgressRefused as refused:
         return refused.reason
     return "allowed"

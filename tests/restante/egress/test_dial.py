@@ -22,14 +22,14 @@ from restante.egress.connection import (
 )
 from restante.egress.errors import CallFailed, EgressRefused, FailureCause
 from restante.egress.url import parse_url
-from tests.restante.egress.canned import OK, Clock, Names
+from tests.restante.egress.canned import OK, Clock, FakeResolver
 from tests.restante.egress.servers import NAME, egress_to, saying, serving
 
 
 def test_connects_to_checked_address_with_url_host_as_sni(
     authority: trustme.CA, ca_file: Path
 ) -> None:
-    names = Names([["127.0.0.1"], ["127.0.0.2"]])
+    names = FakeResolver([["127.0.0.1"], ["127.0.0.2"]])
     with serving(authority, saying(OK)) as server:
         egress = egress_to(server, ca_file=ca_file, names=names)
         got = egress.send("POST", server.url, headers={"X-A": "b"}, body=b"x" * 300_000)
@@ -162,7 +162,7 @@ def test_response_is_read_with_or_without_close_notify(
 def test_certificate_names_are_capped_at_100(authority: trustme.CA, ca_file: Path) -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert(NAME, *(f"n{i}.example.com" for i in range(150))).configure_cert(context)
-    wire = _TcpConnection(Dribble(context, Clock()), Deadline(30, Clock()), 5.0)  # type: ignore[arg-type]  # what a socket does here
+    wire = _TcpConnection(SlowTlsSocket(context, Clock()), Deadline(30, Clock()), 5.0)  # type: ignore[arg-type]  # what a socket does here
     certificate_info = _TlsConnection(wire, create_tls_context(ca_file), NAME).certificate
     assert certificate_info.names[0] == NAME
     assert len(certificate_info.names) == 100
@@ -218,7 +218,7 @@ def test_peer_that_never_reads_times_out() -> None:
     assert failed.value.cause is FailureCause.TIMEOUT
 
 
-class Dribble:
+class SlowTlsSocket:
     """A socket whose peer is a TLS server in memory that sends a byte a second, or all at once."""
 
     def __init__(self, context: ssl.SSLContext, clock: Clock) -> None:
@@ -252,7 +252,7 @@ class Dribble:
         pass
 
 
-def hear(dribble: Dribble, wire: _TcpConnection, context: ssl.SSLContext) -> None:
+def hear(dribble: SlowTlsSocket, wire: _TcpConnection, context: ssl.SSLContext) -> None:
     line = _TlsConnection(wire, context, NAME)
     dribble.slow = True
     while line.receive():
@@ -267,7 +267,7 @@ def test_slow_tls_record_hits_the_overall_deadline(
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert(NAME).configure_cert(context)
     clock = Clock()
-    dribble = Dribble(context, clock)
+    dribble = SlowTlsSocket(context, clock)
     wire = _TcpConnection(dribble, Deadline(30, clock), 5.0)  # type: ignore[arg-type]  # what a socket does here
     dribble.slow = when == "handshake"
     began = clock.now

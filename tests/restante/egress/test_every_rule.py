@@ -12,7 +12,7 @@ from restante.egress import addresses
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.policy import OwnHosts, Policy, Purpose, parse_allowlist
 from restante.egress.url import parse_host, parse_url
-from tests.restante.egress.canned import PUBLIC, Names, canned
+from tests.restante.egress.canned import PUBLIC, FakeResolver, canned
 from tests.restante.egress.mutants import TABLES, mutants, without_range
 
 HOOK = "https://hooks.example.com"
@@ -178,7 +178,7 @@ BEHIND_METADATA = {"168.63.129.16/32", "169.254.0.0/16", "fe80::/10"}
 
 
 def verdict(purpose: Purpose, policy: Policy, url: str, answers: str) -> str:
-    egress = canned(policy, names=Names([answers.split()]))
+    egress = canned(policy, names=FakeResolver([answers.split()]))
     try:
         egress.check(url, purpose=purpose)
     except EgressRefused as error:

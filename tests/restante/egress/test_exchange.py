@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from restante.egress.client import EgressResponse
 from restante.egress.errors import CallFailed, FailureCause
 from restante.egress.policy import Purpose
-from tests.restante.egress.canned import OK, CannedLine, Dialled, Names, canned
+from tests.restante.egress.canned import OK, CannedLine, FakeDialer, FakeResolver, canned
 
 URL = "https://hooks.example.com:8443/a/../b?x=%2F..&y"
 
@@ -20,7 +20,7 @@ URL = "https://hooks.example.com:8443/a/../b?x=%2F..&y"
 def parse_response(
     raw: bytes, *, purpose: Purpose = Purpose.CALLBACK, method: str = "POST"
 ) -> EgressResponse:
-    return canned(dial=Dialled(raw)).send(method, URL, headers={}, purpose=purpose)
+    return canned(dial=FakeDialer(raw)).send(method, URL, headers={}, purpose=purpose)
 
 
 def framed(body: bytes, *fields: str) -> bytes:
@@ -29,7 +29,7 @@ def framed(body: bytes, *fields: str) -> bytes:
 
 
 def test_request_bytes_are_exact() -> None:
-    dial = Dialled()
+    dial = FakeDialer()
     canned(dial=dial).send(
         "POST", URL, headers={"X-A": "b c", "User-Agent": "x/1"}, body=b'{"a":1}'
     )
@@ -44,7 +44,7 @@ def test_request_bytes_are_exact() -> None:
 
 
 def test_a_request_without_a_body_has_no_length() -> None:
-    dial = Dialled()
+    dial = FakeDialer()
     canned(dial=dial).send("GET", "https://h.example.com", headers={})
     assert dial.lines[0].sent.startswith(
         b"GET / HTTP/1.1\r\nHost: h.example.com\r\nUser-Agent: Res"
@@ -61,7 +61,7 @@ def test_a_request_without_a_body_has_no_length() -> None:
     ],
 )
 def test_framing_or_injected_headers_are_rejected(name: str, value: str) -> None:
-    dial = Dialled()
+    dial = FakeDialer()
     with pytest.raises(ValueError, match=r"is reserved or has an invalid value|is malformed"):
         canned(dial=dial).send("POST", URL, headers={name: value})
     assert dial.addresses == []
@@ -116,14 +116,14 @@ def test_body_is_not_decompressed() -> None:
 def test_redirect_is_returned_unfollowed() -> None:
     for status in (300, 301, 302, 303, 307, 308):
         raw = f"HTTP/1.1 {status} X\r\nLocation: https://other.example.com/\r\n\r\n".encode()
-        names, dial = Names([["93.184.215.14"]]), Dialled(raw)
+        names, dial = FakeResolver([["93.184.215.14"]]), FakeDialer(raw)
         got = canned(names=names, dial=dial).send("POST", URL, headers={})
         assert (got.status, got.ok) == (status, False)
         assert (len(names.asked), len(dial.addresses)) == (1, 1)
 
 
 def test_cookies_are_not_stored() -> None:
-    dial = Dialled(framed(b"", "Set-Cookie: a=b; Path=/"))
+    dial = FakeDialer(framed(b"", "Set-Cookie: a=b; Path=/"))
     egress = canned(dial=dial)
     for _ in range(2):
         egress.send("POST", URL, headers={})
@@ -243,15 +243,15 @@ def test_arbitrary_bytes_give_response_or_call_failed(raw: bytes) -> None:
 
 
 def test_connection_is_closed_after_failure() -> None:
-    dial = Dialled(b"nonsense")
+    dial = FakeDialer(b"nonsense")
     with pytest.raises(CallFailed):
         canned(dial=dial).send("POST", URL, headers={})
     assert dial.lines[0].closed
 
 
 def test_next_address_is_tried_after_connect_failure() -> None:
-    names = Names([["93.184.215.14", "23.192.228.80", "8.8.8.8"]])
-    dial = Dialled(refusing=2)
+    names = FakeResolver([["93.184.215.14", "23.192.228.80", "8.8.8.8"]])
+    dial = FakeDialer(refusing=2)
     got = canned(names=names, dial=dial).send("POST", URL, headers={})
     assert str(got.address) == "8.8.8.8"
     assert dial.addresses == ["93.184.215.14", "23.192.228.80", "8.8.8.8"]
@@ -259,16 +259,18 @@ def test_next_address_is_tried_after_connect_failure() -> None:
 
 @pytest.mark.parametrize("cause", [FailureCause.TLS, FailureCause.TIMEOUT, FailureCause.PROTOCOL])
 def test_no_other_address_is_tried_after_connecting(cause: FailureCause) -> None:
-    dial = Dialled(refusing=1, cause=cause)
+    dial = FakeDialer(refusing=1, cause=cause)
     with pytest.raises(CallFailed) as failed:
-        canned(names=Names([["8.8.8.8", "8.8.4.4"]]), dial=dial).send("POST", URL, headers={})
+        canned(names=FakeResolver([["8.8.8.8", "8.8.4.4"]]), dial=dial).send(
+            "POST", URL, headers={}
+        )
     assert (failed.value.cause, dial.addresses) == (cause, ["8.8.8.8"])
 
 
 def test_number_of_addresses_tried_is_limited() -> None:
-    dial = Dialled(refusing=100)
+    dial = FakeDialer(refusing=100)
     with pytest.raises(CallFailed) as failed:
-        canned(names=Names([[f"8.8.8.{i}" for i in range(50)]]), dial=dial).send(
+        canned(names=FakeResolver([[f"8.8.8.{i}" for i in range(50)]]), dial=dial).send(
             "POST", URL, headers={}
         )
     assert failed.value.cause is FailureCause.CONNECT
@@ -276,7 +278,7 @@ def test_number_of_addresses_tried_is_limited() -> None:
 
 
 def test_ipv4_mapped_address_is_dialled_as_ipv4() -> None:
-    dial = Dialled()
-    names = Names([["::ffff:8.8.8.8", "8.8.8.8"]])
+    dial = FakeDialer()
+    names = FakeResolver([["::ffff:8.8.8.8", "8.8.8.8"]])
     canned(names=names, dial=dial).send("POST", URL, headers={})
     assert dial.addresses == ["8.8.8.8"]

@@ -17,7 +17,7 @@ from restante_server.cli.egress import _format_explanation
 from restante_server.cli.main import main
 from restante_server.config import SettingsError, load_settings
 from restante_server.extensions import make_egress
-from tests.restante.egress.canned import OK, PUBLIC, Names
+from tests.restante.egress.canned import OK, PUBLIC, FakeResolver
 from tests.restante.egress.servers import saying, serving
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -27,7 +27,7 @@ def explained(url: str, *answers: str, allow: str = "", error: str | None = None
     return explain_url(
         url,
         Policy(allowlist=parse_allowlist(allow)),
-        resolver=Names([answers], error=error),
+        resolver=FakeResolver([answers], error=error),
         purpose=Purpose.CALLBACK,
         seconds=1,
     )

@@ -27,7 +27,7 @@ from restante.egress.errors import CallFailed, EgressRefused, FailureCause
 from restante.egress.policy import Allowlist, Policy
 from restante_server.config import Settings
 from restante_server.extensions import make_egress
-from tests.restante.egress.canned import OK, Names
+from tests.restante.egress.canned import OK, FakeResolver
 from tests.restante.egress.servers import NAME, Server, saying, serving
 
 
@@ -76,16 +76,16 @@ def proxied(said: bytes | None = None) -> Iterator[Proxy]:
         yield proxy
 
 
-def egress(server: Server, ca_file: Path, proxy: Proxy, names: Names) -> Egress:
+def egress(server: Server, ca_file: Path, proxy: Proxy, names: FakeResolver) -> Egress:
     """Return a client that uses the proxy. The proxy's name is resolved separately."""
     allowed = Allowlist(hosts=frozenset({(NAME, server.port)}))
-    forward = ForwardProxy("squid", proxy.port, Names([["127.0.0.1"]]))
+    forward = ForwardProxy("squid", proxy.port, FakeResolver([["127.0.0.1"]]))
     dial = Connector(create_tls_context(ca_file), ConnectionTimeouts(), proxy=forward)
     return Egress(Policy(allowlist=allowed), resolver=names, connect=dial)
 
 
 def test_proxy_connects_to_the_checked_address(authority: trustme.CA, ca_file: Path) -> None:
-    names = Names([["127.0.0.1"], ["127.0.0.2"]])
+    names = FakeResolver([["127.0.0.1"], ["127.0.0.2"]])
     with serving(authority, saying(OK)) as server, proxied() as proxy:
         got = egress(server, ca_file, proxy, names).send(
             "POST", server.url, headers={"X-Secret": "b"}, body=b"x" * 100_000
@@ -115,7 +115,7 @@ def test_proxy_setting_is_used_for_calls(
 
 def test_refused_url_never_reaches_the_proxy(authority: trustme.CA, ca_file: Path) -> None:
     with serving(authority, saying(OK)) as server, proxied() as proxy:
-        client = egress(server, ca_file, proxy, Names([["169.254.169.254"]]))
+        client = egress(server, ca_file, proxy, FakeResolver([["169.254.169.254"]]))
         with pytest.raises(EgressRefused):
             client.send("POST", server.url, headers={}, body=b"x")
     assert proxy.heads == []
@@ -137,7 +137,7 @@ def test_proxy_error_fails_the_call(
     authority: trustme.CA, ca_file: Path, said: bytes, cause: FailureCause
 ) -> None:
     with serving(authority, saying(OK)) as server, proxied(said) as proxy:
-        client = egress(server, ca_file, proxy, Names([["127.0.0.1"]]))
+        client = egress(server, ca_file, proxy, FakeResolver([["127.0.0.1"]]))
         with pytest.raises(CallFailed) as failed:
             client.send("POST", server.url, headers={}, body=b"secret")
     assert failed.value.cause is cause
@@ -162,7 +162,7 @@ def test_ipv6_address_is_bracketed_in_connect() -> None:
 def test_unreachable_proxy_is_a_connect_failure(ca_file: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         gone = listener.getsockname()[1]
-    client = egress(Server(443), ca_file, Proxy(gone), Names([["127.0.0.1"]]))
+    client = egress(Server(443), ca_file, Proxy(gone), FakeResolver([["127.0.0.1"]]))
     with pytest.raises(CallFailed) as failed:
         client.send("GET", f"https://{NAME}:443/", headers={})
     assert failed.value.cause is FailureCause.CONNECT

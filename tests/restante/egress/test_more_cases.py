@@ -6,7 +6,7 @@ import pytest
 
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.policy import Policy, parse_allowlist, parse_own_hosts
-from tests.restante.egress.canned import PUBLIC, Dialled, Names, canned
+from tests.restante.egress.canned import PUBLIC, FakeDialer, FakeResolver, canned
 
 OURS = "https://inbox.example.org"
 LONG = ".".join(["a" * 63] * 3)  # 191 characters
@@ -15,8 +15,10 @@ LONG = ".".join(["a" * 63] * 3)  # 191 characters
 def verdict(url: str, answers: list[str] | None = None, *, allow: str = "") -> str:
     """Return `allowed` or the reason, and check that a refused URL is never dialled."""
     policy = Policy(allowlist=parse_allowlist(allow), own=parse_own_hosts(OURS, ""))
-    dial = Dialled()
-    egress = canned(policy, names=Names([[PUBLIC] if answers is None else answers]), dial=dial)
+    dial = FakeDialer()
+    egress = canned(
+        policy, names=FakeResolver([[PUBLIC] if answers is None else answers]), dial=dial
+    )
     try:
         egress.send("POST", url, headers={}, body=b"{}")
     except EgressRefused as refused:

@@ -14,7 +14,7 @@ from gevent.threadpool import ThreadPoolExecutor as RealThreads
 from restante.egress.connection import PooledResolver
 from restante.egress.errors import CallFailed, FailureCause
 from testkit.waiting import wait_until
-from tests.restante.egress.canned import PUBLIC, Dialled, Names, canned
+from tests.restante.egress.canned import PUBLIC, FakeDialer, FakeResolver, canned
 
 Rows = list[tuple[Any, ...]]
 
@@ -95,7 +95,7 @@ def test_hung_lookups_time_out_but_hold_their_pool_slots(
 
 
 def test_name_is_resolved_once_per_call() -> None:
-    names, dial = Names([[PUBLIC], ["127.0.0.1"]]), Dialled()
+    names, dial = FakeResolver([[PUBLIC], ["127.0.0.1"]]), FakeDialer()
     egress = canned(names=names, dial=dial)
     assert egress.send("GET", "https://rebinding.example.com/", headers={}).ok
     assert (names.asked, dial.addresses) == (["rebinding.example.com"], [PUBLIC])
@@ -105,7 +105,7 @@ def test_name_is_resolved_once_per_call() -> None:
 
 
 def test_a_literal_is_not_looked_up() -> None:
-    names = Names([["10.0.0.1"]])
+    names = FakeResolver([["10.0.0.1"]])
     with pytest.raises(Exception, match="not allowed"):
         canned(names=names).check("https://8.8.8.8/")
     with pytest.raises(Exception, match="not allowed"):

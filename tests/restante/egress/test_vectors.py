@@ -12,7 +12,7 @@ import pytest
 
 from restante.egress.errors import BlockReason, CallFailed, EgressRefused
 from restante.egress.policy import OwnHosts, Policy
-from tests.restante.egress.canned import OK, Dialled, Names, canned
+from tests.restante.egress.canned import OK, FakeDialer, FakeResolver, canned
 
 FILE = Path(__file__).resolve().parents[2] / "vectors" / "ssrf.json"
 CASES: list[dict[str, Any]] = json.loads(FILE.read_text())["cases"]
@@ -39,8 +39,8 @@ def run_case(case: dict[str, Any], *, call: bool) -> tuple[str, list[str]]:
     """The verdict on a case, and the addresses that were dialled."""
     op = case.get("op", "register")
     answers = case.get("resolves_to", [[]])
-    names = Names(answers, error=case.get("dns_error"))
-    dial = Dialled(answer_of(case), refusing=int(op == "fetch-once-first-address-refuses"))
+    names = FakeResolver(answers, error=case.get("dns_error"))
+    dial = FakeDialer(answer_of(case), refusing=int(op == "fetch-once-first-address-refuses"))
     own = OwnHosts(networks=tuple(map(ip_network, case.get("own_addresses", ()))))
     egress = canned(Policy(own=own), names=names, dial=dial)
     rounds = len(answers) if op.endswith("deliver") else 1
@@ -75,7 +75,7 @@ def test_public_literal_is_refused_but_its_address_is_allowed(
         canned().check(case["url"])
     assert refused.value.reason is BlockReason.LITERAL
     address = case["url"].removeprefix("https://").strip("[]/")
-    route = canned(names=Names([[address]])).check("https://hooks.example.com/")
+    route = canned(names=FakeResolver([[address]])).check("https://hooks.example.com/")
     assert [str(item) for item in route.addresses] == [address]
 
 
@@ -89,7 +89,7 @@ def test_refusals_are_indistinguishable_to_tenants() -> None:
     for case in CASES:
         with suppress(CallFailed):
             try:
-                canned(names=Names(case.get("resolves_to", [[]]))).check(case["url"])
+                canned(names=FakeResolver(case.get("resolves_to", [[]]))).check(case["url"])
             except EgressRefused as refused:
                 messages.add((refused.detail, str(refused), *refused.members))
     assert messages == {("This URL is not allowed.", "This URL is not allowed.")}

@@ -1,6 +1,6 @@
 """Run every entry of the transition table on every kind of event, and check what follows from it.
 
-A new feature adds its kind of event to `KINDS`. A new trigger needs a case in `fire`.
+A new feature adds its kind of event to `KINDS`. A new trigger needs a case in `cause_trigger`.
 """
 
 from __future__ import annotations
@@ -191,7 +191,7 @@ def let_lease_lapse(event: PlainEvent, target: Status) -> None:
     event.set_columns(superseded=target is Status.CANCELLED, expires_at=expires_at)
 
 
-def fire(event: PlainEvent, target: Status) -> None:
+def cause_trigger(event: PlainEvent, target: Status) -> None:
     """Cause the event's trigger through the operation that users call."""
     inbox, admin = event.inbox, event.inbox.tenant.admin
     held = [] if target is Status.PENDING else [Event(event.id, 1, {})]
@@ -247,7 +247,7 @@ def test_transition_has_all_its_consequences(
         (let_lease_lapse if trigger is Trigger.RESUME else prepare)(event, target)
         assert STATUS_BY_STATE[event.inbox.state(event.id)] is source
         tenant.database.run(index_all)
-        fire(event, target)
+        cause_trigger(event, target)
         check_derived_rows(event, target)
         event.check(target)
 

@@ -28,7 +28,7 @@ from restante.webhooks.secrets import CallbackSecrets
 from testkit.factories import AgentInbox
 from testkit.serving import SECRET_KEY
 from tests.blueprints.support.callbacks import SECRET, URL, Receiver, right
-from tests.restante.egress.canned import PUBLIC, Clock, Names
+from tests.restante.egress.canned import PUBLIC, Clock, FakeResolver
 
 VERBS = (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.CALLBACK)
 
@@ -39,7 +39,7 @@ class Hooks:
 
     database: Database
     receiver: Receiver = field(default_factory=Receiver)
-    names: Names = field(default_factory=lambda: Names([[PUBLIC]]))
+    names: FakeResolver = field(default_factory=lambda: FakeResolver([[PUBLIC]]))
     clock: Clock = field(default_factory=Clock)
     policy: Policy = field(default_factory=Policy)
 

@@ -15,7 +15,7 @@ import pytest
 
 from testkit import debian
 from testkit.processes import Process
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.sdk.cli.test_login import Machine, Operator
 from tests.sdk.real_server import COMMAND, Server
@@ -32,7 +32,7 @@ class Desktop:
     """A D-Bus session. It has a Secret Service after `sign_in`."""
 
     def __init__(self, stack: ExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
-        self._stack, self._root = stack, had(debian.gnome_keyring)
+        self._stack, self._root = stack, skip_if_unavailable(debian.gnome_keyring)
         self._home = home = Path(stack.enter_context(TemporaryDirectory()))  # short, for sockets
         address = f"unix:path={home}/bus"
         folders = dict.fromkeys(("HOME", "XDG_RUNTIME_DIR", "XDG_CONFIG_HOME"), str(home))

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from testkit.unavailable import had, run
+from testkit.unavailable import run, skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.docs.pages import ROOT, blocks
 from tests.sdk.cli.test_commands import Cli
@@ -26,7 +26,7 @@ def cli(server: FakeServer, tmp_path: Path) -> Cli:
 
 
 def test_jq_passes_only_trusted_authors(cli: Cli) -> None:
-    had(partial(run, ["jq", "--version"], failing="The test needs jq"))
+    skip_if_unavailable(partial(run, ["jq", "--version"], failing="The test needs jq"))
     reference = blocks(ROOT / "docs/reference/cli.md")
     (example,) = (block for block in reference if "--only-if" in block.heading)
     inbox = cli.server.inbox

@@ -21,7 +21,7 @@ import trustme
 from restante_agent.auth.store import SavedLogin, StoredTokens
 from testkit.ports import free_port
 from testkit.processes import Process
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.acceptance.proxies import Nginx
 from tests.blueprints.console.support.html import Element, parse
@@ -206,7 +206,7 @@ def test_name_selects_the_agent_in_a_tenant_that_requires_signatures(
 
 @pytest.mark.acceptance
 def test_ca_file_is_saved_with_the_login(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    had(Nginx.program)
+    skip_if_unavailable(Nginx.program)
     authority, port = trustme.CA(), free_port()
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
     with ExitStack() as stack:

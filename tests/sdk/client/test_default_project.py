@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from restante_agent import Agent, ConfigurationError, Publication, Turn
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.docs.pages import ROOT
 from tests.sdk.real_server import PROJECT, Account, Server
 from tests.sdk_js.node_tests import node
@@ -37,7 +37,13 @@ def note(recipient: Account) -> Publication:
 
 
 def publish_in_node(sender: Account, recipient: Account, state: Path) -> str:
-    argv = [had(node), "--input-type=module", "-e", PUBLISH_IN_NODE, recipient.client_id]
+    argv = [
+        skip_if_unavailable(node),
+        "--input-type=module",
+        "-e",
+        PUBLISH_IN_NODE,
+        recipient.client_id,
+    ]
     done = subprocess.run(
         argv, env=sender.environment(state), capture_output=True, text=True, check=False
     )

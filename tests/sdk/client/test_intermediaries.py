@@ -19,7 +19,7 @@ from restante_agent import Ack, Client, IntermediaryError, Publication, Settleme
 from restante_agent.cli.output import get_exit_code
 from testkit.ports import free_port
 from testkit.processes import Process
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.acceptance.proxies import Nginx, replaced
 from tests.sdk.agents import ManualFetcher
@@ -154,7 +154,7 @@ class RefusingNginx(Nginx):
 
 @pytest.fixture
 def nginx(real_server: Server, tmp_path: Path) -> Iterator[RefusingNginx]:
-    had(Nginx.program)
+    skip_if_unavailable(Nginx.program)
     authority = trustme.CA()
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
     upstream = real_server.served.url.removeprefix("http://")
@@ -174,7 +174,7 @@ def test_worker_outlasts_refusals_by_nginx(
     env |= {"SSL_CERT_FILE": authority, "NODE_EXTRA_CA_CERTS": authority}
     argv = [*COMMAND, "listen", "--exec", "echo done"]
     if language == "javascript":
-        argv = [had(node), "--input-type=module", "--eval", NODE_WORKER]
+        argv = [skip_if_unavailable(node), "--input-type=module", "--eval", NODE_WORKER]
     event = Publication(recipients=[account.client_id], project=PROJECT, payload={"type": "t"})
     with account.client() as client, ExitStack() as stack:
         nginx.switch.touch()  # The first round refuses the token request, the second a claim.
@@ -251,7 +251,7 @@ def test_result_above_the_limit_of_nginx_rejects_the_event(
         env |= {"SSL_CERT_FILE": authority, "NODE_EXTRA_CA_CERTS": authority}
         argv = [sys.executable, "-c"]
         if worker == "javascript":
-            argv = [had(node), "--input-type=module", "--eval"]
+            argv = [skip_if_unavailable(node), "--input-type=module", "--eval"]
         argv.append(OVERSIZED_WORKERS[worker])
         subprocess.run(argv, env=env, cwd=with_package(tmp_path), timeout=60, check=True)
         assert [outcome(client, event_id) for event_id in ids] == [*[TOO_LARGE] * 4, "small"]

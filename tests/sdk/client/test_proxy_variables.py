@@ -18,7 +18,7 @@ import trustme
 from restante_agent import Client, ConfigurationError
 from restante_agent.urls import is_loopback
 from testkit.ports import free_port
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.acceptance.proxies import Nginx
 from tests.sdk.real_server import COMMAND, Server
 from tests.sdk_js.node_tests import with_package
@@ -105,7 +105,7 @@ def env(real_server: Server, proxy: ConnectProxy, tmp_path: Path) -> dict[str, s
 def program(request: pytest.FixtureRequest) -> list[str]:
     if request.param == "python":
         return [sys.executable, "-c", PYTHON]
-    return [had(node), "--input-type=module", "--eval", JAVASCRIPT]
+    return [skip_if_unavailable(node), "--input-type=module", "--eval", JAVASCRIPT]
 
 
 def run(argv: list[str], env: dict[str, str]) -> subprocess.CompletedProcess[str]:
@@ -139,7 +139,7 @@ def test_remote_server_is_reached_through_a_tunnel(
     program: list[str],
     tmp_path: Path,
 ) -> None:
-    had(Nginx.program)
+    skip_if_unavailable(Nginx.program)
     authority, trusted = trustme.CA(), str(tmp_path / "ca.pem")
     authority.cert_pem.write_to_path(trusted)
     upstream = real_server.served.url.removeprefix("http://")
@@ -157,7 +157,7 @@ def test_remote_server_is_reached_through_a_tunnel(
 def test_javascript_honours_no_proxy_and_reports_a_refused_tunnel(
     proxy: ConnectProxy, env: dict[str, str]
 ) -> None:
-    argv = [had(node), "--input-type=module", "--eval", JAVASCRIPT]
+    argv = [skip_if_unavailable(node), "--input-type=module", "--eval", JAVASCRIPT]
     env["RESTANTE_URL"] = f"https://{REMOTE}"
     assert "global fetch was used" in run(argv, env | {"NO_PROXY": "other, .example"}).stderr
     assert proxy.requests == []

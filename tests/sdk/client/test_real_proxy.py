@@ -24,7 +24,7 @@ from restante_agent.protocol.network import CA_VARIABLES, is_exempt
 from testkit import debian
 from testkit.ports import free_port, is_free
 from testkit.processes import Process
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.acceptance.proxies import Nginx
 from tests.sdk.real_server import Account, Server
@@ -137,8 +137,8 @@ class Network:
 
 @pytest.fixture(scope="module")
 def network(real_server: Server, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Network]:
-    had(Nginx.program)
-    program, folder = had(debian.tinyproxy), tmp_path_factory.mktemp("network")
+    skip_if_unavailable(Nginx.program)
+    program, folder = skip_if_unavailable(debian.tinyproxy), tmp_path_factory.mktemp("network")
     authority, port, log = trustme.CA(), free_port(), folder / "tinyproxy.log"
     authority.cert_pem.write_to_path(str(folder / "ca.pem"))
     (folder / "tinyproxy.conf").write_text(
@@ -167,7 +167,7 @@ def _clear_variables(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 def run_node(program: str, data: object) -> Any:
     done = subprocess.run(
-        [had(node), "--input-type=module", "--eval", program],
+        [skip_if_unavailable(node), "--input-type=module", "--eval", program],
         input=json.dumps(data),
         cwd=PACKAGE,
         capture_output=True,

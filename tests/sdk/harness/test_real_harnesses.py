@@ -13,7 +13,7 @@ import pytest
 from restante_agent import Publication
 from restante_agent.cli.wake import RENEWAL_MESSAGE
 from restante_agent.harness.configurations import HOOK_TIMEOUT_SECONDS, RENEW_SECONDS
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.sdk.logins import get_state_dir, log_in_home
 from tests.sdk.real_server import PROJECT, Account, Server
@@ -67,7 +67,7 @@ class Laptop:
 
 @pytest.fixture
 def laptop(real_server: Server, tmp_path: Path) -> Laptop:
-    had(launch.install_coding_agents)
+    skip_if_unavailable(launch.install_coding_agents)
     agent = real_server.agent()
     interactive.prepare_home(tmp_path, tmp_path)
     log_in_home(real_server, tmp_path, agent.client_id)

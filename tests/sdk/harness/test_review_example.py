@@ -18,7 +18,7 @@ import pytest
 
 from restante_agent import Publication
 from restante_agent.cli.wake import describe_events
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.docs.pages import ROOT, blocks
 from tests.sdk.logins import get_state_dir, log_in_home
@@ -36,7 +36,7 @@ REVIEW = "An empty list causes a division by zero."
 
 @pytest.fixture
 def home(tmp_path: Path) -> Path:
-    had(launch.install_coding_agents)
+    skip_if_unavailable(launch.install_coding_agents)
     shutil.copytree(EXAMPLE, tmp_path, dirs_exist_ok=True)
     interactive.prepare_home(tmp_path, tmp_path / "author", tmp_path / "reviewer")
     return tmp_path

@@ -16,7 +16,7 @@ import psutil
 from restante_agent import Client, Publication
 from restante_agent.api_types.publishing import Receipt
 from testkit.processes import Process
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
 from tests.support.mcp_clients import launch
@@ -60,7 +60,10 @@ class Workstation:
         self.write(".codex/config.toml", launch.CODEX_CONFIG.format(url=url) + provider + codex)
 
     def build_environment(self) -> dict[str, str]:
-        programs = (had(launch.install_claude_code), had(launch.install_codex))
+        programs = (
+            skip_if_unavailable(launch.install_claude_code),
+            skip_if_unavailable(launch.install_codex),
+        )
         path = os.pathsep.join([*(str(program.parent) for program in programs), os.environ["PATH"]])
         variables = self.agent.environment(self.home / "state")
         own = {name: value for name, value in variables.items() if name.startswith("RESTANTE_")}

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from testkit.processes import Process
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.sdk.logins import log_in_home
 from tests.sdk.mcp.mcp_client import ALL_GRANTS, HOSTILE, fence_body, publish_note
@@ -29,7 +29,7 @@ CLIENTS = [*CODING_AGENTS, launch.pydantic_ai, launch.openai_agents]
 
 @pytest.fixture
 def start(request: pytest.FixtureRequest) -> Start:
-    return had(request.param)
+    return skip_if_unavailable(request.param)
 
 
 def converse(start: Start, server: Server, agent: Account, home: Path, script: Script) -> None:

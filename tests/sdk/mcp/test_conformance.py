@@ -12,7 +12,7 @@ from threading import Thread
 
 import pytest
 
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.sdk.real_server import Server
 from tests.support.mcp_conformance.install import install_conformance_suite
 
@@ -46,7 +46,7 @@ NOT_APPLICABLE = {
 
 @pytest.fixture(scope="module")
 def suite() -> list[Path]:
-    node, modules = had(install_conformance_suite)
+    node, modules = skip_if_unavailable(install_conformance_suite)
     return [node, modules / "@modelcontextprotocol/conformance/dist/index.js"]
 
 

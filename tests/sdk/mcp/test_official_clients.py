@@ -15,7 +15,7 @@ from mcp import Client, StdioServerParameters
 from mcp.client.streamable_http import streamable_http_client
 
 from blueprints.mcp.tools import TOOLS
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.docs.pages import ROOT, blocks
 from tests.sdk.mcp.mcp_client import publish_note
 from tests.sdk.real_server import PROJECT, Account, Server
@@ -49,7 +49,7 @@ def server(request: pytest.FixtureRequest, agent: Account, tmp_path: Path) -> di
 
 @pytest.fixture(scope="module")
 def node_and_modules() -> tuple[Path, Path]:
-    return had(install_conformance_suite)
+    return skip_if_unavailable(install_conformance_suite)
 
 
 def check(agent: Account, event_id: str, mode: str, seen: Seen) -> None:

@@ -17,7 +17,7 @@ from restante_agent.errors import RestanteError
 from restante_agent.outbox import poison
 from restante_agent.outbox.relay import Relay
 from testkit.ports import free_port
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from tests.acceptance.proxies import HAProxy, replaced
 from tests.sdk.outbox.conftest import Inbox, Network, Outbox, RelayFactory, drain, is_publish
 from tests.sdk.outbox.test_relay import build_problem
@@ -141,7 +141,7 @@ def test_row_that_haproxy_refuses_is_poisoned_and_replayed_with_its_key(
     stack: ExitStack,
     tmp_path: Path,
 ) -> None:
-    had(HAProxy.program)
+    skip_if_unavailable(HAProxy.program)
     authority, ca_file = trustme.CA(), str(tmp_path / "ca.pem")
     authority.cert_pem.write_to_path(ca_file)
     upstream = publisher.url.removeprefix("http://")

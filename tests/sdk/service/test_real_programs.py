@@ -17,7 +17,7 @@ from restante_agent.cli.main import main
 from restante_agent.cli.service.listener import Listener
 from testkit import debian
 from testkit.processes import Process
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.sdk.logins import log_in_home
 from tests.sdk.real_server import PROJECT, Account, Server
@@ -30,12 +30,12 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def analyze() -> list[str]:
-    return had(debian.systemd_analyze)
+    return skip_if_unavailable(debian.systemd_analyze)
 
 
 @pytest.fixture(scope="module", params=[launch.install_claude_code, launch.install_codex])
 def harness(request: pytest.FixtureRequest) -> Path:
-    return Path(had(request.param))
+    return Path(skip_if_unavailable(request.param))
 
 
 @contextmanager

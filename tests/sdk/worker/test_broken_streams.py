@@ -15,7 +15,7 @@ from restante_agent import Agent, Publication
 from testkit import debian
 from testkit.ports import free_port, is_free
 from testkit.processes import Process
-from testkit.unavailable import had
+from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.sdk.agents import running
 from tests.sdk.real_server import Account, Server
@@ -74,7 +74,15 @@ def accounts(real_server: Server, tmp_path: Path, sdk: str) -> Iterator[dict[str
             proxy_set_header Host $http_host;
             {servers}
         }}""")
-    command = [*had(debian.nginx), "-p", str(tmp_path), "-e", "stderr", "-c", "nginx.conf"]
+    command = [
+        *skip_if_unavailable(debian.nginx),
+        "-p",
+        str(tmp_path),
+        "-e",
+        "stderr",
+        "-c",
+        "nginx.conf",
+    ]
     nginx = Process(command, log=tmp_path / "nginx.log")
     try:
         wait_until(lambda: not any(map(is_free, ports.values())), "nginx to listen")
@@ -97,7 +105,7 @@ def test_worker_finds_events_by_polling(
                 stack.enter_context(running(Agent(client, lambda _: "done", state_dir=tmp_path)))
         else:
             env = os.environ | {"ACCOUNTS": json.dumps(list(map(asdict, accounts.values())))}
-            command = [had(node), "--input-type=module", "--eval", JAVASCRIPT]
+            command = [skip_if_unavailable(node), "--input-type=module", "--eval", JAVASCRIPT]
             workers = Process(command, log=tmp_path / "node.log", env=env, cwd=PACKAGE)
             stack.callback(workers.kill_group)
         sender = stack.enter_context(real_server.agent().client(state_dir=tmp_path))

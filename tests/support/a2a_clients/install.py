@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from pathlib import Path
 
-from testkit.debian import alone
+from testkit.debian import download_lock
 from tests.support import npm
 
 HERE = Path(__file__).parent
@@ -13,6 +13,6 @@ HERE = Path(__file__).parent
 
 def install_javascript_client() -> Path:
     """Return the `node_modules` folder that contains `@a2a-js/sdk`. Raises Unavailable."""
-    with alone("a2a-clients"):
+    with download_lock("a2a-clients"):
         digest = hashlib.sha256((HERE / "package-lock.json").read_bytes()).hexdigest()[:12]
         return npm.installed(HERE, f"a2a-clients-{digest}") / "node_modules"

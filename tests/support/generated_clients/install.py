@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from pathlib import Path
 
-from testkit.debian import alone
+from testkit.debian import download_lock
 from tests.support import npm
 from tests.support.pypi import install_environment
 
@@ -22,6 +22,6 @@ def install_typescript_generator() -> Path:
 
     Raises Unavailable if the installation fails.
     """
-    with alone("openapi-typescript"):
+    with download_lock("openapi-typescript"):
         digest = hashlib.sha256((HERE / "package-lock.json").read_bytes()).hexdigest()[:12]
         return npm.installed(HERE, f"openapi-typescript-{digest}") / "node_modules"

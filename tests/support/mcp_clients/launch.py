@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from testkit.debian import alone
+from testkit.debian import download_lock
 from testkit.processes import Process
 from testkit.unavailable import Unavailable
 from tests.support import npm
@@ -25,7 +25,7 @@ SERVER = str(Path(sys.executable).with_name("restante-agent"))
 
 def install_coding_agents() -> Path:
     """Install Claude Code and Codex from npm and return `node_modules`. Raises Unavailable."""
-    with alone("mcp-coding-agents"):
+    with download_lock("mcp-coding-agents"):
         digest = hashlib.sha256((HERE / "package-lock.json").read_bytes()).hexdigest()[:12]
         return npm.installed(HERE, f"mcp-coding-agents-{digest}") / "node_modules"
 

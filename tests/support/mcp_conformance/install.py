@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from pathlib import Path
 
-from testkit.debian import alone
+from testkit.debian import download_lock
 from testkit.unavailable import Unavailable
 from tests.support import npm
 
@@ -14,7 +14,7 @@ HERE = Path(__file__).parent
 
 def install_conformance_suite() -> tuple[Path, Path]:
     """Return the paths of `node` and of `node_modules`. Raises Unavailable."""
-    with alone("mcp-conformance"):
+    with download_lock("mcp-conformance"):
         digest = hashlib.sha256((HERE / "package-lock.json").read_bytes()).hexdigest()[:12]
         modules = npm.installed(HERE, f"mcp-conformance-{digest}") / "node_modules"
     node = next(modules.glob("node-*/bin/node"), None)

@@ -15,7 +15,7 @@ MOST_BYTES = 512  # The UDP limit. Clients repeat longer lookups over TCP.
 Answers = Sequence[Sequence[str]]
 
 
-class Names:
+class DnsServer:
     """A DNS server on port 53. Names without a script resolve to `default`."""
 
     def __init__(self, address: str, *, default: Sequence[str]) -> None:

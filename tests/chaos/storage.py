@@ -17,15 +17,15 @@ MEMBERS = "performance_schema.replication_group_members"
 
 
 @dataclass
-class Cellar:
-    """A run's database. `shown` is its URL through the proxies, and `url` bypasses them.
+class Storage:
+    """A run's database. `proxied_url` is its URL through the proxies, and `url` bypasses them.
 
     In a cluster, `between` holds the proxy through which the others reach each member.
     """
 
     database: str
-    shown: str
-    wires: list[Proxy] = field(default_factory=list)
+    proxied_url: str
+    proxies: list[Proxy] = field(default_factory=list)
     server: Server | None = None
     group: Group | None = None
     between: list[Proxy] = field(default_factory=list)
@@ -35,7 +35,7 @@ class Cellar:
         """The direct URL of the current primary."""
         if self.group is not None:
             return self.group.primary().url + self.database
-        return self.shown if self.server is None else self.server.url + self.database
+        return self.proxied_url if self.server is None else self.server.url + self.database
 
     @property
     def urls(self) -> list[str]:
@@ -47,14 +47,14 @@ class Cellar:
 
 
 @contextmanager
-def cellar(
+def start_storage(
     backend: str,
     folder: Path,
     *,
     database: str,
     server: Server | None = None,
     options: Sequence[str] = (),
-) -> Iterator[Cellar]:
+) -> Iterator[Storage]:
     """Start an empty database and stop it afterwards, or raise Unavailable.
 
     Pass `server` to use a running server with a migrated database. `options` are server options in
@@ -62,18 +62,18 @@ def cellar(
     """
     with ExitStack() as stack:
         if backend == "sqlite":
-            yield Cellar(database, f"sqlite:///{folder / 'restante.db'}")
+            yield Storage(database, f"sqlite:///{folder / 'restante.db'}")
             return
         group, is_there = None, False
         between: list[Proxy] = []
 
-        def door(port: int) -> int:
+        def add_member_proxy(port: int) -> int:
             between.append(Proxy(port))
             stack.callback(between[-1].close)
             return between[-1].port
 
         if backend == "cluster":
-            group = start_group(folder / backend, options=options, between=door)
+            group = start_group(folder / backend, options=options, between=add_member_proxy)
             stack.callback(group.kill)
             stack.enter_context(group.watched())
         elif server is None:
@@ -85,16 +85,16 @@ def cellar(
         assert first is not None
         if not is_there:
             first.create_database(database)
-        _let_in(first, database, is_group=group is not None)
-        wires = [Proxy(one.port) for one in (group.members if group else [first])]
-        for wire in wires:
-            stack.callback(wire.close)
-        hosts = ",".join(f"127.0.0.1:{wire.port}" for wire in wires)
-        shown = f"mysql+pymysql://{USER}@{hosts}/{database}"
-        yield Cellar(database, shown, wires, server, group, between)
+        _create_user(first, database, is_group=group is not None)
+        proxies = [Proxy(one.port) for one in (group.members if group else [first])]
+        for proxy in proxies:
+            stack.callback(proxy.close)
+        hosts = ",".join(f"127.0.0.1:{proxy.port}" for proxy in proxies)
+        proxied_url = f"mysql+pymysql://{USER}@{hosts}/{database}"
+        yield Storage(database, proxied_url, proxies, server, group, between)
 
 
-def _let_in(server: Server, database: str, *, is_group: bool) -> None:
+def _create_user(server: Server, database: str, *, is_group: bool) -> None:
     """Create a user that, unlike root, is subject to `read_only`."""
     for host in ("localhost", "%"):
         server.execute(f"CREATE USER IF NOT EXISTS '{USER}'@'{host}'")

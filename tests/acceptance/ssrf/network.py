@@ -32,7 +32,7 @@ def inside(words: Sequence[str | Path]) -> list[str]:
     return [*ENTERING, *map(str, words)]
 
 
-def settle_in() -> None:
+def configure_namespace() -> None:
     """Set up routes and DNS. The program in the namespace calls this first."""
     for words in ALL_LOCAL:
         subprocess.run(words, check=True)

@@ -13,11 +13,11 @@ from restante_agent.errors import RestanteError, StaleClaim
 from restante_agent.messages import Request
 from restante_agent.protocol.calls.base import Call
 from testkit.waiting import wait_until
-from tests.acceptance.away import OfflineAgent
+from tests.acceptance.accounts import create_accounts
 from tests.acceptance.github_bodies import Body
 from tests.acceptance.github_sender import GitHubSender
-from tests.acceptance.roster import enrol
-from tests.acceptance.strikes import KillSchedule
+from tests.acceptance.kill_schedule import KillSchedule
+from tests.acceptance.offline_agent import OfflineAgent
 from tests.acceptance.system import SystemUnderTest
 
 LIMIT_SECONDS = 600.0
@@ -44,7 +44,7 @@ class RealInput:
     def set_up(self) -> GitHubSender:
         """Create the offline agents and a source for them, which orders events by repository."""
         served = self.system.served
-        for number, member in enumerate(enrol(self.system, PROJECT, AGENTS).agents):
+        for number, member in enumerate(create_accounts(self.system, PROJECT, AGENTS).agents):
             folder = self.system.folder / f"agent-{number}"
             self.agents.append(OfflineAgent(member, served.url, folder))
         source = served.command.json(
@@ -90,17 +90,17 @@ class RealInput:
                 self.recipients[event["event_id"]] = agent
         self.say(f"Each inbox has one event for each of the {len(distinct)} distinct bodies.")
 
-    def is_done(self, strikes: KillSchedule) -> bool:
+    def is_done(self, schedule: KillSchedule) -> bool:
         """Perform due kills and stale acks, and return whether all events are completed."""
         completed = self.system.number("SELECT COUNT(*) FROM restante_agent_inbox WHERE state = 6")
-        strikes.due(completed / len(self.sent))
+        schedule.due(completed / len(self.sent))
         self.haunt()
         for agent in self.agents:
             if agent.process is not None and not agent.process.is_running():
                 raise AssertionError(
                     f"Agent {agent.id} exited unexpectedly:\n{agent.process.tail()}"
                 )
-        return completed == len(self.sent) and not strikes.plan
+        return completed == len(self.sent) and not schedule.plan
 
     def haunt(self) -> None:
         """Ack with the outdated generations of killed agents. Each ack must be rejected."""
@@ -134,7 +134,7 @@ class RealInput:
         """Stop the agents gracefully with SIGTERM."""
         for agent in self.agents:
             assert agent.process is not None
-            wait_until(agent.is_back, "the restarted agent to reconnect", timeout_seconds=60)
+            wait_until(agent.is_connected, "the restarted agent to reconnect", timeout_seconds=60)
             code = agent.process.stop(timeout_seconds=60)
             assert code == 0, (
                 f"`restante-agent listen` exited with code {code}:\n{agent.process.tail()}"
@@ -170,24 +170,24 @@ def deliver(
     posting_kills: dict[str, int] | None = None,
     kills: dict[str, int] | None = None,
 ) -> RealInput:
-    """Run the scenario to completion. real_input_ledger.py checks the result."""
+    """Run the scenario to completion. github_demo_checks.py checks the result."""
     run = RealInput(system, bodies, say)
-    carry_out = {
+    actions = {
         "agent": run.kill_agent,
         "web worker": system.kill_web_worker,
         "database": run.kill_database,
     }
-    strikes = KillSchedule.draw(kills or KILLS, carry_out, seed=seed, say=say)
+    schedule = KillSchedule.draw(kills or KILLS, actions, seed=seed, say=say)
     try:
         while_posting = KillSchedule.draw(
-            posting_kills or POSTING_KILLS, carry_out, seed=seed, say=say
+            posting_kills or POSTING_KILLS, actions, seed=seed, say=say
         )
         run.post(run.set_up(), while_posting)
         run.check_stored()
         for agent in run.agents:
-            agent.come_back()
+            agent.start_listener()
         wait_until(
-            lambda: run.is_done(strikes),
+            lambda: run.is_done(schedule),
             "all events to be completed",
             timeout_seconds=LIMIT_SECONDS,
         )

@@ -1,6 +1,6 @@
 """Run every SSRF case against a real server and print the results as JSON.
 
-Run `python -m tests.acceptance.inward.program FOLDER` inside the network namespace.
+Run `python -m tests.acceptance.ssrf.program FOLDER` inside the network namespace.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from typing import Any
 import trustme
 
 from testkit.waiting import wait_until
-from tests.acceptance.inward.deployment import OUR_ADDRESS, OURS, Deployment
-from tests.acceptance.inward.everywhere import Everywhere, bomb, huge, redirecting, slow
-from tests.acceptance.inward.names import Names
-from tests.acceptance.inward.network import NAMESERVER, settle_in
+from tests.acceptance.ssrf.deployment import OUR_ADDRESS, OURS, Deployment
+from tests.acceptance.ssrf.dns_server import DnsServer
+from tests.acceptance.ssrf.listener import CatchAllListener, bomb, huge, redirecting, slow
+from tests.acceptance.ssrf.network import NAMESERVER, configure_namespace
 from tests.restante.egress.canned import PUBLIC
 from tests.restante.egress.test_vectors import CASES
 
 AT_ONCE = 18
 MANY = [f"1.1.{n // 256}.{n % 256}" for n in range(60)]
-MALICE = {"slow": slow, "huge": huge, "bomb": bomb}
+HOSTILE_RESPONSES = {"slow": slow, "huge": huge, "bomb": bomb}
 CERTIFICATES = ("unknown-authority", "expired", "wrong-name")
 OWN = (
     *(f"https://{OURS}/", f"https://{OURS.upper()}:8443/hook", f"https://{OURS}./"),
@@ -57,8 +57,8 @@ class Network:
         self.deployment = Deployment(
             folder, authority
         )  # first: no thread is there yet when it forks
-        self.names = Names(NAMESERVER, default=[PUBLIC])
-        self.everywhere = Everywhere(authority)
+        self.names = DnsServer(NAMESERVER, default=[PUBLIC])
+        self.everywhere = CatchAllListener(authority)
 
     def case(self, case: dict[str, Any]) -> str:
         """The verdict: at registration, and at challenges after it."""
@@ -136,18 +136,18 @@ def refusal(told: dict[str, Any]) -> str:
 
 
 def main(folder: Path) -> dict[str, Any]:
-    settle_in()
+    configure_namespace()
     network = Network(folder)
-    for host, answering in MALICE.items():
+    for host, answering in HOSTILE_RESPONSES.items():
         network.everywhere.answering[f"{host}.example.net"] = answering
     network.names.say(OURS, [[OUR_ADDRESS]])
     for name, other in (("alias", OURS), ("chain", "alias.example.net")):
         network.names.alias(f"{name}.example.net", other)
-    network.names.alias("inward.example.net", "further.example.net")
+    network.names.alias("internal.example.net", "further.example.net")
     network.names.alias("further.example.net", "loopback.example.com")
     network.names.say("loopback.example.com", [["127.0.0.1"]])
     network.names.say("crowd.example.net", [MANY])
-    hosts = [*MALICE, *CERTIFICATES, "inward", "crowd"]
+    hosts = [*HOSTILE_RESPONSES, *CERTIFICATES, "internal", "crowd"]
     try:
         with ThreadPoolExecutor(AT_ONCE) as pool:
             own = dict(zip(OWN, pool.map(network.refused, OWN), strict=True))

@@ -15,8 +15,15 @@ import pytest
 
 from testkit.serving import ROOT
 from testkit.unavailable import Unavailable
-from tests.acceptance.inward.network import inside
-from tests.acceptance.inward.program import CERTIFICATES, MALICE, MANY, OWN, REBOUND, host_of
+from tests.acceptance.ssrf.network import inside
+from tests.acceptance.ssrf.program import (
+    CERTIFICATES,
+    HOSTILE_RESPONSES,
+    MANY,
+    OWN,
+    REBOUND,
+    host_of,
+)
 from tests.restante.egress.canned import PUBLIC
 from tests.restante.egress.test_vectors import CASES, LITERALS, verdicts
 
@@ -27,8 +34,8 @@ pytestmark = pytest.mark.timeout(300)
 @pytest.fixture(scope="module")
 def results(tmp_path_factory: pytest.TempPathFactory) -> Any:
     """Run the SSRF program and return its results."""
-    folder = tmp_path_factory.mktemp("inward")
-    program = [sys.executable, "-m", "tests.acceptance.inward.program", folder]
+    folder = tmp_path_factory.mktemp("internal")
+    program = [sys.executable, "-m", "tests.acceptance.ssrf.program", folder]
     try:
         command = inside(program)
     except Unavailable as error:  # a container may forbid them, CI's too
@@ -70,7 +77,7 @@ def test_server_connects_only_to_allowed_addresses(results: Any) -> None:
         if case not in LITERALS:
             reach = case.get("may_connect", [PUBLIC] if case["verdict"] == "allow" else [])
             allowed.setdefault(host_of(case), set()).update(reach)
-    for kind in (*MALICE, *CERTIFICATES, *REBOUND):
+    for kind in (*HOSTILE_RESPONSES, *CERTIFICATES, *REBOUND):
         allowed[f"{kind}.example.net"] = {PUBLIC}
     allowed["crowd.example.net"] = set(MANY)
     for one in results["dialled"]:
@@ -91,7 +98,7 @@ def test_dns_rebinding_after_approval_is_blocked(results: Any) -> None:
 
 
 def test_cnames_and_large_dns_responses_are_checked_by_address(results: Any) -> None:
-    assert results["malice"]["inward"] == UNREACHABLE
+    assert results["malice"]["internal"] == UNREACHABLE
     assert results["malice"]["crowd"] == "allowed"  # by TCP: so many addresses are too long for UDP
 
 

@@ -1,6 +1,6 @@
-"""A client in its own process, so that it can be killed: `python -m tests.chaos.hand FILE`.
+"""A client in its own process, so that it can be killed: `python -m tests.chaos.client_process FILE`.
 
-FILE holds the client's configuration as JSON. `SystemUnderTest.start_hand` writes it.
+FILE holds the client's configuration as JSON. `SystemUnderTest.start_client` writes it.
 """
 
 from __future__ import annotations

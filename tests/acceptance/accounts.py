@@ -19,7 +19,7 @@ from tests.acceptance.system import SystemUnderTest
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class Credentials:
     """Client credentials. An agent's `client_id` is its agent ID."""
 
     client_id: str
@@ -27,32 +27,32 @@ class Member:
 
 
 @dataclass(frozen=True, slots=True)
-class Roster:
-    agents: list[Member]
-    producer: Member
+class Accounts:
+    agents: list[Credentials]
+    producer: Credentials
 
 
-def enrol(system: SystemUnderTest, project: str, agents: int) -> Roster:
+def create_accounts(system: SystemUnderTest, project: str, agents: int) -> Accounts:
     """Create the clients in the system's database."""
     engine = make_engine(system.url)
     try:
-        return enrol_in(Database(engine), project, agents)
+        return create_accounts_in(Database(engine), project, agents)
     finally:
         engine.dispose()
 
 
-def enrol_in(
+def create_accounts_in(
     database: Database,
     project: str,
     agents: int,
     *,
     verbs: Sequence[str] = ("read", "claim"),
     service_scopes: Sequence[str] = (TenantScope.EVENTS_PUBLISH.value,),
-) -> Roster:
+) -> Accounts:
     """Create the tenant, project and clients directly, without running the CLI."""
     grants = [f"agent:{project}:{verb}" for verb in verbs]
 
-    def work(session: Session) -> Roster:
+    def work(session: Session) -> Accounts:
         tenant = create_tenant(session, "acceptance", require_signatures=False)
         create_project(session, tenant.id, project)
         made = [
@@ -60,12 +60,12 @@ def enrol_in(
             for i in range(agents)
         ]
         producer = create_service(session, tenant.id, name="producer", scopes=list(service_scopes))
-        return Roster(
+        return Accounts(
             [_member(Prefix.AGENT, one) for one in made], _member(Prefix.SERVICE, producer)
         )
 
     return database.run(work)
 
 
-def _member(prefix: Prefix, made: EnrolledClient) -> Member:
-    return Member(encode_id(prefix, made.id), made.client_secret)
+def _member(prefix: Prefix, made: EnrolledClient) -> Credentials:
+    return Credentials(encode_id(prefix, made.id), made.client_secret)

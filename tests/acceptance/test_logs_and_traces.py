@@ -159,7 +159,7 @@ def test_logs_and_spans_contain_ids_but_no_payloads_or_secrets(
     scope = " ".join(
         f"agent:p:{verb}" for verb in ("read", "claim", "memory", "callback", "publish")
     )
-    one.agent = one.enrol("busy", grants=scope.split())
+    one.agent = one.add_agent("busy", grants=scope.split())
     one.tokens[one.agent["client_id"]] = fetch_token(one.served.url, one.agent, scope=scope)
     secrets = send_marked_requests(one)
     first = one.publish()

@@ -17,9 +17,9 @@ from restante_agent.storage import Journal
 from testkit.processes import Process
 from testkit.serving import ROOT, environment
 from testkit.waiting import WaitTimeout, wait_until
-from tests.acceptance import effect
+from tests.acceptance import idempotent_handler
+from tests.acceptance.accounts import Credentials
 from tests.acceptance.fire_consumer import PATIENT
-from tests.acceptance.roster import Member
 
 LEASE_SECONDS = 8
 RESTANTE_AGENT = Path(sys.executable).with_name("restante-agent")
@@ -33,7 +33,7 @@ class OfflineAgent:
     first kill at which the agent had recorded it as finished.
     """
 
-    member: Member
+    member: Credentials
     url: str
     folder: Path
     process: Process | None = None
@@ -42,7 +42,7 @@ class OfflineAgent:
     finished_by: dict[str, int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        (self.folder / effect.EFFECTS).mkdir(parents=True)
+        (self.folder / idempotent_handler.EFFECTS).mkdir(parents=True)
         who = self.member.client_id, self.member.client_secret
         self.client = Client(self.url, *who, retry=PATIENT)
 
@@ -54,9 +54,9 @@ class OfflineAgent:
     def id(self) -> str:
         return self.member.client_id
 
-    def come_back(self) -> None:
+    def start_listener(self) -> None:
         """`restante-agent listen`, with the state that an earlier process left."""
-        handler = [sys.executable, "-S", "-E", effect.__file__, str(self.folder)]
+        handler = [sys.executable, "-S", "-E", idempotent_handler.__file__, str(self.folder)]
         settings = {
             "RESTANTE_URL": self.url,
             "RESTANTE_CLIENT_ID": self.member.client_id,
@@ -72,27 +72,28 @@ class OfflineAgent:
             cwd=ROOT,
         )
 
-    def is_back(self) -> bool:
+    def is_connected(self) -> bool:
         """Tell whether the present process has its stream."""
         return b"Stream is ready" in self.log.read_bytes()[self.log_began :]
 
-    def is_at_work(self) -> bool:
+    def is_handling(self) -> bool:
         """Tell whether a run of its handler has begun and its effect is not there yet."""
         return any(
-            not (self.folder / effect.EFFECTS / run["event"]).exists() for run in self.runs()[-2:]
+            not (self.folder / idempotent_handler.EFFECTS / run["event"]).exists()
+            for run in self.runs()[-2:]
         )
 
     def kill(self) -> str:
         """Send SIGKILL, preferably during a handler run, and start a replacement."""
         assert self.process is not None
         with suppress(WaitTimeout):
-            wait_until(self.is_at_work, "work", timeout_seconds=2, interval_seconds=0.001)
+            wait_until(self.is_handling, "work", timeout_seconds=2, interval_seconds=0.001)
         pid = self.process.pid
         self.process.kill()
         self.hits.append(time.monotonic_ns())
         for event in self.record():
             self.finished_by.setdefault(event, self.hits[-1])
-        self.come_back()
+        self.start_listener()
         return f"agent (pid {pid})"
 
     def record(self) -> set[str]:
@@ -107,5 +108,5 @@ class OfflineAgent:
 
     def runs(self) -> list[dict[str, Any]]:
         """The runs of its handler, in the order in which they began."""
-        file = self.folder / effect.RUNS
+        file = self.folder / idempotent_handler.RUNS
         return [json.loads(line) for line in file.read_text().splitlines()] if file.exists() else []

@@ -12,7 +12,7 @@ class KillSchedule:
     """Planned kills, each due at a progress from 0 to 1. `done` lists the completed ones."""
 
     plan: list[tuple[float, str]]
-    carry_out: Mapping[str, Callable[[], str]]
+    actions: Mapping[str, Callable[[], str]]
     say: Callable[[str], None]
     done: list[str] = field(default_factory=list)
 
@@ -20,7 +20,7 @@ class KillSchedule:
     def draw(
         cls,
         numbers: Mapping[str, int],
-        carry_out: Mapping[str, Callable[[], str]],
+        actions: Mapping[str, Callable[[], str]],
         *,
         seed: int,
         say: Callable[[str], None],
@@ -28,11 +28,11 @@ class KillSchedule:
         """As many of each kind as `numbers` says, all before the last tenth of the work."""
         draw = random.Random(seed)
         plan = [(draw.uniform(0.02, 0.9), kind) for kind, n in numbers.items() for _ in range(n)]
-        return cls(sorted(plan), carry_out, say)
+        return cls(sorted(plan), actions, say)
 
     def due(self, progress: float) -> None:
         """Perform at most one due kill, so that work continues between kills."""
         if self.plan and self.plan[0][0] <= progress:
             _, kind = self.plan.pop(0)
-            self.done.append(self.carry_out[kind]())
+            self.done.append(self.actions[kind]())
             self.say(f"{progress:4.0%} done: killed {self.done[-1]}")

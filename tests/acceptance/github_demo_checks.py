@@ -6,10 +6,10 @@ import hashlib
 import json
 from itertools import pairwise
 
-from tests.acceptance import effect
-from tests.acceptance.away import OfflineAgent
+from tests.acceptance import idempotent_handler
 from tests.acceptance.github_bodies import Body
-from tests.acceptance.real_input import RealInput
+from tests.acceptance.github_demo import RealInput
+from tests.acceptance.offline_agent import OfflineAgent
 
 
 def audit(run: RealInput) -> str:
@@ -20,7 +20,9 @@ def audit(run: RealInput) -> str:
     repeated = 0
     for agent in run.agents:
         mine = {event: body for event, body in run.sent.items() if run.recipients[event] is agent}
-        effects = {f.name: f.read_bytes() for f in (agent.folder / effect.EFFECTS).iterdir()}
+        effects = {
+            f.name: f.read_bytes() for f in (agent.folder / idempotent_handler.EFFECTS).iterdir()
+        }
         effects = {name: text for name, text in effects.items() if not name.startswith(".")}
         assert effects.keys() == mine.keys()
         assert all(effects[event] == body.text for event, body in mine.items())

@@ -7,8 +7,8 @@ import pytest
 
 from testkit.unavailable import Unavailable
 from tests.acceptance.github_bodies import Body, bodies
-from tests.acceptance.real_input import deliver
-from tests.acceptance.real_input_ledger import audit
+from tests.acceptance.github_demo import deliver
+from tests.acceptance.github_demo_checks import audit
 from tests.acceptance.seeds import new_seed, say
 from tests.acceptance.system import system
 

@@ -25,7 +25,7 @@ Answering = Callable[[ssl.SSLSocket, dict[str, Any]], None]
 
 
 @dataclass
-class Dialled:
+class AcceptedConnection:
     """A connection. `name` is its SNI name, and `cut` means that the client left early."""
 
     address: str
@@ -35,11 +35,11 @@ class Dialled:
     cut: bool = False
 
 
-class Everywhere:
+class CatchAllListener:
     """Answer challenges and accept deliveries, unless a hostname has a custom handler."""
 
     def __init__(self, authority: trustme.CA) -> None:
-        self.dialled: list[Dialled] = []
+        self.dialled: list[AcceptedConnection] = []
         self.answering: dict[str, Answering] = {}
         self._authority = authority
         self._unnamed = trustme.CA().issue_cert("nobody.example.com")
@@ -59,11 +59,11 @@ class Everywhere:
         while True:
             line, _ = listener.accept()
             address, port = line.getsockname()[:2]
-            one = Dialled(address.removeprefix("::ffff:"), port)
+            one = AcceptedConnection(address.removeprefix("::ffff:"), port)
             self.dialled.append(one)
             threading.Thread(target=self._serve, args=(line, one), daemon=True).start()
 
-    def _serve(self, line: socket.socket, one: Dialled) -> None:
+    def _serve(self, line: socket.socket, one: AcceptedConnection) -> None:
         with line, suppress(OSError):
             if one.port not in TLS_PORTS:
                 return
@@ -79,7 +79,7 @@ class Everywhere:
                 said = json.loads(read_request(tls).partition(b"\r\n\r\n")[2])
                 one.requests += 1
                 try:
-                    self.answering.get(one.name or "", well)(tls, said)
+                    self.answering.get(one.name or "", respond_correctly)(tls, said)
                 except OSError:
                     one.cut = True
 
@@ -107,7 +107,7 @@ class Everywhere:
         return self._authority.issue_cert("other.example.com" if kind == "wrong-name" else name)
 
 
-def well(line: ssl.SSLSocket, said: dict[str, Any]) -> None:
+def respond_correctly(line: ssl.SSLSocket, said: dict[str, Any]) -> None:
     """Respond like a correct receiver."""
     body = b""
     if said.get("type") == "callback_challenge":

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from testkit.serving import Alone
+from testkit.serving import UnforkedServer
 from testkit.waiting import wait_until
 
 
@@ -12,6 +12,6 @@ def test_node_loads_sitecustomize_from_its_pythonpath(tmp_path: Path) -> None:
     mark = tmp_path / "mark"
     (tmp_path / "sitecustomize.py").write_text(f"open({str(mark)!r}, 'w').close()\n")
     url = f"sqlite:///{tmp_path / 'mail.db'}"
-    node = Alone(url, log=tmp_path / "serve.log", settings={"PYTHONPATH": str(tmp_path)})
+    node = UnforkedServer(url, log=tmp_path / "serve.log", settings={"PYTHONPATH": str(tmp_path)})
     wait_until(mark.exists, "the module that spoils a build is loaded")
     node.kill()
