@@ -17,7 +17,6 @@ from blueprints.console.access import (
     members,
     scopes,
     services,
-    templates,
 )
 from blueprints.console.access.callback_status import callback_status_label
 from blueprints.console.inboxes import (
@@ -72,7 +71,7 @@ for _module in (
     *(sources, source_secrets, schedules),
     *(answering, question_inboxes),
     *(quarantine, redrive, amend, jobs),
-    *(scopes, templates, members, services, callbacks, callback_attempts),
+    *(scopes, members, services, callbacks, callback_attempts),
     *(settings, quotas, projects, audit, platform),
 ):
     blueprint.register_blueprint(_module.blueprint)

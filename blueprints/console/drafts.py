@@ -24,9 +24,8 @@ TRIAGE_FORMS = {
 _SAVABLE_FIELDS = frozenset(
     {
         *("why", "name", "email", "role", "scope", "more", "unsigned", "step", "form_key"),
-        *("change", "agent", "grant", "shown", "alone", "agents", "from", "project", "template"),
+        *("change", "agent", "grant", "shown", "project", "preset"),
         *("new_project", "capabilities", "next", "requested", "client", "had"),
-        *(f"{column}-{row}" for column in ("pattern", "verb") for row in range(100)),
     }
 )
 """Fields that hold no secret. A form with any other field is not saved and must be typed again."""

@@ -56,9 +56,6 @@ _PAGES = {
     Prefix.SOURCE: _Page("Inbound webhooks", "sources.show", "source_id", Permission.SOURCES_READ),
     Prefix.SCHEDULE: _Page("Schedules", "schedules.show", "schedule_id", Permission.SCHEDULES_READ),
     Prefix.OPERATOR: _Page("Members", "members.show", "operator_id", Permission.OPERATORS_READ),
-    Prefix.TEMPLATE: _Page(
-        "Scope templates", "scope_templates.show", "template_id", Permission.AGENTS_READ
-    ),
     Prefix.CALLBACK: _Page(
         "Outbound webhooks", "callbacks.show", "callback_id", Permission.CALLBACKS_READ
     ),
@@ -72,7 +69,7 @@ _PAGES = {
 }
 _NAMED = (
     *(Prefix.AGENT, Prefix.SERVICE, Prefix.PROJECT, Prefix.ROOM),
-    *(Prefix.SOURCE, Prefix.SCHEDULE, Prefix.TEMPLATE, Prefix.OPERATOR),
+    *(Prefix.SOURCE, Prefix.SCHEDULE, Prefix.OPERATOR),
 )
 _EVENT_VALUES = {
     "type": ("Event types", "console.events.index"),

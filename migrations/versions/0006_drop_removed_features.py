@@ -14,7 +14,9 @@ INDEXES = [
 COLUMNS = [
     ("ordering_key", "idle_since", "idle_sequence"),
 ]
-TABLES: list[str] = []
+TABLES = [
+    "scope_template",
+]
 
 
 def upgrade() -> None:

@@ -33,7 +33,6 @@ from restante.permissions.scopes import (
 from restante.permissions.token_scopes import effective_scopes
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.loading import count_rows
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.text import contains_text
@@ -365,22 +364,6 @@ def load_grants_by_principal(
         for row in rows:
             grants[row.principal_id].add(row.scope)
     return {id_: parse_scopes(grants[id_]) for id_ in ids}
-
-
-def count_reachable(
-    session: Session, tenant_id: bytes, project: str, *, exclude: bytes, limit: int
-) -> int:
-    """Count the agents other than `exclude` that can receive a project's events, up to `limit` + 1."""
-    others = select(principal.c.principal_id).where(
-        principal.c.tenant_id == tenant_id,
-        principal.c.kind == PrincipalKind.AGENT.value,
-        principal.c.status != ClientStatus.REMOVED.value,
-        principal.c.principal_id != exclude,
-    )
-    reachable = _filter_by_grant(
-        session, others, [project, ALL_PROJECTS], [ScopeAction.READ, ScopeAction.CLAIM]
-    )
-    return count_rows(session, reachable.limit(limit + 1))
 
 
 def _filter_by_grant(

@@ -14,7 +14,7 @@ from enum import StrEnum
 class Action(StrEnum):
     """An audited action, written as `<resource>.<verb>` in at most 40 ASCII characters.
 
-    Never change or remove a value, because entries are stored permanently.
+    Never change or reuse a value. Entries are stored permanently, also those of removed actions.
     """
 
     TENANT_CREATE = "tenant.create"
@@ -41,8 +41,6 @@ class Action(StrEnum):
     SERVICE_ENABLE = "service.enable"
     SERVICE_REMOVE = "service.remove"
     GRANT_ASSIGN = "grant.assign"
-    SCOPE_TEMPLATE_CREATE = "scope_template.create"
-    SCOPE_TEMPLATE_REMOVE = "scope_template.remove"
     CREDENTIAL_CREATE = "credential.create"
     CREDENTIAL_EXTEND = "credential.extend"
     CREDENTIAL_REVOKE = "credential.revoke"

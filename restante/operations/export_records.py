@@ -43,7 +43,6 @@ _ID_COLUMNS = {
     Prefix.SCHEDULE: ("schedule_id",),
     Prefix.TASK: ("task_id",),
     Prefix.JOB: ("job_id", "continued_as"),
-    Prefix.TEMPLATE: ("template_id",),
 }
 _PREFIXES = {name: prefix for prefix, names in _ID_COLUMNS.items() for name in names}
 CLIENT_COLUMNS = ("principal_id", "caller_id")

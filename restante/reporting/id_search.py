@@ -24,7 +24,6 @@ from restante.storage.tables.accounts import (
     passkey,
     principal,
     project,
-    scope_template,
     tenant,
 )
 from restante.storage.tables.audit import audit_entry
@@ -75,7 +74,6 @@ _OWN_IDS = {
     Prefix.ROOM: room.c.room_id,
     Prefix.SCHEDULE: schedule.c.schedule_id,
     Prefix.JOB: triage_job.c.job_id,
-    Prefix.TEMPLATE: scope_template.c.template_id,
 }
 _TASK = _Lookup(
     Prefix.EVENT,

@@ -14,7 +14,7 @@ from restante.permissions.roles import Permission
 from restante.reporting.search_terms import rank_matches
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.accounts import operator, principal, scope_template
+from restante.storage.tables.accounts import operator, principal
 from restante.storage.tables.coordination import room
 from restante.storage.tables.schedules import schedule
 from restante.storage.tables.sources import source
@@ -52,9 +52,6 @@ _COLUMNS = {
     Prefix.SOURCE: _NameColumns(Permission.SOURCES_READ, source.c.source_id, (source.c.name,)),
     Prefix.SCHEDULE: _NameColumns(
         Permission.SCHEDULES_READ, schedule.c.schedule_id, (schedule.c.name,)
-    ),
-    Prefix.TEMPLATE: _NameColumns(
-        Permission.AGENTS_READ, scope_template.c.template_id, (scope_template.c.name,)
     ),
     Prefix.OPERATOR: _NameColumns(
         Permission.OPERATORS_READ, operator.c.operator_id, (operator.c.email, operator.c.name)

@@ -46,7 +46,6 @@ class Prefix(StrEnum):
     MESSAGE = "msg"
     ARTIFACT = "art"
     JOB = "job"
-    TEMPLATE = "tpl"
     CLIENT = "cli"
 
 

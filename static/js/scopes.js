@@ -8,7 +8,7 @@
   const BADGE_LABELS = { read: "read", claim: "claim", publish: "publish", memory: "memory", callback: "webhook", peer_memory: "peer" };
   const VERBS = Object.keys(BADGE_LABELS);
   const checkboxes = [...editor.querySelectorAll("input")];
-  const templateSelect = document.getElementById("set");
+  const presetSelect = document.getElementById("set");
   const changes = new Map(); // "agt_….agent:p:verb" → {sign, cell, verb}
   let openCell = null;
 
@@ -43,7 +43,7 @@
     const label = `${count} change${count === 1 ? "" : "s"}`;
     document.getElementById("count").textContent = `${label}, not applied yet`;
     document.getElementById("apply").textContent = `Apply ${label}`;
-    if (count) htmx.trigger(form, "changes-updated"); else document.getElementById("effects").replaceChildren();
+    if (count) htmx.trigger(form, "changes-updated"); else document.getElementById("change-list").replaceChildren();
   };
 
   const setVerb = (cell, verb, granted) => {
@@ -63,7 +63,7 @@
         : hasVerb(openCell, checkbox.value, "inherited") ? "inherited from *" : "";
     }
     const verbs = VERBS.filter((verb) => willBeGranted(openCell, verb)).join(" ");
-    templateSelect.value = [...templateSelect.options].some((option) => option.value === verbs) ? verbs : "-";
+    presetSelect.value = [...presetSelect.options].some((option) => option.value === verbs) ? verbs : "-";
   };
   const placeEditor = () => {
     const rect = openCell.getBoundingClientRect();
@@ -85,17 +85,17 @@
     checkboxes[0].focus();
   });
   editor.addEventListener("change", (event) => {
-    if (event.target === templateSelect) {
-      if (templateSelect.value === "-") return;
-      for (const verb of VERBS) setVerb(openCell, verb, templateSelect.value.split(" ").includes(verb));
+    if (event.target === presetSelect) {
+      if (presetSelect.value === "-") return;
+      for (const verb of VERBS) setVerb(openCell, verb, presetSelect.value.split(" ").includes(verb));
     } else setVerb(openCell, event.target.value, event.target.checked);
     render();
   });
   editor.addEventListener("keydown", (event) => {
     if (event.ctrlKey || event.metaKey || event.altKey) return;
-    const checkbox = event.target !== templateSelect && checkboxes.find((input) => input.dataset.key === event.key);
+    const checkbox = event.target !== presetSelect && checkboxes.find((input) => input.dataset.key === event.key);
     if (checkbox) { event.preventDefault(); checkbox.click(); checkbox.focus(); }
-    if (event.key === "Enter" && event.target !== templateSelect) { event.preventDefault(); editor.hidePopover(); }
+    if (event.key === "Enter" && event.target !== presetSelect) { event.preventDefault(); editor.hidePopover(); }
     if (event.key !== "Escape") event.stopPropagation();
   });
   editor.addEventListener("toggle", (event) => {

@@ -30,7 +30,6 @@ from restante.storage.tables.schedules import schedule
 from testkit.ports import free_port
 from testkit.serving import RestanteCommand, Served
 from tests.blueprints.console.support.callbacks import add_attempts
-from tests.blueprints.console.support.operators import make_template
 from tests.blueprints.console.support.passkeys import make_passkey
 from tests.blueprints.console.support.publishing import deliver, make_schedule, make_source
 from tests.blueprints.console.support.questions import ask
@@ -190,7 +189,6 @@ def _fill(one: SeededServer, poison: int) -> None:
         "unwanted": unwanted,
         "wanted": wanted,
         "service_id": admin_service.id,
-        "template_id": make_template(world, TENANT, "billing"),
         "source_id": _add_sources(one),
         "schedule_id": _add_schedules(one, admin_service),
         "slug": "billing",

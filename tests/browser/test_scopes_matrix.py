@@ -75,11 +75,9 @@ def test_scope_edits_can_be_undone_and_applied(page: Page) -> None:
     )
     expect(cell).to_be_focused()
     expect(page.get_by_role("heading", name="2 changes, not applied yet")).to_be_visible()
-    expect(page.locator("#effects")).to_contain_text(
-        "The agent will no longer be able to claim or acknowledge its events in main."
-    )
+    expect(page.locator("#change-list")).to_contain_text("agent:main:claim removed")
     page.get_by_role("link", name="keeper in other: read inherited from *").click()
-    page.get_by_label("Template").select_option(label="Consumer")
+    page.get_by_label("Preset").select_option(label="Consumer")
     expect(page.get_by_role("button", name="Apply 4 changes")).to_be_visible()
     page.keyboard.press("Escape")
     page.get_by_role("button", name="Undo agent:other:read").click()

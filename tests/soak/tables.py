@@ -26,7 +26,6 @@ MAY_STAY_EMPTY = {
     "oidc_transaction": "It needs an identity provider.",
     "passkey": "It needs an authenticator.",
     "used_challenge": "It needs a passkey.",
-    "scope_template": "It is configuration, which no traffic adds to.",
 }
 UNUSED_ON_SQLITE = ("commit_mark", "notification")
 

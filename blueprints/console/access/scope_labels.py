@@ -1,4 +1,4 @@
-"""Labels for scopes, cells of the scope matrix, and the built-in scope templates."""
+"""Labels for scopes, cells of the scope matrix, and the presets."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def describe_scope(scope: Scope) -> ScopeLabel:
 
 
 @dataclass(frozen=True, slots=True)
-class BuiltinTemplate:
+class ScopePreset:
     """The smallest set of actions for a typical kind of agent. `name` identifies it in URLs."""
 
     name: str
@@ -102,56 +102,24 @@ class BuiltinTemplate:
         return " ".join(self.verbs)
 
 
-BUILTIN_TEMPLATES = (
-    BuiltinTemplate(
-        "reads",
-        "Read only",
-        "Reads its events and its memory (a key-value store), but cannot claim events.",
-        (ScopeAction.READ,),
-    ),
-    BuiltinTemplate(
-        "works",
+PRESETS = (
+    ScopePreset(
+        "consumer",
         "Consumer",
         "Claims and processes its events.",
         (ScopeAction.READ, ScopeAction.CLAIM),
     ),
-    BuiltinTemplate(
-        "answers",
+    ScopePreset(
+        "consumer_publisher",
         "Consumer and publisher",
         "Processes its events and publishes events to agents in the project.",
         (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH),
     ),
-    BuiltinTemplate(
-        "keeps",
-        "Consumer and publisher with memory",
-        "Processes and publishes events, and keeps notes in its memory, a key-value store.",
-        (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.MEMORY),
-    ),
-    BuiltinTemplate(
-        "coordinates",
-        "Coordinator",
-        "Like the template with memory, and can also leave notes in the memory of other agents in "
-        "the project. It cannot read their memory.",
-        (
-            ScopeAction.READ,
-            ScopeAction.CLAIM,
-            ScopeAction.PUBLISH,
-            ScopeAction.MEMORY,
-            ScopeAction.PEER_MEMORY,
-        ),
-    ),
-    BuiltinTemplate(
-        "called",
+    ScopePreset(
+        "webhook_consumer",
         "Webhook consumer",
         "Processes and publishes events, and can register webhooks to receive them.",
         (ScopeAction.READ, ScopeAction.CLAIM, ScopeAction.PUBLISH, ScopeAction.CALLBACK),
     ),
-    BuiltinTemplate(
-        "sends",
-        "Publisher",
-        "Publishes events, but cannot read its own inbox.",
-        (ScopeAction.PUBLISH,),
-    ),
-    BuiltinTemplate("nothing", "No access", "Has no scopes in the project.", ()),
 )
-BUILTIN_TEMPLATES_BY_NAME = {template.name: template for template in BUILTIN_TEMPLATES}
+PRESETS_BY_NAME = {preset.name: preset for preset in PRESETS}

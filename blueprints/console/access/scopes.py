@@ -26,7 +26,6 @@ from restante.errors import ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission, SudoRequired
 from restante.permissions.scopes import ProjectScope, ScopeAction, parse_scope
-from restante.reporting.grant_impact import AGENT_COUNT_CAP, COUNT_CAP, preview_grant_changes
 from restante.session import Session
 from restante_server.extensions import htmx
 
@@ -119,13 +118,13 @@ def history(session: Session) -> Response:
 @blueprint.get("/scopes/<agent_id>")
 @permission_required(Permission.AGENTS_READ)
 def show(session: Session, agent_id: str) -> Response:
-    """Show one agent's scopes as a form. The parameter `template` preselects actions."""
+    """Show one agent's scopes as a form. The parameter `preset` preselects actions."""
     args = request.args
     agent = load_grants(session, load_live_agent(session, agent_id))
     slugs = load_slugs(session)
     start_slug = args.get("from", "")
     remaining = [slug for slug in slugs if slug >= start_slug]
-    template = scope_labels.BUILTIN_TEMPLATES_BY_NAME.get(args.get("template", ""))
+    preset = scope_labels.PRESETS_BY_NAME.get(args.get("preset", ""))
     project = args.get("project", "")
     cells = [
         scope_labels.build_cell(agent, slug)
@@ -137,12 +136,12 @@ def show(session: Session, agent_id: str) -> Response:
         agent=agent,
         cells=cells,
         checked_actions={
-            cell.project: template.verbs
-            if template is not None and cell.project == project
+            cell.project: preset.verbs
+            if preset is not None and cell.project == project
             else cell.granted
             for cell in cells
         },
-        template_options=[(option.name, option.title) for option in scope_labels.BUILTIN_TEMPLATES],
+        preset_options=[(option.name, option.title) for option in scope_labels.PRESETS],
         project=project,
         slugs=slugs,
         next_row=remaining[MAX_PROJECT_ROWS] if remaining[MAX_PROJECT_ROWS:] else None,
@@ -153,7 +152,7 @@ def show(session: Session, agent_id: str) -> Response:
 
 def _common_context() -> dict[str, Any]:
     return {
-        "templates": scope_labels.BUILTIN_TEMPLATES,
+        "presets": scope_labels.PRESETS,
         "verbs": list(ScopeAction),
         "badge_labels": scope_labels.BADGE_LABELS,
         "shortcut_keys": scope_labels.SHORTCUT_KEYS,
@@ -168,9 +167,9 @@ def _common_context() -> dict[str, Any]:
     changes=Affects.SCOPES,
 )
 def preview(session: Session) -> Response:
-    """Show what the changes would do, as a page or as an htmx fragment for the matrix."""
+    """List the changes without applying them, as a page or as an htmx fragment for the matrix."""
     changes = _parse_changes(session)
-    return render_preview(session, changes)
+    return _render_preview(session, changes)
 
 
 @blueprint.post("/scopes/apply")
@@ -186,11 +185,11 @@ def apply(session: Session) -> Response | SudoRequired:
     admin, reason = current_user.admin, read_reason()
     changes = _parse_changes(session)
     if not changes:
-        return render_preview(session, changes, FormError())
+        return _render_preview(session, changes, FormError())
     if len(changes) > grants.MAX_CHANGES:
-        return render_preview(session, changes)
+        return _render_preview(session, changes)
     if message := check_reason(grants.MAX_REASON_LENGTH):
-        return render_preview(session, changes, FormError(f"{message} Nothing was changed."))
+        return _render_preview(session, changes, FormError(f"{message} Nothing was changed."))
     if not current_user.in_sudo_mode and any(change.given for change in changes):
         return require_sudo(session)
     try:
@@ -199,34 +198,29 @@ def apply(session: Session) -> Response | SudoRequired:
         errors = exc.members.get("errors") or [{}]
         detail = str(errors[0].get("detail", exc.detail)).rstrip(".")
         error = f"{detail[:1].upper()}{detail[1:]}. Nothing was changed."
-        return render_preview(session, changes, FormError(error))
+        return _render_preview(session, changes, FormError(error))
     if stale:
         remaining = [change for change in changes if change not in stale]
-        return render_preview(session, remaining, FormError(GRANTS_CHANGED, status=409))
+        return _render_preview(session, remaining, FormError(GRANTS_CHANGED, status=409))
     return redirect(url_for(".index", applied=len(changes)))
 
 
-def render_preview(
-    session: Session,
-    changes: Sequence[grants.ScopeChange],
-    error: FormError | None = None,
-    *,
-    default_reason: str = "",
+def _render_preview(
+    session: Session, changes: Sequence[grants.ScopeChange], error: FormError | None = None
 ) -> Response:
-    """Render the effects of the changes. `default_reason` fills the reason field at first."""
+    """List the changes by agent. Raise NotFound if an agent is missing or removed."""
     if len(changes) > grants.MAX_CHANGES:
         changes, error = changes[: grants.MAX_CHANGES], FormError(TOO_MANY_CHANGES)
+    agents = [load_live_agent(session, agent) for agent in {change.agent for change in changes}]
     is_fragment = bool(htmx)
     return render_page(
-        "access/_scope_effects.html" if is_fragment else "access/scope_preview.html",
+        "access/_scope_changes.html" if is_fragment else "access/scope_preview.html",
         session,
         error=error,
-        effects=preview_grant_changes(session, current_user.admin, changes),
+        agents=sorted(agents, key=lambda agent: agent.name),
         changes=changes,
         is_fragment=is_fragment,
-        reason=request.form.get("why", default_reason)[:MAX_ECHOED_LENGTH],
-        count_cap=COUNT_CAP,
-        max_agents=AGENT_COUNT_CAP,
+        reason=request.form.get("why", "")[:MAX_ECHOED_LENGTH],
         max_reason_length=grants.MAX_REASON_LENGTH,
     )
 

@@ -14,6 +14,7 @@ from blueprints.console.access.scope_labels import describe_scope
 from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
+from blueprints.console.lookups import load_slugs
 from blueprints.console.onboarding import new_agent
 from blueprints.console.user import current_user
 from restante.auth.oauth.device_approval import (
@@ -115,16 +116,16 @@ def _approve_as(session: Session, agent_id: bytes | None) -> Response:
 def _create_and_approve(session: Session, device: DeviceRequest) -> Response:
     if device.principal_id is not None:
         return _render_review(session, device, FormError(errors={"same": _NOW_EXISTS}, status=409))
-    choices = new_agent.load_choices(session)
+    slugs = load_slugs(session)
     try:
-        agent = new_agent.create_from_form(session, choices, with_secret=False)
+        agent = new_agent.create_from_form(session, slugs, with_secret=False)
         return _approve_as(session, agent.id)
     except (ValidationFailed, QuotaExceeded) as error:
         problem = new_agent.describe_error(error)
     except InvalidScope as error:
         problem = FormError(errors={"scope": error.detail})
     # Raising rolls the transaction back, so that no new agent or project is left behind.
-    fields = new_agent.build_fields(choices, device.requested_scopes or "")
+    fields = new_agent.build_fields(slugs, device.requested_scopes or "")
     return abort(_render_step(session, _REVIEW, device, problem, **fields))
 
 
@@ -140,8 +141,8 @@ def _render_review(
         or _agent() == _NEW_AGENT
         or not (_agent() or list_agent_choices(session, tenant_id).agents)
     ):
-        choices = new_agent.load_choices(session)
-        fields = new_agent.build_fields(choices, device.requested_scopes or "")
+        slugs = load_slugs(session)
+        fields = new_agent.build_fields(slugs, device.requested_scopes or "")
         return _render_step(session, _REVIEW, device, error, **fields)
     agent = agent or decode_id(Prefix.AGENT, _agent()) or _UNKNOWN_AGENT_ID
     try:

@@ -6,14 +6,13 @@ its client asked for in `requested`. The device page has the same fields in its 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
 from flask import Response, abort, request, url_for
 
-from blueprints.console.access.scope_labels import BUILTIN_TEMPLATES, BUILTIN_TEMPLATES_BY_NAME
+from blueprints.console.access.scope_labels import PRESETS, PRESETS_BY_NAME
 from blueprints.console.edit_form import split_words
 from blueprints.console.forms import FormError, field_errors, previous_result, save_result
 from blueprints.console.guard import permission_required
@@ -27,7 +26,6 @@ from restante.accounts.agents import add_agent
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.grants import ALL_PROJECTS, MAX_GRANTS
 from restante.accounts.projects import SUGGESTED_KEEP_PAYLOAD_SECONDS, add_project
-from restante.accounts.scope_templates import ScopeTemplate, list_templates
 from restante.errors import QuotaExceeded, ValidationFailed
 from restante.notifications.console_feed import Topic
 from restante.permissions.roles import Permission
@@ -37,32 +35,24 @@ from restante.storage.ids import Prefix, encode_id
 
 blueprint = SectionBlueprint("new_agent", __name__, section="inboxes")
 
-DEFAULT_TEMPLATE = "answers"
+DEFAULT_PRESET = "consumer_publisher"
 _CONSENT = "console.consent.show"
 _ERRORS = {
     "name": ("name", "The name"),
     "project": ("project", "The project"),
     "slug": ("new_project", "The project's name"),
-    "template": ("template", "The template"),
-    "grants": ("template", "The list of scopes is invalid:"),
+    "preset": ("preset", "The preset"),
+    "grants": ("preset", "The list of scopes is invalid:"),
     "capabilities": ("capabilities", "Capabilities"),
 }
 """For each field that a validation error can name, the form's field and the start of the sentence."""
-
-
-@dataclass(frozen=True, slots=True)
-class Choices:
-    """The tenant's project slugs and scope templates, as they were before the form was applied."""
-
-    slugs: Sequence[str]
-    templates: Sequence[ScopeTemplate]
 
 
 @blueprint.get("/inboxes/new")
 @permission_required(Permission.GRANTS_WRITE)
 def new(session: Session) -> Response:
     """Show the form."""
-    return _render_form(session, load_choices(session))
+    return _render_form(session, load_slugs(session))
 
 
 @blueprint.post("/inboxes/new")
@@ -77,12 +67,12 @@ def create(session: Session) -> Response:
     approval_url = _find_approval_url()
     agent_id, secret = previous_result(session), None
     if agent_id is None:
-        choices = load_choices(session)
+        slugs = load_slugs(session)
         try:
-            agent = create_from_form(session, choices, with_secret=approval_url is None)
+            agent = create_from_form(session, slugs, with_secret=approval_url is None)
         except (ValidationFailed, QuotaExceeded) as error:
             # Raising rolls the transaction back, so that no new project is left behind.
-            abort(_render_form(session, choices, describe_error(error)))
+            abort(_render_form(session, slugs, describe_error(error)))
         agent_id, secret = agent.id, agent.client_secret
         save_result(session, agent_id)
     public_id = encode_id(Prefix.AGENT, agent_id)
@@ -92,21 +82,18 @@ def create(session: Session) -> Response:
     return redirect_with_secret(session, url, secret)
 
 
-def load_choices(session: Session) -> Choices:
-    """Return the projects and templates that the form offers."""
-    return Choices(load_slugs(session), list_templates(session, current_user.admin))
-
-
 def _read_project() -> str:
     return request.form.get("project") or request.form.get("new_project", "").strip()
 
 
-def create_from_form(session: Session, choices: Choices, *, with_secret: bool) -> EnrolledClient:
+def create_from_form(
+    session: Session, slugs: Sequence[str], *, with_secret: bool
+) -> EnrolledClient:
     """Create the submitted agent. The caller must roll back on ValidationFailed or QuotaExceeded."""
     admin, form, project = current_user.admin, request.form, _read_project()
     grants, errors = [], []
     try:
-        grants = [*map(str, _prepare_scopes(session, choices, project)), *form.getlist("scope")]
+        grants = [*map(str, _prepare_scopes(session, slugs, project)), *form.getlist("scope")]
     except ValidationFailed as error:
         errors += error.members["errors"]
     # Continue after an error, so that the form also reports the agent's own fields.
@@ -126,35 +113,17 @@ def create_from_form(session: Session, choices: Choices, *, with_secret: bool) -
     return agent
 
 
-def _prepare_scopes(session: Session, choices: Choices, project: str) -> list[ProjectScope]:
-    """Create the project if it is new, and return the chosen template's scopes."""
-    if project not in choices.slugs:
+def _prepare_scopes(session: Session, slugs: Sequence[str], project: str) -> list[ProjectScope]:
+    """Create the project if it is new, and return the chosen preset's scopes."""
+    if project not in slugs:
         if request.form.get("project"):
             raise ValidationFailed.at("/project", "does not exist. Choose a project from the list")
         seconds = SUGGESTED_KEEP_PAYLOAD_SECONDS
         add_project(session, current_user.admin, project, keep_payload_seconds=seconds)
-    return _expand_template(choices.templates, project, {*choices.slugs, project})
-
-
-def _expand_template(
-    templates: Sequence[ScopeTemplate], project: str, slugs: Collection[str]
-) -> list[ProjectScope]:
-    """Return the scopes of the chosen template. The tenant's templates name their own projects."""
-    name = request.form.get("template", "")
-    if (builtin := BUILTIN_TEMPLATES_BY_NAME.get(name)) is not None:
-        return [ProjectScope(project, verb) for verb in builtin.verbs]
-    template = next((item for item in templates if item.public_id == name), None)
-    if template is None:
-        raise ValidationFailed.at("/template", "does not exist. Choose a template from the list")
-    if not (template.verbs_for(project) or template.verbs_for(ALL_PROJECTS)):
-        raise ValidationFailed.at(
-            "/template", f"grants no scopes in {project}. Choose another template or project"
-        )
-    return [
-        ProjectScope(slug, verb)
-        for slug in (ALL_PROJECTS, *sorted(slugs))
-        for verb in sorted(template.verbs_for(slug) or ())
-    ]
+    preset = PRESETS_BY_NAME.get(request.form.get("preset", ""))
+    if preset is None:
+        raise ValidationFailed.at("/preset", "does not exist. Choose a preset from the list")
+    return [ProjectScope(project, verb) for verb in preset.verbs]
 
 
 def _find_approval_url() -> str | None:
@@ -176,7 +145,7 @@ def describe_error(error: ValidationFailed | QuotaExceeded) -> FormError:
     return FormError(errors=errors)
 
 
-def build_fields(choices: Choices, requested: str) -> dict[str, Any]:
+def build_fields(slugs: Sequence[str], requested: str) -> dict[str, Any]:
     """Return the template variables of the form, for a client that requested these scopes.
 
     The fields keep what was submitted. At first, the project is that of the first scope or the URL.
@@ -184,23 +153,25 @@ def build_fields(choices: Choices, requested: str) -> dict[str, Any]:
     parsed = map(parse_scope, dict.fromkeys(requested.split()[:MAX_GRANTS]))
     scopes = [scope for scope in parsed if isinstance(scope, ProjectScope)]
     named = [scope.project for scope in scopes if scope.project != ALL_PROJECTS]
-    project = next(iter(named), request.args.get("project") or next(iter(choices.slugs), ""))
-    field = "project" if project in choices.slugs else "new_project"
+    project = next(iter(named), request.args.get("project") or next(iter(slugs), ""))
+    field = "project" if project in slugs else "new_project"
     submitted, texts = "name" in request.form, list(map(str, scopes))
-    values = request.form.to_dict() if submitted else {field: project, "template": DEFAULT_TEMPLATE}
-    fields = ("name", "project", "new_project", "template", "capabilities")
+    values = request.form.to_dict() if submitted else {field: project, "preset": DEFAULT_PRESET}
+    fields = ("name", "project", "new_project", "preset", "capabilities")
     return {
         "values": {name: values.get(name, "") for name in fields},
-        "choices": choices,
-        "builtin_templates": [template for template in BUILTIN_TEMPLATES if template.verbs],
+        "slugs": slugs,
+        "presets": PRESETS,
         "requested_scopes": texts,
         "checked_scopes": request.form.getlist("scope") if submitted else texts,
     }
 
 
-def _render_form(session: Session, choices: Choices, error: FormError | None = None) -> Response:
+def _render_form(
+    session: Session, slugs: Sequence[str], error: FormError | None = None
+) -> Response:
     url = _find_approval_url()
-    fields = build_fields(choices, request.values.get("requested", "") if url else "")
+    fields = build_fields(slugs, request.values.get("requested", "") if url else "")
     return render_page(
         "onboarding/new_agent.html", session, error=error, approval_url=url, **fields
     )

@@ -126,20 +126,6 @@ granted_scope = Table(
     **types.TABLE_OPTIONS,
 )
 
-# A named set of grants that an administrator can apply to agents.
-scope_template = Table(
-    "restante_scope_template",
-    types.metadata,
-    Column("template_id", types.Id, primary_key=True),
-    Column("tenant_id", types.Id, nullable=False),
-    Column("name", String(190), nullable=False),
-    # JSON: a list of [project, [action, ...]]. The project may be a slug, a pattern or "*".
-    Column("rules", Text, nullable=False),
-    Column("created_by", String(190), nullable=False),
-    Column("created_at", types.Instant, nullable=False),
-    UniqueConstraint("tenant_id", "name"),
-    **types.TABLE_OPTIONS,
-)
 
 # One way for a client to authenticate.
 credential = Table(

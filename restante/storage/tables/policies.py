@@ -193,9 +193,6 @@ POLICIES: Mapping[Table, Policy] = {
         json_texts=("capabilities",),
     ),
     accounts.granted_scope: Policy(_CLIENT, _CONFIGURATION, SHORT_ROWS, exported=True),
-    accounts.scope_template: Policy(
-        _TENANT, _CONFIGURATION, _SETTINGS, exported=True, json_texts=("rules",)
-    ),
     accounts.credential: Policy(
         _CLIENT,
         Job.CLEANUP,

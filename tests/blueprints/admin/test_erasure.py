@@ -58,7 +58,7 @@ ERASED_COLUMNS = {
 """The columns that can hold an agent's data. `fill_every_column` puts a marker into each."""
 
 OTHER_TEXT_TABLES = {
-    "names, settings and ids": "assignment_routing granted_scope project room scope_template "
+    "names, settings and ids": "assignment_routing granted_scope project room "
     "search_term source source_count tenant oauth_client",
     "operators and their sessions": "oidc_transaction operator operator_session passkey",
     "keys and tokens": "authorization_code callback_secret server_key signing_key source_secret "

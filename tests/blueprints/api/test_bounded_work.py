@@ -7,14 +7,12 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from blueprints.api import parsing
 from blueprints.console.json_format import MAX_INDENTED, format_json, indent_start
 from restante.accounts.redaction import MARK, TOKEN, RedactedJson, split_pointer
-from restante.accounts.scope_templates import TemplateRule
 from restante.auth.signatures.base import join_header_lines
 
 HUGE = 1_000_000
@@ -87,13 +85,6 @@ def test_indentation_does_not_multiply_the_size_of_deep_json() -> None:
 
 def test_unterminated_string_is_scanned_once() -> None:
     assert len(TOKEN.findall('"' + '\\"' * HUGE)) == 1
-
-
-@pytest.mark.parametrize(("project", "matches"), [("a" * 64, False), ("a" * 63 + "b", True)])
-def test_template_pattern_with_many_wildcards_does_not_backtrack(
-    project: str, *, matches: bool
-) -> None:
-    assert TemplateRule("*a" * 31 + "*b", ()).matches(project) is matches
 
 
 def test_headers_with_long_runs_of_spaces_are_scanned_once() -> None:

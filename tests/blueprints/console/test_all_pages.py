@@ -17,7 +17,6 @@ from tests.blueprints.console.support.html_checks import (
     check_style_size,
     transfer_size,
 )
-from tests.blueprints.console.support.operators import make_template
 from tests.blueprints.console.test_headers import parse_csp
 from tests.blueprints.support.resources import create_resources
 from tests.blueprints.support.world import World
@@ -37,7 +36,7 @@ def seed_url_values(world: World) -> dict[str, str]:
         home.agent.publish(home.agent)
     group = home.admin_service.get("admin/quarantine").json["groups"][0]
     found = {"slug": "main", "signature": group["failure_signature"]}
-    return {**asdict(home.ids), **found, "template_id": make_template(world, "acme")}
+    return {**asdict(home.ids), **found}
 
 
 def asset_urls(page: Element) -> list[str]:

@@ -37,7 +37,6 @@ ABSENT = {
     "credential_id": unknown_id("key"),
     "operator_id": unknown_id("opr"),
     "entry_id": unknown_id("aud"),
-    "template_id": unknown_id("tpl"),
     "draft_id": "0" * 32,
     "slug": "none",
     "tenant_id": unknown_id("ten"),

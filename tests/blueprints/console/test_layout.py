@@ -32,7 +32,6 @@ PAGES = (
     "/callbacks",
     "/scopes",
     "/scopes/history",
-    "/scopes/templates",
     "/projects",
     "/projects/main",
     "/services",

@@ -20,7 +20,7 @@ def test_public_pages_have_an_icon(world: World) -> None:
         assert 'rel="icon"' in world.client.get(path).text
 
 
-def test_scope_editor_preselects_no_template(world: World, bob: Caller) -> None:
+def test_scope_editor_preselects_no_preset(world: World, bob: Caller) -> None:
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get(world.app.url_map.bind("").build("console.scopes.show", {"agent_id": bob.id}))
-    assert browser.page.one("select", id="template").all("option")[0].text == "Select a template"
+    assert browser.page.one("select", id="preset").all("option")[0].text == "Select a preset"

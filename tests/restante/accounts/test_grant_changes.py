@@ -1,4 +1,4 @@
-"""Test atomic changes to several grants, and previews of their effects."""
+"""Test atomic changes to several grants."""
 
 from __future__ import annotations
 
@@ -17,10 +17,8 @@ from restante.accounts.grants import (
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.errors import NotFound, ValidationFailed
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import PermissionDenied, Role, SudoRequired
-from restante.permissions.scopes import ProjectScope, ScopeAction
-from restante.reporting.grant_impact import GrantImpact, preview_grant_changes
+from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.audit import audit_entry
 from testkit.factories import AgentInbox, Tenant, make_tenant
@@ -51,11 +49,6 @@ def changed(
 
 def grants_of(inbox: AgentInbox) -> list[str]:
     return sorted(map(str, inbox.run(lambda s: get_grants(s, inbox.id))))
-
-
-def effects(inbox: AgentInbox, *changes: ScopeChange) -> GrantImpact:
-    (found,) = inbox.run(lambda s: preview_grant_changes(s, admin(inbox.tenant), changes))
-    return found
 
 
 def reasons(inbox: AgentInbox) -> list[str]:
@@ -104,8 +97,6 @@ def test_unauthorized_or_unknown_target_changes_nothing(tenant: Tenant) -> None:
         changed(inbox, take, change(inbox, "+", "agent:*:read"), actor=admin(tenant, sudo=False))
     with pytest.raises(NotFound):
         changed(inbox, take, change(foreign, "-", "agent:p:read"))
-    with pytest.raises(NotFound):
-        effects(inbox, change(foreign, "-", "agent:p:read"))
     with pytest.raises(ValidationFailed):
         changed(inbox, change(inbox, "+", "agent:nowhere:read"))
     with pytest.raises(ValidationFailed):
@@ -120,41 +111,6 @@ def test_invalid_change_text_parses_to_none(tenant: Tenant) -> None:
         assert parse_grant_change(text) is None, text
     good = f"-{name}.agent:*:read"
     assert str(parse_grant_change(good)) == good
-
-
-def test_effects_list_leases_events_and_reachability(tenant: Tenant) -> None:
-    inbox = tenant.agent("p", "q")
-    tenant.agent("q", verbs=[ScopeAction.CLAIM])
-    tenant.principal(PrincipalKind.AGENT, [ProjectScope("*", ScopeAction.READ)])
-    # the agent has no read grant, so it cannot receive events
-    tenant.agent("q", verbs=[ScopeAction.PUBLISH])
-    make_tenant(tenant.database).agent("q")
-    for _ in range(3):
-        inbox.publish(project="p")
-    inbox.publish(project="q")
-    inbox.take("p", limit=1, consumer="laptop-a")
-    found = effects(inbox, change(inbox, "-", "agent:p:claim"))
-    assert found.lost == {"p": frozenset({ScopeAction.CLAIM})}
-    assert [(one.project, one.consumer) for one in found.leases] == [("p", "laptop-a")]
-    assert (found.stuck, found.gained, found.claimable) == ({"p": 2}, {}, {})
-    assert found.reads == ["p", "q"]
-    narrow = tenant.agent("p")
-    found = effects(narrow, change(narrow, "+", "agent:*:publish"))
-    assert found.gained == {"q": frozenset({ScopeAction.PUBLISH})}
-    assert found.reaches == {"q": 3}
-    again = change(narrow, "+", "agent:p:read")
-    assert effects(narrow, again).unfit == [again]
-
-
-def test_access_through_wildcard_grant_is_not_lost(tenant: Tenant) -> None:
-    agent = tenant.principal(
-        PrincipalKind.AGENT,
-        [ProjectScope("*", ScopeAction.CLAIM), ProjectScope("p", ScopeAction.CLAIM)],
-    )
-    inbox = AgentInbox(tenant.database, tenant, agent)
-    assert effects(inbox, change(inbox, "-", "agent:p:claim")).lost == {}
-    found = effects(inbox, change(inbox, "-", "agent:*:claim"))
-    assert found.lost == {"q": frozenset({ScopeAction.CLAIM})}
 
 
 def test_agents_are_listed_by_name_with_grants(tenant: Tenant) -> None:

@@ -8,8 +8,7 @@ from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.console.support.operators import PREVIEW, ScopeSetup
-from tests.blueprints.support.callbacks import call_out_to, decided, registered
-from tests.blueprints.support.world import Caller, World, verbs
+from tests.blueprints.support.world import World, verbs
 
 
 @pytest.fixture
@@ -84,10 +83,7 @@ def test_project_columns_are_paginated(setup: ScopeSetup) -> None:
     assert seen == [f"p{number:02}" for number in range(20)]
 
 
-def test_preview_shows_impact_and_changes_nothing(setup: ScopeSetup, bob: Caller) -> None:
-    for _ in range(3):
-        bob.publish(setup.agent)
-    (held,) = setup.agent.claim(limit=1, consumer="laptop-a")
+def test_preview_lists_changes_without_applying_them(setup: ScopeSetup) -> None:
     setup.admin.get(f"/scopes/{setup.agent.id}")
     check_markup(setup.admin.page)
     check_style_size(setup.admin.page)
@@ -107,17 +103,8 @@ def test_preview_shows_impact_and_changes_nothing(setup: ScopeSetup, bob: Caller
     }
     assert setup.admin.post(PREVIEW, data).status_code == 200  # type: ignore[arg-type]  # repeated field
     check_markup(setup.admin.page)
-    text = setup.admin.page.text.replace("\N{NO-BREAK SPACE}", " ")
     assert setup.admin.heading == "2 changes, not applied yet"
-    for expected in (
-        "1 active lease will fail.",
-        f"Event #{held['sequence_number']} (laptop-a) is in progress.",
-        "2 pending events in main will stay in the inbox.",
-        "The agent will be able to read but not claim them.",
-        "The agent will no longer be able to claim or acknowledge its events in main.",
-        "The agent will be able to publish events to 0 other agents in other.",
-    ):
-        assert expected in text, expected
+    assert "agent:main:claim removed" in setup.admin.page.text
     changes = [item.attributes["value"] for item in setup.admin.page.all("input", name="change")]
     assert changes == [
         setup.change("-", "agent:main:claim"),
@@ -140,19 +127,8 @@ def test_htmx_preview_returns_a_fragment(setup: ScopeSetup) -> None:
     assert foreign.status_code == 403
 
 
-def test_preview_warns_about_affected_callbacks(setup: ScopeSetup) -> None:
-    hooked = setup.world.agent("acme", "hooked", verbs("main", "read", "claim", "callback"))
-    admin = setup.world.service("acme", "hooks", ["tenant:callbacks:write"])
-    call_out_to(setup.world)
-    assert decided(admin, registered(hooked), "approve").status_code == 200
-    setup.sends(PREVIEW, setup.change("-", "agent:main:callback", hooked.id))
-    assert "The agent has 1 active webhook." in setup.admin.page.text
-    setup.sends(PREVIEW, setup.change("-", "agent:main:publish"))
-    assert "active webhook" not in setup.admin.page.text
-
-
-def test_template_prefills_the_form_without_saving(setup: ScopeSetup) -> None:
-    setup.admin.get(f"/scopes/{setup.agent.id}?project=other&template=keeps")
+def test_preset_prefills_the_form_without_saving(setup: ScopeSetup) -> None:
+    setup.admin.get(f"/scopes/{setup.agent.id}?project=other&preset=webhook_consumer")
     ticked = {
         item.attributes["value"]
         for item in setup.admin.page.all("input", name="grant")
@@ -160,11 +136,9 @@ def test_template_prefills_the_form_without_saving(setup: ScopeSetup) -> None:
     }
     assert ticked == {
         *verbs("main", "read", "claim", "publish"),
-        *verbs("other", "read", "claim", "publish", "memory"),
+        *verbs("other", "read", "claim", "publish", "callback"),
     }
     assert "agent:other:read" not in setup.held()
-    setup.admin.get("/scopes/templates")
-    assert "Consumer and publisher" in setup.admin.page.text
 
 
 def test_form_never_preselects_all_projects(setup: ScopeSetup) -> None:
@@ -175,3 +149,9 @@ def test_form_never_preselects_all_projects(setup: ScopeSetup) -> None:
         assert "required" in projects.attributes
         chosen = [item.text for item in projects.all("option") if "selected" in item.attributes]
         assert (chosen, projects.all("option")[0].attributes["value"]) == (preset, "")
+
+
+def test_preview_of_another_tenants_agent_returns_404(setup: ScopeSetup) -> None:
+    setup.world.tenant("rival", "main")
+    foreign = setup.world.agent("rival", "spy", verbs("main", "read"))
+    assert setup.sends(PREVIEW, setup.change("-", "agent:main:read", foreign.id)).status_code == 404

@@ -33,7 +33,6 @@ OTHER_SAVED_FORMS = {
     "/callbacks/<callback_id>/suspend",
     "/scopes/apply",
     "/scopes/preview",
-    "/scopes/templates/<template_id>/apply",
 }
 """The forms that can be saved and resumed, although their permission requires no sudo mode."""
 

@@ -23,7 +23,6 @@ from tests.blueprints.console.support.browser import (
     poll_device,
     signed_in,
 )
-from tests.blueprints.console.support.operators import make_template
 from tests.blueprints.support.browser_logins import McpClient, read_redirect, register, submit
 from tests.blueprints.support.quotas import set_quotas
 from tests.blueprints.support.world import Caller, World, verbs
@@ -88,7 +87,7 @@ def test_double_submit_creates_one_agent_and_one_secret(world: World, admin: Bro
         ("name", "me"),
         ("name", "a\0b"),
         ("new_project", "no spaces"),
-        ("template", "unknown"),
+        ("preset", "unknown"),
         ("capabilities", "a&b"),
     ],
 )
@@ -100,7 +99,7 @@ def test_invalid_field_is_named_and_no_project_is_left(
     assert admin.page.one("p", id=f"error-{field}")
     assert admin.page.form(PATH)["capabilities"] == typed["capabilities"]
     assert (read_grants(world), list_projects(world)) == (None, ["main", "other"])
-    assert admin.send(PATH, name="packer", new_project="shop", template="works", capabilities="")
+    assert admin.send(PATH, name="packer", new_project="shop", preset="consumer", capabilities="")
     assert read_grants(world) == set(verbs("shop", "read", "claim"))
 
 
@@ -112,16 +111,6 @@ def test_quota_is_named_and_nothing_is_created(
     assert create(admin, project="", new_project="shop").status_code == 429
     assert quota in admin.page.one("p", id=f"error-{field}").text
     assert (read_grants(world), list_projects(world)) == (None, ["main", "other"])
-
-
-def test_only_own_templates_that_cover_the_project_apply(world: World, admin: Browser) -> None:
-    world.tenant("rival", "main")
-    own, foreign = make_template(world, "acme", "ma*"), make_template(world, "rival")
-    assert create(admin, template=foreign).status_code == 422
-    assert create(admin, template=own, project="other").status_code == 422
-    assert create(admin, template=own, project="", new_project="maps").status_code == 200
-    assert read_grants(world) == {"agent:main:read", "agent:maps:read"}
-    assert "cannot claim events in any project" in admin.page.text
 
 
 def test_form_survives_reauthentication(world: World) -> None:

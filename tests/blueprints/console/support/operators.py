@@ -5,11 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from restante.accounts.operators import Administrator
-from restante.accounts.scope_templates import TemplateRule, add_template
-from restante.audit.entries import IN_PROCESS
-from restante.permissions.roles import Role
-from restante.permissions.scopes import ScopeAction
 from tests.blueprints.console.support.browser import Browser
 from tests.blueprints.support.world import Caller, World
 
@@ -40,11 +35,3 @@ class ScopeSetup:
         if not hasattr(self, "_admin_service"):
             self._admin_service = self.world.service("acme", "boss", ["tenant:agents:read"])
         return self._admin_service
-
-
-def make_template(world: World, tenant: str, project: str = "main") -> str:
-    """Create a scope template for a project and return its ID."""
-    who = Administrator(world.tenants[tenant], IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
-    rules = [TemplateRule(project, (ScopeAction.READ,))]
-    template = world.state.database.run(lambda s: add_template(s, who, "readers", rules))
-    return template.public_id

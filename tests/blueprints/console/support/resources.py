@@ -10,7 +10,6 @@ from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import operator_session
 from tests.blueprints.console.support.browser import make_operator, signed_in
 from tests.blueprints.console.support.callbacks import add_attempts
-from tests.blueprints.console.support.operators import make_template
 from tests.blueprints.console.support.passkeys import make_passkey
 from tests.blueprints.support.resources import Resources, create_resources
 from tests.blueprints.support.world import World
@@ -45,7 +44,6 @@ def seed_resources(
         "credential_id": home.ids.service_credential,
         "operator_id": who.public_id,
         "entry_id": latest_entry_id(world, tenant),
-        "template_id": make_template(world, tenant),
         "draft_id": world.state.database.run(lambda s: save_draft(s, who, DRAFT)),
         "slug": slug,
         "tenant_id": encode_id(Prefix.TENANT, world.tenants[tenant]),
