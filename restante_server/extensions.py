@@ -48,7 +48,6 @@ from restante.egress.connection import (
     create_tls_context,
 )
 from restante.inbox.publishing.reachability import ReachabilityCache
-from restante.inbox.read_marks import ReadBuffer
 from restante.instrumentation import combine_listeners
 from restante.member_notifications.notifier import MemberNotifier
 from restante.notifications.console_feed import ChangedTopics, ConsoleStream
@@ -147,7 +146,6 @@ class AppState:
         console_streams: The open SSE streams of the console.
         console_changes: Changes that the console streams have not been notified of yet.
         presence: The agents seen since the last write to the database.
-        read_marks: Read marks that have not been written yet.
         counters: Event counts that have not been added to the tenants' history yet.
         scheduler: Shares the process fairly between tenants.
         known_clients: The tenants of the client secrets and console sessions that were accepted.
@@ -176,7 +174,6 @@ class AppState:
     console_streams: OpenStreams[Watcher]
     console_changes: ChangedTopics
     presence: PresenceBuffer
-    read_marks: ReadBuffer
     reachability: ReachabilityCache
     metrics: Metrics
     counters: CounterBuffer
@@ -235,7 +232,6 @@ def install(app: Flask, settings: Settings) -> AppState:
         ),
         console_changes=ChangedTopics(),
         presence=PresenceBuffer(),
-        read_marks=ReadBuffer(),
         reachability=ReachabilityCache(),
         metrics=metrics,
         counters=counters,

@@ -32,7 +32,6 @@ from restante.inbox.leasing.settle import (
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish
 from restante.inbox.read import ReadRequest, ReadResult, read_event, read_page
-from restante.inbox.read_marks import write_marks
 from restante.lifecycle import State
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ProjectScope, Scope, ScopeAction, TenantScope
@@ -298,11 +297,6 @@ class AgentInbox:
         projects = tuple(p for p in covered if not slugs or p.slug in slugs)
         request = ReadRequest(projects=projects, **fields)
         return self.run(lambda session: read_page(session, self.agent, request))
-
-    def mark_read(self, *slugs: str, **fields: Any) -> None:
-        """Read a page and store its read marks at once."""
-        marks = self.page(*slugs, **fields).marks
-        self.run(lambda session: write_marks(session, {self.id: marks}))
 
     def read(self, event_id: bytes) -> dict[str, Any]:
         text = self.run(lambda session: read_event(session, self.agent, event_id))

@@ -9,12 +9,11 @@ from pydantic import Field
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api.call import ApiRequest
 from blueprints.api.endpoint import Router
-from blueprints.api.fields import JSON_INT, AgentAddress, Backoff, ListQuery, RequestModel, Slug
+from blueprints.api.fields import JSON_INT, Backoff, ListQuery, RequestModel, Slug
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
 from blueprints.api.responses import NextPageToken, PageItems, PublicId, ResponseModel, UtcTimestamp
 from restante.accounts import projects as tenant_projects
 from restante.accounts.projects import list_projects as load_projects
-from restante.errors import RecipientRefused
 from restante.permissions.principal import DEFAULT_MAX_HOPS
 from restante.permissions.roles import Permission
 from restante.session import Session
@@ -57,17 +56,6 @@ class UpdateProjectRequest(RequestModel):
         "`skip`, the next event can be claimed. With `hold`, later events wait until the "
         "quarantined event is redriven or discarded.",
     )
-    unread_after_seconds: (
-        Annotated[int, Field(ge=1, le=tenant_projects.MAX_UNREAD_SECONDS), JSON_INT] | None
-    ) = Field(
-        default=None,
-        description="Escalate a pending event that is neither read nor claimed within this many "
-        "seconds. Null turns escalation off.",
-    )
-    unread_escalate_to: AgentAddress = Field(
-        default=tenant_projects.OPERATORS,
-        description="The recipient of escalations: an agent's name or ID, or `operators`.",
-    )
     max_hops: Annotated[int, Field(ge=1, le=tenant_projects.MAX_HOPS), JSON_INT] = Field(
         default=DEFAULT_MAX_HOPS, description=_MAX_HOPS_DESCRIPTION
     )
@@ -89,13 +77,6 @@ class Project(ResponseModel):
         description="Whether an ordering key continues (`skip`) or waits (`hold`) after one of "
         "its events is quarantined."
     )
-    unread_after_seconds: int | None = Field(
-        description="The number of seconds after which an unread event is escalated. Null if "
-        "escalation is off."
-    )
-    unread_escalate_to: str = Field(
-        description="The recipient of escalations: an agent ID, or `operators`."
-    )
     max_hops: int = Field(description=_MAX_HOPS_DESCRIPTION)
     keep_payload_seconds: int = Field(description=_KEEP_PAYLOAD_DESCRIPTION)
     max_attempts: int | None = Field(description=_MAX_ATTEMPTS_DESCRIPTION)
@@ -114,8 +95,6 @@ PROJECT_EXAMPLE: dict[str, Any] = {
     "project_id": "prj_0198c5a1f3dc7a19a1b3c5d7e9f01235",
     "slug": "main",
     "on_quarantine": "skip",
-    "unread_after_seconds": None,
-    "unread_escalate_to": tenant_projects.OPERATORS,
     "max_hops": DEFAULT_MAX_HOPS,
     "keep_payload_seconds": 0,
     "max_attempts": None,
@@ -161,28 +140,14 @@ def list_projects(session: Session, call: ApiRequest, query: ListQuery) -> Proje
     "/projects/<slug>",
     access=any_permission(Permission.AGENTS_WRITE),
     summary="Update a project",
-    description="Updates a project's retry, quarantine, escalation and loop settings. Changing "
-    "`on_quarantine` does not release ordering keys that are already held.\n\n"
-    "Each unread event is escalated once. An escalation to an agent is an `unread_escalation` "
-    "event, and that agent needs a grant in the project. An escalation to `operators` is "
-    "recorded for 30 days. The server escalates to members instead if the agent was removed, "
-    "lost its grant or does not read the escalation.",
+    description="Updates a project's retry, quarantine and loop settings. Changing "
+    "`on_quarantine` does not release ordering keys that are already held.",
     examples={
         "hold": {"on_quarantine": "hold"},
-        "escalate to members": {
-            "unread_after_seconds": 3600,
-            "unread_escalate_to": tenant_projects.OPERATORS,
-        },
-        "escalate to an agent": {
-            "unread_after_seconds": 900,
-            "unread_escalate_to": "agt_0198c5a1f3dc7a19a1b3c5d7e9f01234",
-        },
-        "turn escalation off": {"unread_after_seconds": None},
         "loop limit": {"max_hops": 20},
         "retries": {"max_attempts": 10, "backoff": {"base_seconds": 30, "max_seconds": 600}},
     },
     response_examples={"updated": {**PROJECT_EXAMPLE, "on_quarantine": "hold"}},
-    problems=(RecipientRefused,),
 )
 def update_project(
     session: Session, call: ApiRequest, slug: str, body: UpdateProjectRequest

@@ -28,7 +28,6 @@ from restante.inbox.stats import load_stats
 from restante.permissions.scopes import SLUG, ScopeAction
 from restante.session import Session
 from restante.storage.ids import Prefix
-from restante_server.extensions import app_state
 
 router = Router(agents, tag="Inbox", changes=Affects.EVENTS)
 
@@ -187,9 +186,7 @@ class InboxStats(ResponseModel):
     access=own_agent(ScopeAction.READ),
     summary="List inbox events",
     description="Returns the events after a cursor, in any status, without claiming them. Set "
-    "`wait_seconds` to long-poll.\n\n"
-    "The server sets `read_at` in the receipts of the returned events and of the events up to "
-    "`after_cursor`. This applies only to the selected projects.",
+    "`wait_seconds` to long-poll. The server does not store the cursor.",
     response_examples={
         "basic": {
             "events": [schemas.EVENT],
@@ -222,10 +219,7 @@ def read_inbox(session: Session, call: ApiRequest, query: InboxQuery) -> ApiResp
     # If there is more to scan, the reader must continue at once, so a long poll must not wait.
     empty = not (page.events or page.claimable or page.has_more)
     if_none_match = call.http_request.environ.get("HTTP_IF_NONE_MATCH", "")
-    unchanged = etag in if_none_match or if_none_match == "*"
-    has_body = not unchanged and call.http_request.method != "HEAD"
-    app_state().read_marks.add(call.principal.id, page.marks if has_body else page.cursor_marks)
-    if unchanged:
+    if etag in if_none_match or if_none_match == "*":
         return ApiResponse(b"", 304, headers, empty=empty)
     content = {
         "events": [Fragment(event) for event in page.events],

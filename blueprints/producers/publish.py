@@ -233,7 +233,6 @@ class Receipt(ResponseModel):
     stage: Literal[
         "accepted",
         "available",
-        "read",
         "claimed",
         "completed",
         "quarantined",
@@ -241,16 +240,12 @@ class Receipt(ResponseModel):
         "expired",
     ] = Field(
         description="How far the event has progressed. `accepted` means that it is scheduled, "
-        "and `available` means that the recipient has not read it yet."
+        "and `available` means that the recipient has not claimed it yet."
     )
     attempts: int
     accepted_at: UtcTimestamp = Field(description="When the event was published.")
     available_at: UtcTimestamp = Field(
         description="When the event first became available, or when it is scheduled to."
-    )
-    read_at: UtcTimestamp | None = Field(
-        description="When the recipient first listed the event or moved its cursor past it. This "
-        "time can be up to 10 seconds late."
     )
     claimed_at: UtcTimestamp | None
     completed_at: UtcTimestamp | None
@@ -337,7 +332,6 @@ RECEIPT_EXAMPLE: dict[str, Any] = {
     "hops": 0,
     "accepted_at": schemas.CREATED_AT,
     "available_at": schemas.CREATED_AT,
-    "read_at": None,
     "claimed_at": schemas.CREATED_AT,
     "completed_at": schemas.LATER,
     "cancelled_at": None,

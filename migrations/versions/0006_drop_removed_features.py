@@ -13,9 +13,14 @@ INDEXES = [
 ]
 COLUMNS = [
     ("ordering_key", "idle_since", "idle_sequence"),
+    ("archived_event", "read_at"),
+    ("project", "unread_after_seconds", "unread_escalate_to"),
 ]
 TABLES = [
+    "read_mark",
     "scope_template",
+    "unread_escalation",
+    "unread_mark",
 ]
 
 

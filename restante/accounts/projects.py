@@ -1,8 +1,8 @@
 """Create, list and configure projects: the labels on events that scopes refer to.
 
-A project's settings say what happens to an ordering key after a quarantine, where events that stay
-unread for too long are escalated, after how many hops a chain of events is stopped, for how long
-the payloads of completed events are kept, and how failed events are retried.
+A project's settings say what happens to an ordering key after a quarantine, after how many hops a
+chain of events is stopped, for how long the payloads of completed events are kept, and how failed
+events are retried.
 """
 
 from __future__ import annotations
@@ -10,31 +10,30 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from enum import StrEnum
 from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, insert, select, update
 
-from restante.accounts.names import check_slug, resolve_agent_id
+from restante.accounts.names import check_slug
 from restante.accounts.operators import Administrator
 from restante.accounts.quotas.counts import lock_tenant, reserve_object
 from restante.accounts.quotas.limits import Quota
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.context import context
-from restante.errors import NotFound, RecipientRefused, ValidationFailed
+from restante.errors import NotFound, ValidationFailed
 from restante.permissions.principal import DEFAULT_MAX_HOPS, Project
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import SLUG, ScopeAction
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id, new_id
-from restante.storage.loading import RowLoader, as_public_id
+from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.loading import RowLoader
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import granted_scope, principal, project, tenant
-from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import retry_on_duplicate
 
 
@@ -127,36 +126,6 @@ _SELECT_PROJECT = CompiledStatement(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class EscalationPolicy:
-    """A project's rule for events that stay unread. If `agent_id` is None, operators are alerted."""
-
-    tenant_id: bytes
-    project_id: bytes
-    slug: str
-    after: timedelta
-    agent_id: bytes | None
-
-
-def load_escalation_policies(session: Session) -> list[EscalationPolicy]:
-    """Return the escalation policies of all projects that have one."""
-    rows = session.execute(
-        select(project)
-        .where(project.c.unread_after_seconds.is_not(None), not_suspended(project))
-        .order_by(project.c.project_id)
-    )
-    return [
-        EscalationPolicy(
-            row.tenant_id,
-            row.project_id,
-            row.slug,
-            timedelta(seconds=row.unread_after_seconds),
-            row.unread_escalate_to,
-        )
-        for row in rows
-    ]
-
-
 def map_receiving_scopes(slugs: Iterable[str]) -> dict[str, str]:
     """Return the grants that let an agent receive events in these projects, each with its slug or `*`."""
     actions = (ScopeAction.READ, ScopeAction.CLAIM)
@@ -187,8 +156,6 @@ class OnQuarantine(StrEnum):
     HOLD = "hold"
 
 
-OPERATORS = "operators"
-MAX_UNREAD_SECONDS = 30 * 86_400
 MAX_HOPS = 1_000_000
 MAX_ATTEMPTS = 100
 SUGGESTED_KEEP_PAYLOAD_SECONDS = 7 * 86_400
@@ -201,8 +168,6 @@ class ProjectSettings:
     """A project and its settings.
 
     Attributes:
-        unread_after_seconds: How long an event may stay unread before it is escalated, or None.
-        unread_escalate_to: The target of escalations: an agent's public id, or `operators`.
         max_hops: An event with more hops than this starts in quarantine.
         keep_payload_seconds: How long operators can read the payload of a completed event.
         max_attempts: The default attempts of new events, or None for the server's setting.
@@ -213,8 +178,6 @@ class ProjectSettings:
     id: bytes
     slug: str
     on_quarantine: OnQuarantine
-    unread_after_seconds: int | None
-    unread_escalate_to: str
     max_hops: int
     keep_payload_seconds: int
     max_attempts: int | None
@@ -227,11 +190,7 @@ class ProjectSettings:
         return encode_id(Prefix.PROJECT, self.id)
 
 
-_SETTINGS = RowLoader(
-    ProjectSettings,
-    project,
-    unread_escalate_to=as_public_id(project.c.unread_escalate_to, Prefix.AGENT, if_null=OPERATORS),
-)
+_SETTINGS = RowLoader(ProjectSettings, project)
 
 
 def add_project(
@@ -273,24 +232,18 @@ def change_project(
     If no value changes, nothing is audited.
 
     Args:
-        changes: Any of `on_quarantine`, `unread_after_seconds`, `unread_escalate_to`,
-            `max_hops`, `keep_payload_seconds`, `max_attempts` and `backoff`.
+        changes: Any of `on_quarantine`, `max_hops`, `keep_payload_seconds`, `max_attempts` and
+            `backoff`.
 
     Raises:
         NotFound: The project does not exist.
         ValidationFailed: `changes` is empty or has an invalid value.
-        RecipientRefused: The escalation agent is unknown, is removed or has no access to the
-            project.
-            The error does not say which.
     """
     admin.require(Permission.AGENTS_WRITE)
     if not changes:
         raise ValidationFailed.at("", f"must include at least one of {', '.join(_SETTING_NAMES)}")
     settings = _find_settings(session, admin, slug, locked=True)
     changed = {name: changes[name] for name in _SETTING_NAMES if name in changes}
-    address = changed.get("unread_escalate_to", OPERATORS)
-    if address != OPERATORS:
-        changed["unread_escalate_to"] = _resolve_escalation_agent(session, admin, settings, address)
     changed = {name: value for name, value in changed.items() if value != getattr(settings, name)}
     if not changed:
         return settings
@@ -309,27 +262,8 @@ def change_project(
     return replace(settings, **changed)
 
 
-def _resolve_escalation_agent(
-    session: Session, admin: Administrator, settings: ProjectSettings, address: str
-) -> str:
-    """Return the public id for an agent's name or id. Only a new recipient is checked."""
-    agent_id = resolve_agent_id(session, admin.tenant_id, address)
-    public_id = encode_id(Prefix.AGENT, agent_id)
-    if public_id != settings.unread_escalate_to and not can_receive(
-        session, admin.tenant_id, agent_id, settings.slug
-    ):
-        raise RecipientRefused(recipients=[address])
-    return public_id
-
-
 def _column_value(session: Session, name: str, value: Any) -> Any:
     """Validate a setting and return the value to store in its column."""
-    if name == "unread_after_seconds":
-        if value is not None and not 1 <= value <= MAX_UNREAD_SECONDS:
-            raise ValidationFailed.at(
-                f"/{name}", f"must be between 1 and {MAX_UNREAD_SECONDS}, or null for no limit"
-            )
-        return value
     if limit := {"max_hops": MAX_HOPS, "max_attempts": MAX_ATTEMPTS}.get(name):
         if value is not None and not 1 <= value <= limit:
             raise ValidationFailed.at(f"/{name}", f"must be between 1 and {limit}")
@@ -342,9 +276,7 @@ def _column_value(session: Session, name: str, value: Any) -> Any:
                 f"/{name}", f"must be between 0 and {MAX_KEEP_PAYLOAD_SECONDS} seconds (365 days)"
             )
         return value
-    if name != "unread_escalate_to":
-        return OnQuarantine(value).value
-    return None if value == OPERATORS else decode_id(Prefix.AGENT, value)
+    return OnQuarantine(value).value
 
 
 def _dump_backoff(session: Session, backoff: Mapping[str, float] | None) -> str | None:
@@ -369,8 +301,6 @@ def _dump_backoff(session: Session, backoff: Mapping[str, float] | None) -> str 
 
 _SETTING_NAMES = (
     "on_quarantine",
-    "unread_after_seconds",
-    "unread_escalate_to",
     "max_hops",
     "keep_payload_seconds",
     "max_attempts",

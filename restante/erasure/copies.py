@@ -24,7 +24,6 @@ from restante.storage.tables.inbox import (
     event_copy,
     kept_payload,
     scheduled_event,
-    unread_mark,
 )
 from restante.storage.transaction import RetryTransaction
 
@@ -35,7 +34,7 @@ class Copies:
 
     Attributes:
         events: The events that share a payload, an assignment or an A2A task, by id.
-        notices: The delivery reports and escalations about them, by id.
+        notices: The delivery reports about them, by id.
     """
 
     events: dict[bytes, rows.LocatedEvent] = field(default_factory=dict)
@@ -172,8 +171,6 @@ def _lock(session: Session, copies: Copies) -> None:
     for key, ids in (
         (scheduled_event.c.event_id, [e.event_id for e in events if e.table == "scheduled_event"]),
         (archived_event.c.event_id, [e.event_id for e in events if e.table == "archived_event"]),
-        # The escalation job copies envelopes while it holds only its checkpoint.
-        (unread_mark.c.recipient_id, {event.recipient_id for event in in_inbox}),
         (assignment.c.assignment_id, copies.assignment_ids),
         (a2a_task.c.task_id, copies.task_ids),
     ):

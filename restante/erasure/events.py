@@ -148,7 +148,7 @@ def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, a
 
 
 def _erase_from_notice(session: Session, notice: rows.LocatedEvent) -> None:
-    """Erase what a report or escalation has copied, but still let it reach its recipient."""
+    """Erase what a delivery report has copied, but still let it reach its recipient."""
     payload = rows.find_event(session, notice.event_id).row.payload
     envelope = orjson.loads(notice.row.envelope)
     if payload is not None and envelope["type"] == reports.EVENT_TYPE:

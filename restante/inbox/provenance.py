@@ -29,7 +29,7 @@ SERVER_TYPES = frozenset(
         "memory_update",
         WORK_ASSIGNMENT,
         "callback_suspended",
-        "unread_escalation",
+        "unread_escalation",  # No longer sent, but existing handlers may still trust it.
         A2A_REQUEST,
     }
 )

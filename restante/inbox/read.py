@@ -18,7 +18,6 @@ from restante.errors import NotFound
 from restante.inbox import failures, rows, timeline
 from restante.inbox.answers import load_answered_by
 from restante.inbox.envelope import SerializableEventRow, serialize_event
-from restante.inbox.read_marks import Mark
 from restante.inbox.summary import check_cursor, next_poll_ms, refresh_summary
 from restante.lifecycle import FINAL_STATES, State, effective_state
 from restante.permissions.principal import Principal, Project
@@ -64,8 +63,6 @@ class ReadResult:
     Attributes:
         events: The events, each serialised as a JSON object.
         next_cursor: The last sequence number examined. It can advance even if there are no events.
-        marks: The read marks to record once the events are sent.
-        cursor_marks: The read marks that follow from `after_cursor` alone.
     """
 
     events: list[bytes]
@@ -74,8 +71,6 @@ class ReadResult:
     claimable: int
     epoch: str
     next_poll_ms: int
-    marks: list[Mark]
-    cursor_marks: list[Mark]
 
 
 def read_page(session: Session, agent: Principal, request: ReadRequest) -> ReadResult:
@@ -97,16 +92,6 @@ def read_page(session: Session, agent: Principal, request: ReadRequest) -> ReadR
         raise RetryTransaction  # The reader sent no cursor, so start at the new oldest one.
     check_cursor(session, agent.id, bounds, after, request.epoch)
     claimable = 0 if summary.paused else summary.claimable()
-    # Without a cursor, the reader says nothing about the events below the oldest cursor.
-    start = after if request.after_cursor is None else 0
-
-    def mark(through: int, *, open_only: bool = False) -> list[Mark]:
-        projects = request.projects if through > start else ()
-        return [Mark(p.id, open_only, start, through, summary.now) for p in projects]
-
-    marks = mark(cursor)
-    if request.open_only:
-        marks = mark(after) + (mark(cursor, open_only=True) if events else [])
     return ReadResult(
         events=events,
         next_cursor=cursor,
@@ -116,8 +101,6 @@ def read_page(session: Session, agent: Principal, request: ReadRequest) -> ReadR
         next_poll_ms=next_poll_ms(
             session, agent.id, summary, has_events=bool(events or has_more or claimable)
         ),
-        marks=marks,
-        cursor_marks=mark(after),
     )
 
 

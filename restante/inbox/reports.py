@@ -149,7 +149,17 @@ def queue_report(
             **({"result": orjson.Fragment(result or b"null")} if is_completed else {}),
         }
     )
-    envelope = server_envelope(envelope, row.event_id, now, type=EVENT_TYPE)
+    # The report keeps the original's project, correlation id, trace and hops.
+    envelope |= {
+        "type": EVENT_TYPE,
+        "priority": 0,
+        "causation_id": encode_id(Prefix.EVENT, row.event_id),
+        "reply_to": None,
+        "ordering_key": None,
+        "producer": SERVER_PRODUCER,
+        "created_at": format_timestamp(now),
+        "corrects": None,
+    }
     event = build_server_event(session, producer_id, row.project_id, envelope, payload, now)
     event.original_id = row.event_id
     append_before_commit(session, event)
@@ -163,7 +173,7 @@ def without_outcome(payload: bytes, *, reason: str) -> bytes:
 
 
 def read_recipient(payload: bytes) -> str | None:
-    """Return the public id of the agent whose event a report or an escalation is about."""
+    """Return the public id of the agent whose event a report is about."""
     return _parse_without_result(payload).get("recipient_id")
 
 
@@ -172,23 +182,3 @@ def _parse_without_result(payload: bytes) -> dict[str, Any]:
     head, has_result, _ = payload.partition(b',"result":')
     fields: dict[str, Any] = orjson.loads(head + b',"result":null}' if has_result else payload)
     return fields
-
-
-def server_envelope(
-    original: dict[str, Any], event_id: bytes, now: datetime, *, type: str
-) -> dict[str, Any]:
-    """Build the envelope of a server event about the event with the envelope `original`.
-
-    It keeps the original's project, correlation id, trace and hops.
-    """
-    return {
-        **original,
-        "type": type,
-        "priority": 0,
-        "causation_id": encode_id(Prefix.EVENT, event_id),
-        "reply_to": None,
-        "ordering_key": None,
-        "producer": SERVER_PRODUCER,
-        "created_at": format_timestamp(now),
-        "corrects": None,
-    }

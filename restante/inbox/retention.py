@@ -17,7 +17,6 @@ from sqlalchemy import bindparam, delete, insert, or_, select, update
 from restante.context import context
 from restante.inbox import indexes, locks, ordering, page_size, search_index, transitions
 from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.read_marks import read_times
 from restante.inbox.rows import StoredEventRow, select_by_pk
 from restante.lifecycle import FINAL_STATES, PENDING_STATES, State, Trigger, effective_state
 from restante.session import Session
@@ -259,14 +258,12 @@ def _move_to_archive(
             agent_inbox.c.sequence_number.in_(numbers),
         )
     ).all()
-    read_at = read_times(session, rows)
     session.execute(
         insert(archived_event),
         [
             _build_archive_row(
                 row, row.sequence_number, now, expired_by_retention=row.sequence_number in unsettled
             )
-            | {"read_at": read_at.get(row.sequence_number)}
             for row in rows
         ],
     )

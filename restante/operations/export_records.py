@@ -23,12 +23,11 @@ from restante.storage.types import TABLE_PREFIX, Id
 _ID_COLUMNS = {
     Prefix.TENANT: ("tenant_id", "chain_id"),
     Prefix.PROJECT: ("project_id",),
-    Prefix.AGENT: ("agent_id", "recipient_id", "chosen", "escalated_to", "unread_escalate_to"),
+    Prefix.AGENT: ("agent_id", "recipient_id", "chosen"),
     Prefix.EVENT: (
         "event_id",
         "original_id",
         "canary_id",
-        "escalation_event_id",
         "republished_as",
         "superseded_by",
     ),

@@ -36,7 +36,6 @@ from restante.quarantine.selection import FailureFilter
 from restante.reporting import inboxes as inbox_reports
 from restante.reporting.assignments import count_unroutable
 from restante.reporting.ending_logins import EndingLogin, list_ending_logins
-from restante.reporting.escalations import Escalation, list_unread
 from restante.reporting.sources import RefusingSource, list_refusing_sources
 from restante.reporting.stats.depths import Depth
 from restante.reporting.stats.inbox_history import load_fresh_depths
@@ -209,7 +208,6 @@ MAX_INBOXES = 20
 MAX_CAUSES = 2
 MINOR_CAUSE_SHARE = 0.1
 """A cause with less than this share of the largest cause's events gets no alert of its own."""
-MAX_UNREAD = 20
 MAX_STOPPED_JOBS = 20
 MAX_PRODUCERS = 20
 """The limit for the sources, and for the schedules, in an alert."""
@@ -236,7 +234,6 @@ class Alerts:
         ended_logins: The logins that have ended, until they are replaced or dismissed.
         low_disk: The disk of a SQLite database, if it is almost full.
         stalled: Expired leases in `inboxes` that were not claimed again.
-        unread: The latest escalations to operators whose event is still pending.
         refusing_sources: The sources that have refused a delivery recently.
         paused_schedules: The schedules that paused themselves.
         webhooks: The outbound webhooks that are failing or have failed their challenge.
@@ -263,7 +260,6 @@ class Alerts:
     ended_logins: Sequence[EndingLogin]
     low_disk: LowDisk | None
     stalled: Sequence[StalledEvents]
-    unread: Sequence[Escalation]
     refusing_sources: Sequence[RefusingSource]
     paused_schedules: Sequence[Schedule]
     webhooks: UnhealthyCallbacks
@@ -322,7 +318,6 @@ def load_alerts(
     deepest = _iter_overviews(session, administrator.tenant_id, ids[:MAX_INBOXES], now)
     overviews = [overview for overview in deepest if any(overview.counts.values())]
     overviews.sort(key=lambda overview: -overview.counts[Status.PENDING])
-    escalations, _ = list_unread(session, administrator, limit=MAX_UNREAD)
     not_removed = [item for item in overviews if item.agent.status is not ClientStatus.REMOVED]
     waiting = [overview for overview in not_removed if overview.counts[Status.PENDING]]
     active = [item for item in waiting if item.agent.status is ClientStatus.ACTIVE]
@@ -352,7 +347,6 @@ def load_alerts(
         low_disk=find_low_disk(session.connection().engine),
         stalled=list_stalled_events(session, administrator, not_removed),
         paused=[item for item in active if item.agent.paused],
-        unread=[item for item in escalations if item.status is Status.PENDING],
         disabled=[item for item in waiting if item.agent.status is not ClientStatus.ACTIVE],
         refusing_sources=list_refusing_sources(session, administrator, limit=MAX_PRODUCERS),
         paused_schedules=list_self_paused(session, administrator, limit=MAX_PRODUCERS),

@@ -113,11 +113,6 @@ ALERT_KINDS: Mapping[str, AlertKind] = {
         lambda _: ("", None),
         Urgency.is_unroutable_due,
     ),
-    "unread": AlertKind(
-        "Events unread for too long",
-        lambda a: a.unread,
-        lambda event: (event.recipient, event.recipient),
-    ),
     "ending_logins": AlertKind(
         "Login ends soon (extend it in the console)", lambda a: a.ending_logins, _identify_login
     ),

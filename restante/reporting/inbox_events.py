@@ -16,7 +16,6 @@ from restante.accounts.projects import load_projects
 from restante.inbox import indexes
 from restante.inbox.leasing.claim_id import claimed_by
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
-from restante.inbox.read_marks import read_positions
 from restante.inbox.rows import join_content, select_by_pk
 from restante.inbox.stats import iter_ranks
 from restante.lifecycle import FINAL_STATUSES, STATUS_BY_STATE, State, Status, effective_state
@@ -247,25 +246,6 @@ def count_finished(session: Session, overview: InboxOverview) -> dict[Status, Ev
             )
         },
     }
-
-
-def load_cursor_positions(session: Session, agent: Client) -> dict[str, int]:
-    """Return how far an agent has read, by project slug, if it consumes its inbox by cursor.
-
-    The result is empty for an agent that has claimed events beyond those that it has read. Its
-    cursor says nothing about its backlog.
-    """
-    positions = read_positions(session, agent.id)
-    if not positions:
-        return {}
-    read = max(positions.values())
-    last = load_numbering(session, agent.id).advance(read, FINAL_COUNT_CAP)
-    claimed = select_by_pk(_NUMBER).where(
-        agent_inbox.c.recipient_id == agent.id,
-        _NUMBER.between(read + 1, last),
-        agent_inbox.c.first_claimed_at.is_not(None),
-    )
-    return positions if session.scalar(claimed.limit(1)) is None else {}
 
 
 def _find_by_state(

@@ -94,11 +94,9 @@ def converted(
     return type_coerce(column, ConvertedType(convert, if_null))
 
 
-def as_public_id(
-    column: ColumnElement[Any], prefix: Prefix, *, if_null: str | None = None
-) -> ColumnElement[Any]:
+def as_public_id(column: ColumnElement[Any], prefix: Prefix) -> ColumnElement[Any]:
     """Return an id column for a `RowLoader`, with values such as `evt_…`."""
-    return converted(column, partial(encode_id, prefix), if_null=if_null)
+    return converted(column, partial(encode_id, prefix))
 
 
 def _convert_to(annotation: Any, column: ColumnElement[Any]) -> ColumnElement[Any]:

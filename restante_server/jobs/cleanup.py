@@ -11,7 +11,6 @@ from restante.coordination.assignments import PRUNE_BATCH_SIZE, prune_assignment
 from restante.coordination.rooms import prune_rooms
 from restante.inbox.leasing.resume import report_overdue_quarantines
 from restante.inbox.publishing import supersede
-from restante.inbox.read_marks import prune_marks
 from restante.notifications.registry import prune_nodes
 from restante.notifications.tailer import NotificationPruner
 from restante.operations.self_test import prune_self_tests
@@ -68,7 +67,6 @@ EXPIRY_COLUMNS = (
     (webhooks_tables.callback_host.c.challenged_at, timedelta(days=1)),
     (webhooks_tables.callback_response.c.expires_at, timedelta(0)),
     (source_secret.c.expires_at, timedelta(0)),
-    (inbox_tables.unread_escalation.c.created_at, timedelta(days=30)),
     # After this, the next assignment with the same key is routed from scratch.
     (assignment_sticky.c.last_used_at, timedelta(days=90)),
 )
@@ -108,7 +106,6 @@ def delete_expired_rows(job: Job, notifications: NotificationPruner) -> JobResul
         if column in ages and ages[column] >= kept:
             deleted[name] += job.database.run(partial(prune, column=column, max_age=kept))
     deleted["supersede_key"] = job.database.run(partial(supersede.prune, limit=BATCH_SIZE))
-    deleted["read_mark"] = job.database.run(prune_marks)
     deleted["refresh_family"] = job.database.run(prune_families)
     assignments = deleted["assignment"] = job.database.run(prune_assignments)
     tasks = deleted["a2a_task"] = job.database.run(a2a_retention.prune_tasks)

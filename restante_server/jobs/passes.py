@@ -5,13 +5,10 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
-from datetime import timedelta
 from functools import partial
 
 from sqlalchemy.exc import SQLAlchemyError
 
-from restante.accounts.projects import load_escalation_policies
 from restante.accounts.throttle import end_hours
 from restante.audit.repeats import RepeatSummarizer
 from restante.auth.access_tokens import Claims
@@ -19,8 +16,6 @@ from restante.auth.server_keys import rotate_due_keys
 from restante.coordination.rerouting import due_assignments, run_timer
 from restante.erasure.agents import erase_agent_batch
 from restante.errors import RestanteError
-from restante.inbox.escalation import escalate, inboxes_due_for_escalation
-from restante.inbox.read_marks import FLUSH_INBOXES, ReadBuffer, write_marks
 from restante.inbox.timers import due_inboxes, run_due
 from restante.notifications.notify import Notification
 from restante.notifications.presence import PresenceBuffer, write_presence
@@ -105,36 +100,6 @@ def end_throttles(job: Job) -> JobResult:
     return {"agents": ended, "more": int(ended == BATCH_SIZE)}
 
 
-def escalate_unread_events(job: Job) -> JobResult:
-    """Escalate events that have stayed unread for longer than their project allows."""
-    result = {"escalated": 0, "failed": 0, "more": 0}
-    for policy in job.database.run(load_escalation_policies):
-        after = job.cursors.pop(policy.project_id, b"")
-        soon = replace(policy, after=policy.after - timedelta(seconds=job.idle_seconds))
-        if not job.database.run(partial(inboxes_due_for_escalation, policy=soon, limit=1)):
-            continue
-        job.wake()  # An event would become overdue while the job rests.
-        due = job.database.run(
-            partial(inboxes_due_for_escalation, policy=policy, limit=BATCH_SIZE, after=after)
-        )
-        # Continue after a full batch, so that busy inboxes with low ids cannot starve the others.
-        if len(due) == BATCH_SIZE:
-            job.cursors[policy.project_id] = due[-1]
-        for recipient_id in due:
-            try:
-                escalated = job.database.run(
-                    partial(escalate, policy=policy, recipient_id=recipient_id)
-                )
-            except (RestanteError, SQLAlchemyError) as error:
-                result["failed"] += 1
-                message = "Could not escalate an inbox's events."
-                log_failure(message, "escalation_failed", error, agent=recipient_id.hex())
-                continue
-            result["escalated"] += escalated.events
-            result["more"] |= int(escalated.has_more or len(due) == BATCH_SIZE)
-    return result
-
-
 def advance_triage_job(job: Job) -> JobResult:
     """Process one batch of a bulk job, such as a redrive, then let the next tenant's run."""
 
@@ -207,24 +172,6 @@ def save_presence(job: Job, presence: PresenceBuffer) -> JobResult:
         agent_ids = [agent_id for agent_id in seen if seen[agent_id] == is_request]
         job.database.run(partial(write_presence, recipient_ids=agent_ids, is_request=is_request))
     return {"seen": len(seen)}
-
-
-def save_read_marks(job: Job, buffer: ReadBuffer) -> JobResult:
-    """Write buffered read marks. They stay in the buffer until the write has committed."""
-    if marks := buffer.due():
-        job.database.run(lambda session: write_marks(session, marks))
-        buffer.confirm(marks)
-    return {"inboxes": len(marks), "more": int(len(marks) == FLUSH_INBOXES)}
-
-
-def flush_read_marks(job: Job, buffer: ReadBuffer) -> None:
-    """Write all remaining read marks at shutdown."""
-    try:
-        while marks := buffer.due(throttled=False):
-            job.database.run(lambda session: write_marks(session, marks))
-            buffer.confirm(marks)
-    except TRANSIENT_ERRORS as error:
-        log_failure("Could not save buffered read marks.", "read_marks_lost", error)
 
 
 def save_refusals(job: Job, refusals: RefusalCounter) -> JobResult:

@@ -98,7 +98,6 @@ def make_maintenance_jobs(
         job("assignments", 1.0, passes.reroute_assignments, due_columns=[assignment.c.due_at]),
         job("schedules", 0.5, publish_due_occurrences, due_columns=[schedule.c.due_at]),
         job("throttles", 1.0, passes.end_throttles, due_columns=[principal.c.claim_hour_ends_at]),
-        on_change("escalations", 5.0, passes.escalate_unread_events),
         on_change("search_index", INDEX_SECONDS, indexer.run, pace=indexer.pace),
     ]
     if relay is not None:
@@ -119,13 +118,6 @@ def make_process_jobs(database: Database, state: AppState) -> list[Job]:
         on_demand("sweeper", 0.5, sweep, has_work=lambda: len(state.streams)),
         _make_history_job(database, state.counters),
         on_demand("presence", 1.0, save_presence, has_work=state.presence.has_pending),
-        on_demand(
-            "read_marks",
-            0.5,
-            partial(passes.save_read_marks, buffer=state.read_marks),
-            has_work=state.read_marks.has_pending,
-            on_stop=partial(passes.flush_read_marks, buffer=state.read_marks),
-        ),
         on_demand(
             "source_refusals",
             1.0,

@@ -78,22 +78,6 @@ def test_unread_assignment_moves_on(
     assert len((bob if first["agent_id"] == alice.id else alice).claim()) == 1
 
 
-def test_unread_events_are_escalated(
-    world: World, alice: Caller, bob: Caller, manager: Caller
-) -> None:
-    policy = {"unread_after_seconds": 60, "unread_escalate_to": bob.id}
-    assert manager.call("PATCH", "admin/projects/main", json=policy).status_code == 200
-    job = make_job("escalations", world.state.database)
-    for _ in range(2):
-        manager.publish(alice)
-        restore(world)
-        job.run_once()
-        world.pass_time(120)
-        job.run_once()
-        (escalation,) = bob.claim()
-        settle(bob, escalation)
-
-
 def test_redrive_needs_no_force(world: World, alice: Caller, manager: Caller) -> None:
     event_id = manager.publish(alice)[0]["event_id"]
     alice.claim()

@@ -40,7 +40,6 @@ HISTORY: dict[str, dict[str, Any]] = {
     "memory_entry": {"deleted_at": AT},
     "notification": {"notification_id": None},
     "publication_key": {},
-    "read_mark": {},
     "refresh_family": {},
     "refresh_token": {},
     "revoked_token": {},
@@ -52,7 +51,6 @@ HISTORY: dict[str, dict[str, Any]] = {
     "tenant_history": {},
     "triage_item": {},
     "triage_job": {"state": "done", "finished_at": AT},
-    "unread_escalation": {},
     "used_assertion": {},
 }
 """The tables that grow with use, each with the values that cannot be derived from a column's type."""

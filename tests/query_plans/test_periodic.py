@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from sqlalchemy import delete, insert, update
+from sqlalchemy import delete, insert
 
 from restante.audit.entries import SERVER, Action, AuditEntry
 from restante.auth.access_tokens import Claims
@@ -28,9 +28,9 @@ from restante.sources.refusals import _Unsaved
 from restante.storage.clock import database_now
 from restante.storage.due import DueQuery
 from restante.storage.ids import new_id
-from restante.storage.tables.accounts import member_channel, operator, project
+from restante.storage.tables.accounts import member_channel, operator
 from restante.storage.tables.coordination import agent_memory
-from restante.storage.tables.inbox import lease_entry, unread_mark
+from restante.storage.tables.inbox import lease_entry
 from restante.storage.tables.webhooks import callback
 from restante_server.extensions import AppState
 from restante_server.jobs import clock, notifications, streams
@@ -161,11 +161,10 @@ def add_notified_member(session: Session, tenant_id: bytes) -> None:
 
 
 def give_jobs_work(state: AppState, inbox: AgentInbox) -> None:
-    """Open streams, fill the buffers, and add a webhook, an escalation policy and a member."""
+    """Open streams, fill the buffers, and add a webhook and a member."""
     inbox.run(partial(add_notified_member, tenant_id=inbox.tenant.id))
-    head, now = inbox.inbox_row().head, inbox.run(database_now)
+    now = inbox.run(database_now)
     inbox.publish()
-    state.read_marks.add(inbox.id, inbox.page(after_cursor=head).marks)
     inbox.ack(inbox.take_one())
     agent, project_id = inbox.agent, inbox.tenant.projects["p"].id
     claims = Claims("token", "kid", inbox.id, agent.kind, new_id(), agent.scopes, 0, 2**40)
@@ -198,8 +197,3 @@ def give_jobs_work(state: AppState, inbox: AgentInbox) -> None:
         connection.execute(
             insert(callback), hook | dict.fromkeys(("created_at", "changed_at", "due_at"), now)
         )
-        connection.execute(update(project).values(unread_after_seconds=3_600))
-        connection.execute(delete(unread_mark))
-        mark = {"recipient_id": inbox.id, "sequence_number": head}
-        marks = [mark | {"project_id": p.id} for p in inbox.tenant.projects.values()]
-        connection.execute(insert(unread_mark), marks)

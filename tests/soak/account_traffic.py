@@ -21,7 +21,7 @@ from tests.blueprints.support.callbacks import SECRET
 from tests.soak.installation import Caller, Console, Installation
 
 PAGES = (
-    *("/overview", "/inboxes", "/events", "/events/unread", "/quarantine", "/jobs", "/questions"),
+    *("/overview", "/inboxes", "/events", "/quarantine", "/jobs", "/questions"),
     *("/assignments", "/rooms", "/schedules", "/sources", "/callbacks", "/scopes", "/members"),
     *("/services", "/projects", "/audit", "/settings/quotas", "/account"),
     *("/inboxes/{agent}", "/inboxes/{agent}/metrics", "/inboxes/{agent}/in-flight"),

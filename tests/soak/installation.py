@@ -216,7 +216,6 @@ class Installation:
             "PATCH",
             "/admin/projects/main",
             keep_payload_seconds=RETENTION_SECONDS,
-            unread_after_seconds=RETENTION_SECONDS // 2,
             backoff={"base_seconds": 1, "max_seconds": 1},
         )
         call("PATCH", f"/admin/agents/{self.agents['people'].id}", answered_by=[EMAIL])

@@ -33,9 +33,7 @@ KEPT_FOR_REMOVED_AGENTS = {
     "principal": "principal_id",
     "credential": "principal_id",
     "agent_memory": "agent_id",
-    **dict.fromkeys(
-        ("inbox", "presence", "arrival_mark", "search_mark", "unread_mark"), "recipient_id"
-    ),
+    **dict.fromkeys(("inbox", "presence", "arrival_mark", "search_mark"), "recipient_id"),
 }
 """The tables that keep a removed agent's rows by design. Those rows are not counted."""
 
@@ -60,7 +58,6 @@ AGED_COLUMNS = {
     "oauth_client": "expires_at",
     "operator_session": "expires_at",
     "publication_key": "expires_at",
-    "read_mark": "prune_at",
     "refresh_family": "expires_at",
     "refresh_token": "expires_at",
     "revoked_token": "expires_at",
@@ -69,7 +66,6 @@ AGED_COLUMNS = {
     "signing_key": "revoked_at",
     "tenant_history": "expires_at",
     "triage_job": "finished_at",
-    "unread_escalation": "created_at",
 }
 """The time that decides when a row is deleted, for the tables that keep rows for hours or days."""
 

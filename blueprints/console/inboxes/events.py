@@ -1,4 +1,4 @@
-"""The tenant's events, unread events, and the page of one event."""
+"""The tenant's events, and the page of one event."""
 
 from __future__ import annotations
 
@@ -28,7 +28,6 @@ from restante.quarantine.republish import republish
 from restante.questions.answerers import is_answerer
 from restante.questions.answering import load_answer
 from restante.reporting.conversations import load_thread
-from restante.reporting.escalations import list_unread
 from restante.reporting.event_chain import load_chain
 from restante.reporting.event_detail import (
     EventContent,
@@ -44,7 +43,6 @@ from restante.storage.ids import Prefix, decode_id
 
 blueprint = SectionBlueprint("events", __name__, section="events")
 
-PAGE_SIZE = 25
 MAX_CHAIN_EVENTS = 20
 MAX_THREAD_EVENTS = 20
 
@@ -54,24 +52,6 @@ MAX_THREAD_EVENTS = 20
 def index(session: Session) -> Response:
     """List one page of events, newest first, filtered by the query string."""
     return render_event_list(session)
-
-
-@blueprint.get("/events/unread")
-@permission_required(Permission.EVENTS_READ)
-def unread(session: Session) -> Response:
-    """List the events that were escalated to the operators because nobody read them in time."""
-    admin = current_user.admin
-    rows, token = list_unread(session, admin, limit=PAGE_SIZE, token=request.args.get("page"))
-    return render_page(
-        "inboxes/unread_events.html",
-        session,
-        rows=rows,
-        page_token=token,
-        names=load_names(session, [row.recipient for row in rows]),
-        projects={
-            project.id: slug for slug, project in load_projects(session, admin.tenant_id).items()
-        },
-    )
 
 
 @blueprint.get("/events/<event_id>")

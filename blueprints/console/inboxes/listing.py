@@ -129,7 +129,6 @@ def show(session: Session, agent_id: str) -> Response:
         delayed=inbox_events.count_delayed(session, inbox.agent),
         failures=load_failed_claims(session, inbox.agent, event_ids) if retrying else {},
         in_flight=in_flight,
-        read_positions=inbox_events.load_cursor_positions(session, inbox.agent),
         more_in_flight=more_in_flight is not None,
         cells=[cell for cell in cells if cell.granted][:MAX_GRANTS_SHOWN],
         live=inboxes.LIVE_COUNT_CAP,

@@ -10,17 +10,13 @@ from blueprints.console.edit_form import EditField, EditForm, WholeNumberField
 from blueprints.console.forms import FormError, field_errors
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.lookups import load_names
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts import projects
-from restante.accounts.names import find_agent_id_by_name
 from restante.context import context
-from restante.errors import RecipientRefused, RestanteError, ValidationFailed
+from restante.errors import RestanteError, ValidationFailed
 from restante.permissions.roles import Permission
 from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
-from restante_server.extensions import get_db_session
 
 blueprint = SectionBlueprint("projects", __name__, section="projects")
 
@@ -28,7 +24,6 @@ PAGE_SIZE = 50
 UNIT_SECONDS = {"s": 1, "min": 60, "h": 3_600, "d": 86_400}
 """The length of each unit in which a duration can be entered."""
 POLICY_LABELS = {projects.OnQuarantine.SKIP: "Continue", projects.OnQuarantine.HOLD: "Hold"}
-UNKNOWN_AGENT = "Enter the name of an agent that has a scope in this project"
 
 
 class PolicyField(EditField):
@@ -58,12 +53,12 @@ class DurationField(WholeNumberField):
             raise ValueError("Choose a unit from the list")
         return super().parse(text) * UNIT_SECONDS[self.unit]
 
-    def describe(self, value: int | None) -> str:
-        return " ".join(_split_duration(value)) if value is not None else "never"
+    def describe(self, value: int) -> str:
+        return " ".join(_split_duration(value))
 
-    def process_data(self, value: int | None) -> None:
+    def process_data(self, value: int) -> None:
         self.data = value
-        self.text, self.unit = _split_duration(value) if value is not None else ("", "h")
+        self.text, self.unit = _split_duration(value)
 
 
 class AttemptsField(WholeNumberField):
@@ -94,37 +89,16 @@ class BackoffField(EditField):
         self.data, self.texts = value, _format_backoff(value) if value else ["", ""]
 
 
-class EscalationField(EditField):
-    """The id of an agent, entered by name. No name means the operators."""
-
-    def parse(self, text: str) -> str:
-        if not (name := text.strip()[:190]):
-            return projects.OPERATORS
-        agent_id = find_agent_id_by_name(get_db_session(), current_user.admin.tenant_id, name)
-        if agent_id is None:
-            raise ValueError(UNKNOWN_AGENT)
-        return encode_id(Prefix.AGENT, agent_id)
-
-    def format(self, value: str) -> str:
-        return load_names(get_db_session(), [value]).get(value, "")
-
-
 class ProjectForm(EditForm):
     """A project's settings."""
 
     on_quarantine = PolicyField()
-    unread_after_seconds = DurationField(optional=True)
-    unread_escalate_to = EscalationField()
     max_hops = WholeNumberField()
     keep_payload_seconds = DurationField()
     max_attempts = AttemptsField(optional=True)
     backoff = BackoffField()
 
-    empty_label = "members"  # Only `unread_escalate_to` can be empty.
-
     def describe_error(self, error: RestanteError) -> FormError:
-        if isinstance(error, RecipientRefused):
-            return FormError(errors={"unread_escalate_to": UNKNOWN_AGENT})
         described = super().describe_error(error)
         if problem := (described.errors or {}).get("backoff"):
             return FormError(errors={"backoff": f"A delay {problem}"})
@@ -183,7 +157,6 @@ def _render_list(session: Session, error: FormError | None = None) -> Response:
         error=error,
         projects=page.items,
         page_token=page.next_token,
-        names=load_names(session, [project.unread_escalate_to for project in page.items]),
         slug=request.form.get("slug", "").strip()[:64],
     )
 

@@ -33,7 +33,7 @@ _NOTHING_CLAIMED = {
 
 
 def count_claimable(context: ToolContext) -> int:
-    """Return the number of claimable events. Unlike listing them, this marks none as read."""
+    """Return the number of claimable events."""
     query = {"projects": ",".join(context.options.project) or None}
     claimable: int = context.call("agents.get_inbox_stats", query=query).content["claimable"]
     return claimable

@@ -137,9 +137,7 @@ def _get_event(context: ToolContext, event_id: str, wait: Wait, /) -> Result:
     written = ("type", "correlation_id", "result", "progress", "last_error", "cancel_reason")
     return {
         **{name: found[name] for name in facts},
-        **{
-            name: found[name] for name in ("read_at", "expiry_reason", "answered_by") if found[name]
-        },
+        **{name: found[name] for name in ("expiry_reason", "answered_by") if found[name]},
         "untrusted_content": Untrusted.of(
             {name: found[name] for name in written},
             author=f"agent {found['recipient_id']}",

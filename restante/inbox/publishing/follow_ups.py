@@ -39,7 +39,7 @@ def can_follow_up(correlation_id: str | None) -> bool:
 
 
 def _get_subject_id(event_id: bytes, envelope: Mapping[str, Any]) -> bytes:
-    """Return the id of the event that a report or an escalation is about, and otherwise `event_id`."""
+    """Return the id of the event that a delivery report is about, and otherwise `event_id`."""
     if envelope["producer"]["kind"] != "server":
         return event_id
     return decode_id(Prefix.EVENT, envelope["causation_id"] or "") or event_id

@@ -23,7 +23,6 @@ from restante.inbox.cancel import check_producer, check_visible
 from restante.inbox.page_size import ITEM_OVERHEAD_BYTES
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.read import expiry_reason
-from restante.inbox.read_marks import read_times
 from restante.inbox.waiting import NoOutcome
 from restante.lifecycle import STATUS_BY_STATE, State, effective_state
 from restante.permissions.principal import Principal
@@ -298,7 +297,6 @@ def _build_receipt(session: Session, event: rows.LocatedEvent, now: datetime) ->
     state = effective_state(row, now)
     result = getattr(row, "result", None)
     progress = getattr(row, "progress", None)
-    read_at = _read_at(session, event)
     claimed_at = getattr(row, "first_claimed_at", None)
     finished_at = row.finished_at
     has_answer = result is not None and getattr(row, "has_answer", True)
@@ -315,11 +313,10 @@ def _build_receipt(session: Session, event: rows.LocatedEvent, now: datetime) ->
         "hops": envelope["hops"],
         "producer": envelope["producer"],
         "status": STATUS_BY_STATE[state],
-        "stage": _stage(state, read_at, claimed_at),
+        "stage": _stage(state, claimed_at),
         "attempts": getattr(row, "attempts", 0),
         "accepted_at": envelope["created_at"],
         "available_at": format_timestamp(row.available_at),
-        "read_at": format_timestamp(read_at),
         "claimed_at": format_timestamp(claimed_at),
         "completed_at": format_timestamp(finished_at) if state is State.COMPLETED else None,
         "cancelled_at": format_timestamp(finished_at) if state is State.CANCELLED else None,
@@ -343,21 +340,13 @@ def _is_resumable(session: Session, event: rows.LocatedEvent) -> bool:
     return event.state is State.QUARANTINED and lapses.is_unreported(session, event.event_id)
 
 
-def _stage(state: State, read_at: datetime | None, claimed_at: datetime | None) -> str:
-    """Return the event's progress: accepted, available, read, claimed or its end status."""
+def _stage(state: State, claimed_at: datetime | None) -> str:
+    """Return the event's progress: accepted, available, claimed or its end status."""
     if state is State.SCHEDULED:
         return "accepted"
     if state is State.CLAIMED or state >= State.QUARANTINED:
         return STATUS_BY_STATE[state]
-    if claimed_at is not None:
-        return "claimed"
-    return "available" if read_at is None else "read"
-
-
-def _read_at(session: Session, event: rows.LocatedEvent) -> datetime | None:
-    if event.table == "agent_inbox":
-        return read_times(session, [event.row]).get(event.row.sequence_number)
-    return getattr(event.row, "read_at", None)
+    return "available" if claimed_at is None else "claimed"
 
 
 _IN_INBOX = CompiledStatement(

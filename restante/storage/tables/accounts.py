@@ -64,10 +64,6 @@ project = Table(
     # Whether a quarantined event blocks its ordering key or is skipped.
     Column("on_quarantine", types.ascii_text(8), nullable=False, server_default="skip"),
     Column("created_at", types.Instant, nullable=False),
-    # An event that stays unread for this long is escalated. NULL turns escalation off.
-    Column("unread_after_seconds", Integer, nullable=True),
-    # The agent that receives escalations. NULL means the operators.
-    Column("unread_escalate_to", types.Id, nullable=True),
     # An event with more hops starts in quarantine.
     Column("max_hops", Integer, nullable=False, server_default="50"),
     # How long operators can still read the payload of a completed event.

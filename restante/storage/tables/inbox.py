@@ -1,8 +1,8 @@
 """Tables for inboxes and their events.
 
 Events are stored as live state, content, scheduled events and an archive. Three narrow tables
-index the live state. The other tables hold ordering keys, presence, idempotency keys, supersede
-keys, read ranges and unread escalations.
+index the live state. The other tables hold ordering keys, presence, idempotency keys and supersede
+keys.
 """
 
 from __future__ import annotations
@@ -208,7 +208,6 @@ archived_event = Table(
     Column("payload", types.Blob, nullable=True),
     Column("result", types.Blob, nullable=True),
     Column("progress", types.Blob, nullable=True),
-    Column("read_at", types.Instant, nullable=True),
     # The id of the new event, if this one was published again.
     Column("republished_as", types.Id, nullable=True),
     CheckConstraint("state BETWEEN 6 AND 8", name="state"),
@@ -242,7 +241,7 @@ event_run = Table(
     **types.TABLE_OPTIONS,
 )
 
-# One event that the server built from another: a delivery report, an escalation, or an amended,
+# One event that the server built from another: a delivery report, or an amended,
 # republished, resent or rerouted copy. Erasing follows these rows. A row stays as long as its event.
 event_copy = Table(
     "restante_event_copy",
@@ -444,54 +443,6 @@ supersede_key = Table(
     # The hash of the event's ordering key, whose row must be locked before the event's.
     Column("ordering_hash", types.Hash, nullable=True),
     Column("created_at", types.Instant, nullable=False),
-    # Finds rows to prune.
-    Index(None, "created_at"),
-    **types.TABLE_OPTIONS,
-)
-
-
-# A range of one project's events that the agent was shown: after after_sequence, up to and
-# including through_sequence.
-read_mark = Table(
-    "restante_read_mark",
-    types.metadata,
-    Column("recipient_id", types.Id, primary_key=True),
-    Column("project_id", types.Id, primary_key=True),
-    # The page left out finished events (status=open).
-    Column("open_only", Boolean, primary_key=True),
-    Column("through_sequence", types.Number, primary_key=True, autoincrement=False),
-    Column("after_sequence", types.Number, nullable=False),
-    Column("read_at", types.Instant, nullable=False),
-    Column("prune_at", types.Instant, nullable=False),
-    # Finds rows to prune.
-    Index(None, "prune_at"),
-    **types.TABLE_OPTIONS,
-)
-
-# How far the escalation job has scanned one project of an inbox, so that it checks each event once.
-unread_mark = Table(
-    "restante_unread_mark",
-    types.metadata,
-    Column("recipient_id", types.Id, primary_key=True),
-    Column("project_id", types.Id, primary_key=True),
-    Column("sequence_number", types.Number, nullable=False),
-    **types.TABLE_OPTIONS,
-)
-
-# One event that was escalated because it stayed unread.
-unread_escalation = Table(
-    "restante_unread_escalation",
-    types.metadata,
-    Column("event_id", types.Id, primary_key=True),
-    Column("tenant_id", types.Id, nullable=False),
-    Column("project_id", types.Id, nullable=False),
-    Column("recipient_id", types.Id, nullable=False),
-    Column("created_at", types.Instant, nullable=False),
-    # The agent that was notified, or NULL for the operators.
-    Column("escalated_to", types.Id, nullable=True),
-    Column("escalation_event_id", types.Id, nullable=True),
-    # Lists a tenant's escalations.
-    Index(None, "tenant_id", "event_id"),
     # Finds rows to prune.
     Index(None, "created_at"),
     **types.TABLE_OPTIONS,

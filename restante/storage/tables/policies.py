@@ -310,11 +310,6 @@ POLICIES: Mapping[Table, Policy] = {
     inbox.claim_record: Policy(_RECIPIENT, Job.CLEANUP, SHORT_ROWS),
     inbox.lease_lapse: Policy(_RECIPIENT, Job.RETENTION, SHORT_ROWS),
     inbox.supersede_key: Policy(_RECIPIENT, Job.CLEANUP, SHORT_ROWS),
-    inbox.read_mark: Policy(_RECIPIENT, Job.CLEANUP, SHORT_ROWS, exported=True),
-    inbox.unread_mark: Policy(
-        _RECIPIENT, NotPruned("It has at most one row for each agent and project."), SHORT_ROWS
-    ),
-    inbox.unread_escalation: Policy(_TENANT, Job.CLEANUP, SHORT_ROWS, exported=True, suspends=True),
     quarantine.triage_job: Policy(
         _TENANT,
         Job.CLEANUP,

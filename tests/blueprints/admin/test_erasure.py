@@ -126,8 +126,8 @@ def fill_every_column(world: World, tenant: str, marker: str) -> tuple[Caller, C
     """Create an agent with data of every kind. Return it, its peer and an administrator."""
     admin = world.service(tenant, "admin", ALL_TENANT)
     change_project(admin, keep_payload_seconds=600)
-    agent, peer, lead = (
-        world.agent(tenant, name, verbs("main", *ALL_VERBS)) for name in ("agent", "peer", "lead")
+    agent, peer = (
+        world.agent(tenant, name, verbs("main", *ALL_VERBS)) for name in ("agent", "peer")
     )
     assert change(admin, agent, description=marker, capabilities=[marker]).status_code == 200
     for _ in range(2):  # The first round ends up in the archive.
@@ -168,9 +168,6 @@ def fill_every_column(world: World, tenant: str, marker: str) -> tuple[Caller, C
     registered(agent, mode="notify", url=f"https://{tenant}.example.com/{marker}")
     amend = {"event_ids": [rejected], "amend": {"payload": {"text": marker}}, "force": True}
     assert admin.post("admin/quarantine/redrive", amend | WHY).status_code == 202
-    change_project(admin, unread_after_seconds=1, unread_escalate_to=lead.id)
-    world.pass_time(30)
-    assert make_job("escalations", world.state.database).run_once()["escalated"]
     assert peer.get(f"events/{failed['event_id']}").json["last_error"]["message"] == marker
     return agent, peer, admin
 

@@ -23,8 +23,6 @@ def test_created_project_is_listed_and_usable(world: World, admin: Caller) -> No
         "project_id": created.json["project_id"],
         "slug": "mail",
         "on_quarantine": "skip",
-        "unread_after_seconds": None,
-        "unread_escalate_to": "operators",
         "max_hops": 50,
         "keep_payload_seconds": 0,
         "max_attempts": None,
@@ -136,40 +134,6 @@ def test_on_quarantine_hold_applies_to_later_events(world: World, admin: Caller)
     ]
 
 
-def test_unread_escalation_can_be_set_and_cleared(world: World, admin: Caller) -> None:
-    supervisor = world.agent("acme", "boss", verbs("main"))
-    escalation = {"unread_after_seconds": 900, "unread_escalate_to": supervisor.id}
-    changed = admin.call("PATCH", "admin/projects/main", json=escalation)
-    assert changed.status_code == 200, changed.text
-    assert {name: changed.json[name] for name in escalation} == escalation
-    assert changed.json["on_quarantine"] == "skip"
-    assert admin.call("PATCH", "admin/projects/main", json=escalation).json == changed.json
-    back = admin.call("PATCH", "admin/projects/main", json={"unread_escalate_to": "operators"})
-    assert (back.json["unread_after_seconds"], back.json["unread_escalate_to"]) == (
-        900,
-        "operators",
-    )
-    off = admin.call("PATCH", "admin/projects/main", json={"unread_after_seconds": None})
-    assert off.json["unread_after_seconds"] is None
-    assert [reason for _, _, reason in audited(world, by=admin)] == [
-        f"main: unread_after_seconds 900, unread_escalate_to {supervisor.id}",
-        "main: unread_escalate_to operators",
-        "main: unread_after_seconds null",
-    ]
-
-
-def test_invalid_escalation_recipients_get_the_same_error(world: World, admin: Caller) -> None:
-    world.tenant("rival", "main")
-    foreign = world.agent("rival", "theirs", verbs("main"))
-    without = world.agent("acme", "elsewhere", verbs("other"))
-    for name in (foreign.id, without.id, admin.id, "agt_" + "0" * 32, "somebody"):
-        response = admin.call("PATCH", "admin/projects/main", json={"unread_escalate_to": name})
-        assert (response.status_code, response.json["type"]) == (422, "/problems/recipient-refused")
-        assert response.json["recipients"] == [name]
-    assert admin.get("admin/projects").json["projects"][0]["unread_escalate_to"] == "operators"
-    assert audited(world, by=admin) == []
-
-
 def test_other_tenants_project_looks_like_an_unknown_project(world: World, admin: Caller) -> None:
     world.tenant("rival", "theirs")
     bodies = []
@@ -186,10 +150,6 @@ def test_other_tenants_project_looks_like_an_unknown_project(world: World, admin
     ("body", "pointer"),
     [
         ({}, ""),
-        ({"unread_after_seconds": 0}, "/unread_after_seconds"),
-        ({"unread_after_seconds": 2592001}, "/unread_after_seconds"),
-        ({"unread_after_seconds": 1.5}, "/unread_after_seconds"),
-        ({"unread_escalate_to": None}, "/unread_escalate_to"),
         ({"on_quarantine": "drop"}, "/on_quarantine"),
         ({"on_quarantine": None}, "/on_quarantine"),
         *(({"max_hops": value}, "/max_hops") for value in (0, 10**6 + 1, 1.5, True, "5", None)),

@@ -78,7 +78,6 @@ def test_names_are_exact_and_unknown_ones_fail_like_unknown_ids(
         lambda a: admin.post("assignments", {**WORK, "candidates": [a]}),
         lambda a: admin.post("a2a/receivers", {"recipient": a, "project": "main"}),
         lambda a: admin.call("PUT", f"agents/{a}/memory/main/k", json={"value": 1}),
-        lambda a: admin.call("PATCH", "admin/projects/main", json={"unread_escalate_to": a}),
         lambda a: admin.post(
             f"admin/assignments/{assignment}/reassign", {"agent_id": a, "reason": "r"}
         ),

@@ -86,35 +86,33 @@ def test_form_without_baseline_values_returns_409(
 
 
 def test_concurrent_project_edits_merge_or_conflict(
-    world: World, alice: Caller, first_tab: Browser, other: Browser
+    world: World, first_tab: Browser, other: Browser
 ) -> None:
     path = "/projects/main"
     for browser in (first_tab, other):
         browser.get(path)
-    other.send(
-        path, unread_after_seconds="90", unread_after_seconds_unit="min", unread_escalate_to="alice"
-    )
+    other.send(path, keep_payload_seconds="90", keep_payload_seconds_unit="min", max_attempts="4")
     assert (
-        first_tab.send(path, on_quarantine="hold", unread_after_seconds_unit="h").status_code == 303
+        first_tab.send(path, on_quarantine="hold", keep_payload_seconds_unit="h").status_code == 303
     )
     now = read_saved_values(other, path)
-    assert (now["unread_after_seconds"], now["unread_escalate_to"]) == ("90", "alice")
+    assert (now["keep_payload_seconds"], now["max_attempts"]) == ("90", "4")
     assert now["on_quarantine"] == "hold"
     before = len(audit_entries(world))
     first_tab.get(path)
     other.get(path)
-    other.send(path, unread_after_seconds="2", unread_after_seconds_unit="h", on_quarantine="skip")
+    other.send(path, keep_payload_seconds="2", keep_payload_seconds_unit="h", on_quarantine="skip")
     changed = {
-        "unread_after_seconds": "3",
-        "unread_after_seconds_unit": "d",
+        "keep_payload_seconds": "3",
+        "keep_payload_seconds_unit": "d",
         "on_quarantine": "hold",
     }
-    response = first_tab.send(path, unread_escalate_to="", **changed)
+    response = first_tab.send(path, max_attempts="", **changed)
     assert response.status_code == 409
-    assert "It is now: 2 h" in first_tab.page.one("p", id="error-unread_after_seconds").text
+    assert "It is now: 2 h" in first_tab.page.one("p", id="error-keep_payload_seconds").text
     assert not first_tab.page.all("p", id="error-on_quarantine")
     typed = first_tab.page.form(path)
-    assert (typed["unread_after_seconds"], typed["unread_escalate_to"]) == ("3", "")
+    assert (typed["keep_payload_seconds"], typed["max_attempts"]) == ("3", "")
     assert typed["on_quarantine"] == "skip"  # This tab did not change the field.
     assert len(audit_entries(world)) == before + 1
 

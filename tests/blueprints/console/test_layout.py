@@ -20,7 +20,6 @@ PAGES = (
     "/inboxes",
     "/search?q=x",
     "/events",
-    "/events/unread",
     "/assignments",
     "/rooms",
     "/quarantine",

@@ -72,7 +72,6 @@ def test_empty_and_full_inbox_have_the_same_live_fragments(
     assert event["event_id"] in str(full[part])
     assert event["event_id"] not in str(empty[part])
     if not tab:
-        assert not full["cursor"].text, "an agent that claims has no cursor panel"
         assert empty["states"].text != full["states"].text
     assert empty["tabs"].text != full["tabs"].text
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from restante.permissions.scopes import TenantScope
 from tests.blueprints.support.world import Caller, World, verbs
+from tests.restante.snapshot import unchanged
 
 
 def list_all_ids(caller: Caller, query: str) -> list[str]:
@@ -121,3 +122,16 @@ def test_receipt_gives_the_reason_once_the_event_is_cancelled(alice: Caller, bob
 
     older, _ = (bob.publish(alice, supersedes_key="k")[0]["event_id"] for _ in range(2))
     assert bob.get(f"events/{older}").json["cancel_reason"] == "superseded"
+
+
+def test_cursor_read_writes_nothing_and_leaves_the_receipt_unchanged(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    path = f"events/{bob.publish(alice)[0]['event_id']}"
+    before = bob.get(path).json
+    with unchanged(world.state.database):
+        assert len(alice.get("A/inbox").json["events"]) == 1
+        assert alice.get("A/inbox?after_cursor=1").json["events"] == []
+    assert bob.get(path).json == before
+    assert before["stage"] == "available"
+    assert "read_at" not in before

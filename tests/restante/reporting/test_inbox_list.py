@@ -20,7 +20,6 @@ from restante.reporting.inbox_events import (
     InboxEvent,
     count_finished,
     list_events,
-    load_cursor_positions,
 )
 from restante.reporting.inboxes import list_inboxes, read_inbox
 from restante.reporting.stats.inbox_history import MAX_SAMPLE_AGE
@@ -231,14 +230,3 @@ def test_counts_of_finished_events_match_the_lists(
         assert len(events(inbox, Status.CANCELLED, newest_first=newest_first)) == 4
     monkeypatch.setattr("restante.reporting.inbox_events.FINAL_COUNT_CAP", 2)
     assert count() == [(3, True), (2, True), (0, False)]
-
-
-def test_cursor_is_ignored_once_the_agent_claims_beyond_it(inbox: AgentInbox) -> None:
-    inbox.publish()
-    inbox.mark_read()
-    who = operator(inbox.tenant.id)
-    agent = inbox.run(lambda s: read_inbox(s, who, inbox.agent.public_id)).agent
-    assert inbox.run(lambda s: load_cursor_positions(s, agent))
-    inbox.publish()
-    inbox.take()
-    assert inbox.run(lambda s: load_cursor_positions(s, agent)) == {}

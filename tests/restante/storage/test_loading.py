@@ -29,7 +29,6 @@ AT = datetime(2026, 1, 2)
 PASSED_TO_BUILD = {
     "AssignmentSummary": {"project"},
     "DeviceRequest": {"agent_name"},
-    "Escalation": {"status", "type"},
     "MemoryKeyInfo": {"project"},
     "Passkey": {"credential"},
     "Room": {"project"},

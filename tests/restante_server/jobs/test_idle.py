@@ -19,7 +19,7 @@ from typing import Any, cast
 from unittest.mock import Mock
 
 import pytest
-from sqlalchemy import event, select, update
+from sqlalchemy import event, update
 
 from restante.accounts.quotas.limits import Quota, encode_amounts
 from restante.audit.chain import record_entry
@@ -37,8 +37,7 @@ from restante.sources.manage import create_source
 from restante.sources.schemes import Scheme
 from restante.sources.secrets import SourceSecrets
 from restante.storage import clock
-from restante.storage.tables.accounts import project, tenant
-from restante.storage.tables.inbox import unread_escalation
+from restante.storage.tables.accounts import tenant
 from restante.webhooks.callbacks import CallbackMode
 from restante.webhooks.scheduler import Capacity
 from restante_server.jobs.base import IDLE_SECONDS, log
@@ -151,7 +150,7 @@ def stream_count(
 
 @dataclass
 class Installation:
-    """A tenant with a notified member, a schedule, a source, a webhook and an escalation policy."""
+    """A tenant with a notified member, a schedule, a source and a webhook."""
 
     team: Team
     hooks: Hooks
@@ -172,8 +171,6 @@ def typical(server: Server) -> Installation:
     )
     secrets = SourceSecrets([SECRET_KEY])
     hooked.run(lambda s: source(s, team.tenant.admin, secrets, recipients=["reviewer"]))
-    policy = update(project).filter_by(project_id=team.tenant.projects["p"].id)
-    hooked.run(lambda session: session.execute(policy.values(unread_after_seconds=400)))
     server.get_job("webhooks")._relay = hooks.relay()
     server.get_job("member_notifications")._notifier = team.notifier
     server.time.run(SETTLE_SECONDS)
@@ -250,17 +247,6 @@ def test_alert_that_appears_without_a_change_is_sent_within_75_seconds(
     assert server.time.run(45, lambda: typical.team.receiver.titles)
 
 
-def test_escalations_rest_until_an_event_is_nearly_overdue(
-    server: Server, typical: Installation
-) -> None:
-    inbox = typical.team.worker
-    inbox.publish()
-    server.time.run(10)
-    assert not server.runs("escalations", within=90)
-    server.time.run(306)
-    assert inbox.run(lambda session: session.execute(select(unread_escalation)).all())
-
-
 def test_change_during_a_round_of_the_search_index_causes_another_round(
     server: Server, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -296,7 +282,7 @@ def test_every_kind_of_change_wakes_maintenance(server: Server, inbox: AgentInbo
         "command": lambda: inbox.run(lambda session: record_entry(session, entry)),
         "clock": lambda: setattr(server, "clock_step_seconds", -10),
     }
-    jobs = ("clock", "retention", "pruner", "quota_usage", "escalations", "search_index")
+    jobs = ("clock", "retention", "pruner", "quota_usage", "search_index")
     for name, change in changes.items():
         assert not server.runs("quota_usage", within=11), name
         change()

@@ -7,7 +7,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from sqlalchemy import func, insert, select, update
+from sqlalchemy import func, insert, select
 
 from restante.inbox.leasing.settle import Ack
 from restante.lifecycle import State
@@ -15,8 +15,7 @@ from restante.reporting.stats.samples import GLOBAL_SCOPE, SLOT_SECONDS, Measure
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.prune import BATCH_SIZE, prune
-from restante.storage.tables.accounts import project
-from restante.storage.tables.inbox import claim_record, unread_escalation
+from restante.storage.tables.inbox import claim_record
 from restante_server.jobs.base import JobGroup
 from restante_server.jobs.runtime import LOCK_FILE, HostMaintenance, make_maintenance_jobs
 from restante_server.jobs.stats import TOP_INBOXES
@@ -230,20 +229,3 @@ def test_busy_inboxes_do_not_starve_the_timers_of_others(
         pass_time(database, 6)
         timers.run_once()
     assert last.state(event.event_id) is State.CLAIMABLE
-
-
-def test_busy_inboxes_do_not_starve_the_escalations_of_others(
-    database: TestDatabase, tenant: Tenant, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("restante_server.jobs.passes.BATCH_SIZE", 2)
-    database.run(lambda s: s.execute(update(project).values(unread_after_seconds=60)))
-    *busy, last = sorted((tenant.agent() for _ in range(3)), key=lambda inbox: inbox.id)
-    event = last.publish()
-    escalations = make_job("escalations", database)
-    for _ in range(2):
-        for inbox in busy:
-            inbox.publish()
-        pass_time(database, 61)
-        escalations.run_once()
-    noted = select(unread_escalation.c.event_id)
-    assert event.event_id in database.run(lambda s: s.execute(noted).scalars().all())

@@ -65,7 +65,7 @@ def admin(real_server: Server) -> Iterator[Client]:
         yield client
 
 
-async def test_burst_causes_one_wake_and_stays_unread(inbox: Inbox) -> None:
+async def test_burst_causes_one_wake_and_claims_nothing(inbox: Inbox) -> None:
     watcher = await inbox.start()
     assert await watcher.check() == 0
     first = inbox.publish()
@@ -74,7 +74,7 @@ async def test_burst_causes_one_wake_and_stays_unread(inbox: Inbox) -> None:
         inbox.publish(7)
         assert await watcher.check() == 0
     assert inbox.client.stats().claimable == 50
-    assert inbox.client.receipt(first).raw["read_at"] is None
+    assert inbox.client.receipt(first).raw["stage"] == "available"
     for _ in range(5):  # The harness works through the burst.
         inbox.complete(10)
         assert await watcher.check() == 0

@@ -119,7 +119,7 @@ def wake(connection: Connection, *, exit_code: int, **options: Any) -> None:
     """Wait until the inbox has a claimable event, then wake a harness such as Claude Code.
 
     The command prints one fixed sentence with the number of events to stderr, and exits with
-    --exit-code. It claims nothing and marks nothing as read. `restante-agent connect` sets it up.
+    --exit-code. It claims nothing. `restante-agent connect` sets it up.
 
     Every wake costs a model turn. While nothing is claimed, the pause between wakes doubles from 30
     seconds to an hour, also across restarts.

@@ -113,7 +113,7 @@ class WakeWatcher:
 
     async def check(self) -> int:
         """Do one round of `wait`. Return 0 if no wake is due, and raise errors of server downtime too."""
-        # Statistics are the only counts that neither mark events as read nor depend on a cursor.
+        # Statistics are the only counts that do not depend on a cursor.
         stats = await self._client.stats(last_claim=True)
         claimed_at = stats.last_claimed_at.timestamp() if stats.last_claimed_at else 0.0
         claimable = stats.claimable

@@ -1,14 +1,11 @@
-"""Test the tenant-wide event list and the list of overdue unread events."""
+"""Test the tenant-wide event list."""
 
 from __future__ import annotations
 
 import pytest
 
-from restante.accounts.projects import load_escalation_policies
-from restante.inbox.escalation import escalate
 from restante.permissions.roles import Role
 from restante.reporting import event_search, unindexed_events
-from restante.storage.ids import Prefix, decode_id
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.world import Caller, World
@@ -139,31 +136,6 @@ def test_wu_039_list_excludes_other_tenants(world: World, alice: Caller, bob: Ca
     token = mine.page.one("a", rel="next").attributes["href"]
     assert list_event_ids(rival) == list_event_ids(rival, "/events?inbox=alice") == []
     assert rival.get(token).status_code == 404
-    assert list_event_ids(rival, "/events/unread") == []
-
-
-def test_overdue_unread_events_are_reported(world: World, alice: Caller, bob: Caller) -> None:
-    admin = world.service("acme", "admin", ["tenant:agents:write"])
-    wanted = {"unread_after_seconds": 60}
-    assert admin.call("PATCH", "admin/projects/main", json=wanted).status_code == 200
-    browser = signed_in(world)
-    assert list_event_ids(browser, "/events/unread") == []
-    assert "No overdue unread events" in browser.page.text
-    (event,) = bob.publish(alice, type="<b>urgent</b>")
-    world.pass_time(120)
-    alice_id = decode_id(Prefix.AGENT, alice.id)
-    assert alice_id is not None
-    world.state.database.run(
-        lambda s: [escalate(s, policy, alice_id) for policy in load_escalation_policies(s)]
-    )
-    assert list_event_ids(browser, "/events/unread") == [event["event_id"]]
-    assert "<b>urgent</b> pending alice main" in browser.page.text.replace("  ", " ")
-    browser.get("/overview")
-    assert "1 event unread for too long" in browser.page.text
-    assert [a for a in browser.page.all("a") if a.attributes["href"] == "/events/unread"]
-    alice.claim()
-    browser.get("/overview")
-    assert "unread for too long" not in browser.page.text
 
 
 def test_list_reports_when_the_index_is_far_behind(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from restante.operations.restore import restore_inboxes
 from restante.permissions.roles import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import actions, signed_in
@@ -192,28 +191,6 @@ def test_inbox_page_filters_events_by_state(world: World, alice: Caller, bob: Ca
         assert links == {f"/events/{event}" for event in expected}, state
     assert "laptop-a" in browser.page.text
     assert "main read, claim, publish, memory" in browser.page.text
-
-
-def test_sequence_gap_from_restore_is_not_counted_as_unread(
-    world: World, alice: Caller, bob: Caller
-) -> None:
-    for _ in range(3):
-        bob.publish(alice)
-    alice.get("A/inbox?limit=1")
-    make_job("read_marks", world.state.database, read_marks=world.state.read_marks).run_once()
-    browser = signed_in(world)
-    browser.get(f"/inboxes/{alice.id}")
-    read = browser.page.one("section", id="read").text
-    assert "Read up to #1. The inbox has 2 newer events." in read
-    world.state.database.run(lambda s: restore_inboxes(s, b""))
-    browser.get(f"/inboxes/{alice.id}")
-    read = browser.page.one("section", id="read").text
-    assert "newer event" not in read
-    assert "Read up to #1. Later events were archived or the database was restored" in read
-    bob.publish(alice)
-    browser.get(f"/inboxes/{alice.id}")
-    read = browser.page.one("section", id="read").text
-    assert "Read up to #1. The inbox has 1 newer event. Later events" in read
 
 
 @pytest.mark.slow

@@ -61,7 +61,7 @@ def render_tenant_pages(world: World, tenant: str, texts: list[str]) -> dict[str
         see(f"invite {number}", "/members/invite", email=text, role=text)
         see(f"new {number}", "/services/new", name=text, more=text)
         see(f"set {number}", "/settings", max_pending=text, allowed_origins=text)
-        see(f"change {number}", "/projects/main", on_quarantine="skip", unread_escalate_to=text)
+        see(f"change {number}", "/projects/main", on_quarantine="skip", max_hops=text)
     return seen
 
 

@@ -26,27 +26,21 @@ def rows(browser: Browser) -> list[str]:
     return [item.text for item in browser.page.all("th", scope="row")]
 
 
-def test_project_is_created_and_configured(world: World, admin: Browser, alice: Caller) -> None:
+def test_project_is_created_and_configured(world: World, admin: Browser) -> None:
     admin.get("/projects")
     assert rows(admin) == ["main", "other"]
     response = admin.send("/projects", slug="third")
     assert (response.status_code, response.headers["Location"]) == (303, "/projects/third")
     admin.get("/projects/main")
-    form = {
-        "unread_after_seconds": "90",
-        "unread_after_seconds_unit": "min",
-        "unread_escalate_to": "alice",
-    }
+    form = {"keep_payload_seconds": "90", "keep_payload_seconds_unit": "min"}
     response = admin.send("/projects/main", on_quarantine="hold", max_hops="7", **form)
     assert response.status_code == 303
     assert actions(world)[-1] == ("project.update", "done")
     admin.get(response.headers["Location"])
     assert "Settings saved." in admin.page.text
     now = admin.page.form("/projects/main")
-    assert (now["on_quarantine"], now["unread_after_seconds"]) == ("hold", "90")
-    assert (now["unread_escalate_to"], now["max_hops"]) == ("alice", "7")
-    admin.get("/projects")
-    assert "Alert alice after 1 h 30 min" in admin.page.text
+    assert (now["on_quarantine"], now["keep_payload_seconds"]) == ("hold", "90")
+    assert now["max_hops"] == "7"
     world.tenant("rival", "theirs")
     admin.get("/projects")
     assert rows(admin) == ["main", "other", "third"]
@@ -80,16 +74,15 @@ def test_invalid_project_input_returns_422(world: World, admin: Browser) -> None
         ("max_hops", ""),
         ("max_attempts", "101"),
         ("backoff", "5"),
-        ("unread_after_seconds", "-1"),
-        ("unread_after_seconds", "99999999"),
-        ("unread_escalate_to", "nobody"),
+        ("keep_payload_seconds", "-1"),
+        ("keep_payload_seconds", "99999999"),
     ):
         response = admin.post(
-            "/projects/main", {**good, "unread_after_seconds_unit": "d", field: typed}
+            "/projects/main", {**good, "keep_payload_seconds_unit": "d", field: typed}
         )
         assert response.status_code == 422, field
         assert admin.page.one("p", id=f"error-{field}").text, field
-    unknown_unit = {**good, "unread_after_seconds": "2", "unread_after_seconds_unit": "weeks"}
+    unknown_unit = {**good, "keep_payload_seconds": "2", "keep_payload_seconds_unit": "weeks"}
     assert admin.post("/projects/main", unknown_unit).status_code == 422
     assert len(audit_entries(world)) == before
 

@@ -89,7 +89,7 @@ class InboxCalls(CallBuilder):
     def stats(
         self, *, projects: Sequence[str] | None = None, last_claim: bool = False
     ) -> Call[Stats]:
-        """Return the inbox's counts, optionally only for `projects`. No event is marked as read.
+        """Return the inbox's counts, optionally only for `projects`.
 
         With `last_claim`, the result also has `last_claimed_at`.
         """
