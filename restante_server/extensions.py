@@ -30,7 +30,6 @@ from restante.auth.denials import DenialRecorder
 from restante.auth.login.oidc_client import OidcProvider
 from restante.auth.login.oidc_flow import OidcFlow
 from restante.auth.login.relying_party import RelyingParty
-from restante.auth.login.sessions import Watcher
 from restante.auth.oauth.refresh_tokens import RefreshTokens
 from restante.auth.rate_limits import RateLimiter
 from restante.auth.server_keys import KeyPurpose, ServerKeys, TokenKeys
@@ -50,7 +49,6 @@ from restante.egress.connection import (
 from restante.inbox.publishing.reachability import ReachabilityCache
 from restante.instrumentation import combine_listeners
 from restante.member_notifications.notifier import MemberNotifier
-from restante.notifications.console_feed import ChangedTopics, ConsoleStream
 from restante.notifications.hub import Hub
 from restante.notifications.presence import PresenceBuffer
 from restante.notifications.streams import OpenStreams
@@ -76,9 +74,6 @@ if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
 
 T = TypeVar("T")
-
-MAX_CONSOLE_STREAMS = 500
-"""The maximum number of console streams per process. Each browser opens one."""
 
 MAX_KNOWN_CLIENTS = 20_000
 
@@ -143,8 +138,6 @@ class AppState:
         audit_repeats: Summarizes repeated audit entries.
         hub: Delivers notifications to the subscribers in this process.
         streams: The open SSE streams of agents (doorbells) and of A2A tasks.
-        console_streams: The open SSE streams of the console.
-        console_changes: Changes that the console streams have not been notified of yet.
         presence: The agents seen since the last write to the database.
         counters: Event counts that have not been added to the tenants' history yet.
         scheduler: Shares the process fairly between tenants.
@@ -171,8 +164,6 @@ class AppState:
     audit_repeats: RepeatSummarizer
     hub: Hub
     streams: OpenStreams[Claims]
-    console_streams: OpenStreams[Watcher]
-    console_changes: ChangedTopics
     presence: PresenceBuffer
     reachability: ReachabilityCache
     metrics: Metrics
@@ -223,14 +214,6 @@ def install(app: Flask, settings: Settings) -> AppState:
         streams=OpenStreams(
             hub, limit=settings.max_streams, heartbeat_seconds=settings.heartbeat_seconds
         ),
-        console_streams=OpenStreams(
-            hub,
-            limit=MAX_CONSOLE_STREAMS,
-            heartbeat_seconds=settings.heartbeat_seconds,
-            stream_class=ConsoleStream,
-            limit_per_subscriber=True,
-        ),
-        console_changes=ChangedTopics(),
         presence=PresenceBuffer(),
         reachability=ReachabilityCache(),
         metrics=metrics,

@@ -16,7 +16,6 @@ from blueprints.a2a.params import (
     read_params,
 )
 from blueprints.a2a.stream import BlockingResponse, TaskFrames, follow_task
-from blueprints.api.call import Affects
 from blueprints.api.parsing import traceparent
 from restante.a2a import listing, progress, send
 from restante.a2a.agents import Channel
@@ -86,9 +85,7 @@ def cancel_task(call: A2ACall) -> Response:
     def cancel(session: Session, channel: Channel) -> Json:
         return serialize_task(session, progress.cancel_task(session, channel, params.id))
 
-    snapshot = call.run(cancel)
-    call.state.console_changes.record(call.request.principal.tenant_id, Affects.EVENTS)
-    return call.respond(snapshot)
+    return call.respond(call.run(cancel))
 
 
 def subscribe_to_task(call: A2ACall) -> Response:
@@ -129,9 +126,7 @@ def _send(call: A2ACall, params: SendParams) -> tuple[Task, Json]:
         task = send.send_message(session, channel, params.message, traceparent=trace)
         return task, serialize_task(session, task, params.configuration.history_length)
 
-    sent = call.run(write)
-    call.state.console_changes.record(call.request.principal.tenant_id, Affects.EVENTS)
-    return sent
+    return call.run(write)
 
 
 METHODS: dict[str, Callable[[A2ACall], Response]] = {

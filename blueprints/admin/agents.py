@@ -11,7 +11,7 @@ from pydantic import Field
 
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api import schemas
-from blueprints.api.call import Affects, ApiRequest
+from blueprints.api.call import ApiRequest
 from blueprints.api.endpoint import Endpoint, Router
 from blueprints.api.fields import JSON_INT, ListQuery, RequestModel
 from blueprints.api.idempotency import reject_idempotency_key
@@ -36,7 +36,7 @@ from restante.questions.answerers import MAX_ANSWERERS, change_agent_and_answere
 from restante.session import Session
 from restante.storage.pagination import Page
 
-router = Router(admin, tag="Agents", changes=Affects.AGENTS)
+router = Router(admin, tag="Agents")
 
 
 Status = Literal["active", "disabled", "removed"]
@@ -458,7 +458,6 @@ def get_agent_grants(session: Session, call: ApiRequest, agent_id: str) -> Agent
         "no grants": {"grants": []},
     },
     response_examples={"replaced": _GRANTS_EXAMPLE},
-    changes=Affects.SCOPES,
 )
 def replace_agent_grants(
     session: Session, call: ApiRequest, agent_id: str, body: ReplaceGrantsRequest

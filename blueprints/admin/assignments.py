@@ -8,7 +8,7 @@ from pydantic import Field
 
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api import schemas
-from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.fields import AgentAddress, Reason, RequestModel
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
@@ -20,7 +20,7 @@ from restante.permissions.roles import Permission
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 
-router = Router(admin, tag="Assignments", changes=Affects.ASSIGNMENTS)
+router = Router(admin, tag="Assignments")
 
 
 class ReassignRequest(RequestModel):

@@ -11,7 +11,7 @@ from typing import Annotated, Any
 from pydantic import Field
 
 from blueprints.admin.blueprint import admin, any_permission
-from blueprints.api.call import Affects, ApiRequest
+from blueprints.api.call import ApiRequest
 from blueprints.api.callback_schemas import (
     ADMIN_CALLBACK_EXAMPLE,
     CallbackStatus,
@@ -30,7 +30,7 @@ from restante.webhooks.approval import MAX_REASON_LENGTH, apply_decision
 from restante.webhooks.attempts import list_attempts
 from restante_server.extensions import app_state
 
-router = Router(admin, tag="Webhook administration", changes=Affects.CALLBACKS)
+router = Router(admin, tag="Webhook administration")
 
 
 class WebhookDecisionRequest(RequestModel):

@@ -8,7 +8,7 @@ from pydantic import Field
 
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api import responses, schemas
-from blueprints.api.call import Affects, ApiRequest
+from blueprints.api.call import ApiRequest
 from blueprints.api.endpoint import Router
 from blueprints.api.fields import ListQuery, RequestModel
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, reject_idempotency_key, run_once
@@ -26,7 +26,7 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.session import Session
 
-router = Router(admin, tag="Credentials", changes=Affects.AGENTS)
+router = Router(admin, tag="Credentials")
 
 
 class CreateCredentialRequest(RequestModel):

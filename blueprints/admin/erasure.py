@@ -9,7 +9,7 @@ from pydantic import Field
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.admin.jobs import JOB_EXAMPLE, Job, describe_job
 from blueprints.api import schemas
-from blueprints.api.call import Affects, ApiRequest
+from blueprints.api.call import ApiRequest
 from blueprints.api.endpoint import Router
 from blueprints.api.fields import Reason, RequestModel
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
@@ -20,7 +20,7 @@ from restante.quarantine.jobs import read_job
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 
-router = Router(admin, tag="Publishing", changes=Affects.ERASURE)
+router = Router(admin, tag="Publishing")
 
 
 _EXAMPLE = {"reason": "Erasure request 4711."}

@@ -10,7 +10,7 @@ from pydantic import Field, model_validator
 from blueprints.admin import jobs
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api import schemas
-from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.fields import AgentAddress, Reason, RequestModel, Slug
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
@@ -23,7 +23,7 @@ from restante.quarantine.waiting_events import WaitingFilter
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 
-router = Router(admin, tag="Publishing", changes=Affects.EVENTS)
+router = Router(admin, tag="Publishing")
 
 
 class RepublishRequest(RequestModel):
@@ -132,7 +132,6 @@ _CANCEL_FIELDS = {
     other_statuses={200: (jobs.DRY_RUN_DESCRIPTION, "dry_run")},
     problems=IDEMPOTENCY_PROBLEMS,
     idempotent=True,
-    changes=Affects.QUARANTINE,
 )
 def cancel_events(
     session: Session, call: ApiRequest, body: BulkCancelRequest

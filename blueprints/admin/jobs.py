@@ -11,7 +11,7 @@ from pydantic import Field
 
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api import schemas
-from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.idempotency import run_once
 from blueprints.api.responses import EventId, ResponseModel, UtcTimestamp
@@ -20,7 +20,7 @@ from restante.quarantine import jobs
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 
-router = Router(admin, tag="Jobs", changes=Affects.QUARANTINE)
+router = Router(admin, tag="Jobs")
 
 
 DRY_RUN_DESCRIPTION = "The counts from a dry run. Nothing was changed."

@@ -16,7 +16,7 @@ from blueprints.admin import jobs
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api import fields, schemas
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS
 from blueprints.api.parsing import RAW_FIELDS, check_payload_size
@@ -34,7 +34,7 @@ from restante.quarantine.selection import FailureFilter
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 
-router = Router(admin, tag="Quarantine", changes=Affects.QUARANTINE)
+router = Router(admin, tag="Quarantine")
 
 
 MAX_EVENT_IDS = 10_000

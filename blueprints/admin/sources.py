@@ -9,7 +9,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api import schemas
 from blueprints.api.auth import any_of
-from blueprints.api.call import Affects, ApiRequest
+from blueprints.api.call import ApiRequest
 from blueprints.api.endpoint import Router
 from blueprints.api.fields import AgentAddress, ListQuery, RequestModel, Slug
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
@@ -25,7 +25,7 @@ from restante.sources.schemes import Scheme
 from restante.sources.secrets import MAX_SECRET_LENGTH
 from restante_server.extensions import app_state
 
-router = Router(admin, tag="Sources", changes=Affects.SOURCES)
+router = Router(admin, tag="Sources")
 
 
 _SchemeName = Literal["github", "stripe", "slack", "standard_webhooks"]

@@ -13,7 +13,7 @@ from pydantic import Field
 from blueprints.agents.blueprint import agents
 from blueprints.api import schemas
 from blueprints.api.auth import describe_route, own_agent
-from blueprints.api.call import Affects, ApiRequest
+from blueprints.api.call import ApiRequest
 from blueprints.api.callback_schemas import (
     CALLBACK_EXAMPLE,
     Webhook,
@@ -43,7 +43,7 @@ from restante.webhooks.callbacks import (
 from restante.webhooks.challenger import RegistrationKey
 from restante_server.extensions import app_state
 
-router = Router(agents, tag="Webhooks", changes=Affects.CALLBACKS)
+router = Router(agents, tag="Webhooks")
 
 
 ACCESS = own_agent(ScopeAction.CALLBACK)

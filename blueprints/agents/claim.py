@@ -21,7 +21,7 @@ from blueprints.agents.settle import SettleRequest, SettleResult, settle_then_cl
 from blueprints.api import fields, schemas
 from blueprints.api.auth import own_agent
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects, ApiRequest, ApiResponse, Settled
+from blueprints.api.call import ApiRequest, ApiResponse, Settled
 from blueprints.api.cloud_events import prefers_cloud_events
 from blueprints.api.endpoint import Router
 from blueprints.api.parsing import traceparent
@@ -39,7 +39,7 @@ from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
 
-router = Router(agents, tag="Claims", changes=Affects.EVENTS)
+router = Router(agents, tag="Claims")
 
 
 _MAX_EVENTS = 1_000
@@ -372,7 +372,6 @@ def list_claims(
     "counting a failed attempt. Use it when a process shuts down.",
     examples={"consumer": {"consumer": "laptop-a"}},
     response_examples={"basic": {"released": 3}},
-    changes=Affects.QUARANTINE,
 )
 def release_claims(
     session: Session, call: ApiRequest, body: ReleaseClaimsRequest

@@ -11,7 +11,7 @@ from blueprints.agents.read import QueryProjects
 from blueprints.api import fields, schemas
 from blueprints.api.auth import Access, own_agent
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import NO_STORE, REVALIDATE_HEADERS, Affects, ApiRequest, ApiResponse
+from blueprints.api.call import NO_STORE, REVALIDATE_HEADERS, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.parsing import RAW_FIELDS, read_precondition
 from blueprints.api.responses import ResponseModel, UtcTimestamp
@@ -24,7 +24,7 @@ from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 
-router = Router(agents, tag="Memory", changes=Affects.MEMORY)
+router = Router(agents, tag="Memory")
 
 
 class WriterAccess(Access):

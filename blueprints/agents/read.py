@@ -15,7 +15,7 @@ from pydantic_core import PydanticCustomError
 from blueprints.agents.blueprint import agents, resolve_projects
 from blueprints.api import fields, schemas
 from blueprints.api.auth import own_agent
-from blueprints.api.call import REVALIDATE_HEADERS, Affects, ApiRequest, ApiResponse
+from blueprints.api.call import REVALIDATE_HEADERS, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.parsing import parse_id
 from blueprints.api.responses import ResponseModel, UtcTimestamp
@@ -29,7 +29,7 @@ from restante.permissions.scopes import SLUG, ScopeAction
 from restante.session import Session
 from restante.storage.ids import Prefix
 
-router = Router(agents, tag="Inbox", changes=Affects.EVENTS)
+router = Router(agents, tag="Inbox")
 
 
 def _parse_slugs(value: Any) -> list[str]:

@@ -32,7 +32,7 @@ from blueprints.api import fields as api_fields
 from blueprints.api import schemas
 from blueprints.api.auth import own_agent
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router, grouped
 from blueprints.api.parsing import parse_id
 from blueprints.api.problems import serialize_problem
@@ -48,9 +48,8 @@ from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlemen
 from restante.inbox.runs import RunReport
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, decode_id
-from restante_server.extensions import app_state
 
-router = Router(agents, tag="Claims", changes=Affects.EVENTS)
+router = Router(agents, tag="Claims")
 
 
 MAX_SETTLEMENTS = 1000
@@ -413,8 +412,6 @@ def settle_then_claim(
         if event_id is not None
     ]
     settled, claimed = _run(call, ExchangeRequest(call.principal, settlements, claim))
-    if body.release or body.reject:
-        app_state().console_changes.record(call.principal.tenant_id, Affects.QUARANTINE)
     outcomes = iter(settled)
     results = [
         _serialize_outcome(index, item.event_id, NotFound() if event_id is None else next(outcomes))
@@ -472,7 +469,6 @@ def ack_event(call: ApiRequest, event_id: str, body: AckRequest) -> ApiResponse[
         }
     },
     problems=(StaleClaim,),
-    changes=Affects.QUARANTINE,
     grouped=True,
 )
 def release_event(
@@ -493,7 +489,6 @@ def release_event(
         "quarantined": {"event_id": schemas.EVENT_ID, "status": "quarantined", "not_before": None}
     },
     problems=(StaleClaim,),
-    changes=Affects.QUARANTINE,
     grouped=True,
 )
 def reject_event(

@@ -10,7 +10,7 @@ from pydantic import Field
 from blueprints.agents.blueprint import agents
 from blueprints.api import schemas
 from blueprints.api.auth import Access
-from blueprints.api.call import Affects, ApiRequest
+from blueprints.api.call import ApiRequest
 from blueprints.api.endpoint import Router
 from blueprints.api.fields import RequestModel
 from blueprints.api.idempotency import reject_idempotency_key
@@ -24,7 +24,7 @@ from restante.session import Session
 from restante.storage.ids import Prefix
 from restante_server.extensions import app_state
 
-router = Router(agents, tag="Signing keys", changes=Affects.AGENTS)
+router = Router(agents, tag="Signing keys")
 
 
 ANY_SCOPE = Access(scopes=tuple(ScopeAction), own_agent_only=True)

@@ -29,7 +29,7 @@ from blueprints.api.auth import (
     requires,
 )
 from blueprints.api.body_limits import SMALL_BODY_BYTES
-from blueprints.api.call import Affects, ApiRequest
+from blueprints.api.call import ApiRequest
 from blueprints.api.endpoint import Router
 from blueprints.api.fields import QueryCursor, QueryModel
 from blueprints.api.idempotency import reject_idempotency_key
@@ -52,7 +52,7 @@ from restante.storage.clock import to_unix_time
 from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
 
-router = Router(agents, tag="Notifications", changes=Affects.AGENTS)
+router = Router(agents, tag="Notifications")
 
 
 TICKET_PARAMETER = "ticket"
@@ -146,7 +146,6 @@ class FrameIterator(Generic[SubscriberT]):
     """The body of an SSE response: an iterator that blocks until the next frame is due."""
 
     __slots__ = ("_first", "_notified_at", "_stream", "_streams")
-    gap_seconds = NOTIFICATION_GAP_SECONDS
 
     def __init__(
         self, streams: OpenStreams[SubscriberT], stream: Stream[SubscriberT], first: bytes
@@ -184,20 +183,16 @@ class FrameIterator(Generic[SubscriberT]):
         if self._stream is not None:
             self._stream.connection = StreamSocket(connection)
 
-    def build_notification(self, stream: Stream[SubscriberT]) -> bytes:
-        """Return the frame that tells the client that its inbox has changed."""
-        return notification_frame(stream.head)
-
     def _take_due_frames(self, stream: Stream[SubscriberT]) -> bytes:
         """Return the notification and heartbeat frames that are due, if any."""
         frame = b""
         if stream.notified:
-            gap = self._notified_at + self.gap_seconds - time.monotonic()
+            gap = self._notified_at + NOTIFICATION_GAP_SECONDS - time.monotonic()
             if gap > 0:
                 time.sleep(gap)
             self._notified_at = time.monotonic()
             stream.consume()
-            frame = self.build_notification(stream)
+            frame = notification_frame(stream.head)
         if stream.heartbeat_pending:
             stream.heartbeat_pending = False
             frame += _HEARTBEAT

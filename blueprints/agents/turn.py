@@ -24,7 +24,7 @@ from blueprints.agents.memory import ENTRY_EXAMPLE, Value
 from blueprints.api import schemas
 from blueprints.api.auth import Access
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.fields import JSON_INT, MAX_INT64, RequestModel, Slug
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
@@ -45,7 +45,7 @@ from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
 
-router = Router(agents, tag="Claims", changes=Affects.TURN)
+router = Router(agents, tag="Claims")
 
 
 MAX_MEMORY_WRITES = 1000

@@ -1,7 +1,7 @@
 """The request and response objects that API handlers work with.
 
 This module also has helpers that the console and OAuth share with the API: request ids, the audit
-context, live-update topics and size-limited form parsing.
+context and size-limited form parsing.
 """
 
 from __future__ import annotations
@@ -27,7 +27,6 @@ from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import Claims
 from restante.auth.authenticator import Caller
 from restante.errors import Overloaded
-from restante.notifications.console_feed import Topic
 from restante.permissions.principal import Principal
 
 Model = TypeVar("Model", bound=BaseModel)
@@ -183,27 +182,6 @@ def build_audit_context(request: Request, principal: Principal) -> AuditContext:
     """Return the actor, IP address and request id to audit for an agent's or service's request."""
     actor = Actor(ActorKind(principal.kind.value), principal.public_id)
     return AuditContext(actor, request.remote_addr, request_id(request))
-
-
-class Affects:
-    """The live-update topics that each kind of write changes, for a route's `changes=`.
-
-    After a successful request, open console pages that show one of the topics refresh themselves. A
-    route that declares none uses `TENANT`.
-    """
-
-    AGENTS = (Topic.AGENTS,)
-    ASSIGNMENTS = (Topic.ASSIGNMENTS, Topic.EVENTS)
-    CALLBACKS = (Topic.CALLBACKS,)
-    ERASURE = (Topic.EVENTS, Topic.QUARANTINE, Topic.ASSIGNMENTS)
-    EVENTS = (Topic.EVENTS,)
-    MEMORY = (Topic.MEMORY, Topic.EVENTS)
-    QUARANTINE = (Topic.EVENTS, Topic.QUARANTINE)
-    ROOMS = (Topic.ROOMS, Topic.EVENTS)
-    SCOPES = (Topic.SCOPES, Topic.AGENTS)
-    SOURCES = (Topic.SOURCES,)
-    TENANT = (Topic.TENANT,)
-    TURN = (Topic.EVENTS, Topic.QUARANTINE, Topic.MEMORY)
 
 
 def read_form(request: Request, limit: int = SMALL_BODY_BYTES) -> ImmutableMultiDict[str, str]:

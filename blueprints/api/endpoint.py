@@ -20,7 +20,6 @@ from pydantic import BaseModel, ValidationError
 from blueprints.api.admission import share_cost
 from blueprints.api.agent_path import resolve_own_agent
 from blueprints.api.auth import (
-    SAFE_METHODS,
     Access,
     check_signature,
     check_unsigned,
@@ -30,7 +29,7 @@ from blueprints.api.auth import (
     requires,
 )
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import LATENCY_START_KEY, Affects, ApiRequest, ApiResponse
+from blueprints.api.call import LATENCY_START_KEY, ApiRequest, ApiResponse
 from blueprints.api.cloud_events import BodyParser, negotiate_cloud_events
 from blueprints.api.fields import EmptyRequest
 from blueprints.api.handler import Handler
@@ -56,7 +55,6 @@ from restante.errors import (
     RestanteError,
     ValidationFailed,
 )
-from restante.notifications.console_feed import Topic
 from restante.permissions.principal import ActionNotAllowed
 from restante.session import Session
 from restante.storage.group_commit import Operation, Postponed
@@ -78,18 +76,16 @@ class DbSessionBlueprint(Blueprint):
 class Router:
     """Declares related endpoints of a blueprint: `@router.get(rule, ...)`.
 
-    Each method takes the URL rule and the keyword arguments of `Endpoint`. The router's `tag` and
-    `changes` are defaults for these.
+    Each method takes the URL rule and the keyword arguments of `Endpoint`. The router's `tag` is
+    the default tag.
     """
 
-    def __init__(
-        self, blueprint: Blueprint, *, tag: str, changes: Sequence[Topic] = Affects.TENANT
-    ) -> None:
-        self.get = partial(Endpoint, blueprint, "GET", tag=tag, changes=changes)
-        self.post = partial(Endpoint, blueprint, "POST", tag=tag, changes=changes)
-        self.put = partial(Endpoint, blueprint, "PUT", tag=tag, changes=changes)
-        self.patch = partial(Endpoint, blueprint, "PATCH", tag=tag, changes=changes)
-        self.delete = partial(Endpoint, blueprint, "DELETE", tag=tag, changes=changes)
+    def __init__(self, blueprint: Blueprint, *, tag: str) -> None:
+        self.get = partial(Endpoint, blueprint, "GET", tag=tag)
+        self.post = partial(Endpoint, blueprint, "POST", tag=tag)
+        self.put = partial(Endpoint, blueprint, "PUT", tag=tag)
+        self.patch = partial(Endpoint, blueprint, "PATCH", tag=tag)
+        self.delete = partial(Endpoint, blueprint, "DELETE", tag=tag)
 
 
 @dataclass(slots=True)
@@ -114,8 +110,6 @@ class Endpoint:
     summary: str
     description: str
     response_examples: dict[str, Any]
-    # The live-update topics that the request changes. They are ignored for GET.
-    changes: Sequence[Topic]
     # The operation id, if it is not the handler's name.
     name: str | None = None
     status: int = 200
@@ -200,7 +194,6 @@ def _build_view(endpoint: Endpoint) -> Callable[..., Response]:
         if endpoint.settles is not None:  # Only the body tells whether the quota applies.
             _count_request(endpoint, call)
         response = run(endpoint, call)
-        _record_changes(endpoint, call)
         if endpoint.cloud_events:
             response = negotiate_cloud_events(response, http_request)
         return response.to_flask()
@@ -252,14 +245,7 @@ def run_view(view: Callable[..., Any], call: ApiRequest) -> ApiResponse[Any]:
     _authorize(endpoint, call)
     call.query = read_query(call.http_request, endpoint.handler.query)
     _load_body(endpoint, call)
-    response = _run_confirmed(endpoint, call)
-    _record_changes(endpoint, call)
-    return response
-
-
-def _record_changes(endpoint: Endpoint, call: ApiRequest) -> None:
-    if endpoint.method not in SAFE_METHODS:
-        app_state().console_changes.record(call.principal.tenant_id, endpoint.changes)
+    return _run_confirmed(endpoint, call)
 
 
 def _authorize(endpoint: Endpoint, call: ApiRequest) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from flask import Blueprint, Flask
 
-from blueprints.console import errors, filter_bar, filters, incident, layout, live, overview, search
+from blueprints.console import errors, filter_bar, filters, incident, layout, overview, search
 from blueprints.console.access import (
     callback_attempts,
     callback_health,
@@ -62,7 +62,7 @@ __all__ = ["install"]
 blueprint = Blueprint("console", __name__)
 errors.register_error_pages(blueprint)
 for _module in (
-    *(overview, search, event_list, live, layout, incident),
+    *(overview, search, event_list, layout, incident),
     *(sign_in, oidc, sudo, account, passkeys, notifications, device, consent),
     *(inboxes, agent, credentials, a2a, agent_settings, events, assignments, rooms),
     *(new_agent, connect, send_event, checklist, metrics),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import hmac
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
@@ -17,7 +17,7 @@ from werkzeug.exceptions import HTTPException
 from blueprints.api.admission import admit_remembered, readmit_client
 from blueprints.api.auth import requires, signed_in
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects, read_form
+from blueprints.api.call import read_form
 from blueprints.console import responses
 from blueprints.console.cookies import SESSION_COOKIE, csrf_token, read_cookie
 from blueprints.console.drafts import save_form, save_interrupted_triage
@@ -28,10 +28,8 @@ from restante.audit.chain import record_refusal
 from restante.audit.entries import Action
 from restante.auth.login.sessions import find_timed_out_operator
 from restante.errors import NotFound, RestanteError
-from restante.notifications.console_feed import Topic
 from restante.permissions.roles import RULES, Permission, SudoRequired, permission_error
 from restante.session import Session
-from restante.storage.transaction import after_commit
 from restante_server.extensions import (
     app_state,
     get_db_session,
@@ -44,8 +42,6 @@ View = Callable[..., Response | RestanteError]
 GuardedView = Callable[..., Response]
 
 CSRF_FIELD = "csrf"
-LIVE_HEADER = "Restante-Live"
-"""Marks a request that a page sends by itself to stay up to date."""
 MAX_FORM_BYTES = 16 * 1024
 _SAFE_METHODS = ("GET", "HEAD")
 _DEFAULT_PORTS = {"http": ":80", "https": ":443"}
@@ -88,8 +84,6 @@ def permission_required(
     draft_label: str | None = None,
     sudo_resume: str | None = None,
     draft_form: type[EditForm] | None = None,
-    changes: Sequence[Topic] = Affects.TENANT,
-    polled: bool = False,
     own_transactions: bool = False,
     max_bytes: int | BodyLimit = MAX_FORM_BYTES,
 ) -> Callable[[View], GuardedView]:
@@ -108,8 +102,6 @@ def permission_required(
             session has expired, or if the view returns `require_sudo()`.
         sudo_resume: The endpoint that receives the saved form instead of this view.
         draft_form: The form whose fields may be saved. None of them may hold a secret.
-        changes: The live-update topics that a POST changes.
-        polled: The page sends this request by itself, so it does not extend the session.
         own_transactions: The view makes an outbound request or a long computation, which no
             transaction may wait for. It runs after the transaction, and receives no database session.
         max_bytes: The size limit of the form.
@@ -123,7 +115,6 @@ def permission_required(
         def authorize(session: Session, path: dict[str, str]) -> Response | RestanteError | None:
             if (error := _check_access(session, permission, needs_sudo=needs_sudo)) is not None:
                 return error
-            _notify_watchers(session, changes)
             return None if own_transactions else view(session, **path)
 
         protected = flask_login.login_required(authorize)
@@ -131,7 +122,7 @@ def permission_required(
         @functools.wraps(view)
         def guarded(**path: str) -> Response:
             try:
-                result = _run_request(protected, path, polled=polled, max_bytes=max_bytes)
+                result = _run_request(protected, path, max_bytes=max_bytes)
                 readmit_client()
                 if result is None:
                     result = view(**path)
@@ -178,8 +169,8 @@ def find_sudo_form(path: str) -> SudoForm | None:
 
 
 def is_background_request() -> bool:
-    """Return whether a page sent this request by itself to stay up to date."""
-    return request.method == "GET" and LIVE_HEADER in request.headers
+    """Return whether a page's `#poll` element sent this request, rather than a person."""
+    return request.method == "GET" and htmx.trigger == "poll"
 
 
 def check_public_request(cookie: str | None) -> None:
@@ -217,7 +208,6 @@ def _run_request(
     view: Callable[[Session, dict[str, str]], Response | RestanteError | None],
     path: dict[str, str],
     *,
-    polled: bool,
     max_bytes: int | BodyLimit,
 ) -> Response | RestanteError | None:
     """Check the host and the CSRF token, then load the user and run the view in one transaction."""
@@ -231,7 +221,7 @@ def _run_request(
         raise SignedOut if is_same_origin() else CsrfFailed
 
     def work(session: Session) -> Response | RestanteError | None:
-        reload_user(extend_session=not (polled or is_background_request()))
+        reload_user(extend_session=not is_background_request())
         if csrf_ok:
             return view(session, path)
         if current_user.is_authenticated:
@@ -269,13 +259,6 @@ def _passes_csrf_check(cookie: str | None, max_bytes: int | BodyLimit = MAX_FORM
         and bool(expected)
         and hmac.compare_digest(submitted.encode("utf-8", "surrogatepass"), expected.encode())
     )
-
-
-def _notify_watchers(session: Session, topics: Sequence[Topic]) -> None:
-    """Tell the tenant's open pages, after the commit, which topics a form may have changed."""
-    tenant_id, feed = current_user.operator.tenant_id, app_state().console_changes
-    if request.method not in _SAFE_METHODS and tenant_id is not None:
-        after_commit(session, lambda: feed.record(tenant_id, topics))
 
 
 def _find_submitted_sudo_form() -> SudoForm | None:

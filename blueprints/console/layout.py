@@ -12,7 +12,7 @@ from flask import Blueprint, Response, request, url_for
 from blueprints.console import responses
 from blueprints.console.cookies import THEME_COOKIE, THEMES, delete_cookie, set_cookie
 from blueprints.console.forms import FormError, new_form_key
-from blueprints.console.guard import LIVE_HEADER, login_required
+from blueprints.console.guard import login_required
 from blueprints.console.incident import is_acknowledged
 from blueprints.console.login.passkey_forms import needs_passkey
 from blueprints.console.user import current_user, is_local_demo
@@ -28,6 +28,7 @@ from restante.session import Session
 from restante.storage.clock import database_now
 from restante.webhooks.callbacks import COUNT_CAP as APPROVAL_COUNT_CAP
 from restante.webhooks.callbacks import count_callbacks
+from restante_server.extensions import htmx
 
 blueprint = Blueprint("layout", __name__)
 
@@ -105,7 +106,7 @@ def render_page(
     error: FormError | None = None,
     status: int = 200,
     badges: Mapping[str, Any] | None = None,
-    live_url: str | None = None,
+    poll_url: str | None = None,
     **context: Any,
 ) -> Response:
     """Render a template inside the layout.
@@ -118,7 +119,7 @@ def render_page(
         error: Why the page shows a submitted form again.
         status: The HTTP status code, if there is no `error`.
         badges: The result of `load_badges`, if the view has already called it.
-        live_url: The URL from which live regions reload. By default, only a GET has live updates.
+        poll_url: The URL that the page polls. By default, only the response to a GET polls.
         context: Variables for the template.
 
     """
@@ -132,7 +133,7 @@ def render_page(
         errors=error.errors or {},
         nav_items=[item for item in NAV_ITEMS if current_user.can(item.permission)],
         **(load_badges(session, BADGE_COUNT_CAP) if badges is None else badges),
-        live_url=live_url or (current_url if request.method == "GET" else None),
+        poll_url=poll_url or (current_url if request.method == "GET" else None),
         suggests_passkey=_should_suggest_passkey(session),
         now=database_now(session),
         current_url=current_url,
@@ -199,9 +200,7 @@ def set_theme(session: Session) -> Response:
         request.form.get(responses.NEXT_FIELD), max_length=responses.MAX_URL_LENGTH
     )
     response = (
-        responses.no_content()
-        if LIVE_HEADER in request.headers
-        else responses.redirect(next_url or responses.home_url())
+        responses.no_content() if htmx else responses.redirect(next_url or responses.home_url())
     )
     theme = request.form.get("theme", "")
     if theme in THEMES:

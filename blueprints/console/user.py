@@ -17,11 +17,12 @@ from blueprints.console.cookies import SESSION_COOKIE, read_cookie
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.login.sessions import SignedIn, resume_session
-from restante.notifications.console_feed import PLATFORM_ID
 from restante.permissions.roles import Permission, role_allows
 from restante_server.config import is_loopback
 from restante_server.extensions import app_state, get_db_session, login_manager
 
+PLATFORM_ID = b"\0" * 16
+"""The stand-in tenant id for platform operators, who belong to no tenant."""
 _PROXY_HEADERS = ("forwarded", "via", "x-forwarded-", "x-real-ip")
 """The beginnings of the names of the headers that proxies add."""
 

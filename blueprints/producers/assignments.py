@@ -10,7 +10,7 @@ from pydantic import Field, model_validator
 from blueprints.api import fields, schemas
 from blueprints.api.auth import PUBLISH_ACCESS, any_of
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
 from blueprints.api.parsing import check_payload_size
@@ -28,7 +28,7 @@ from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id
 
-router = Router(coordination, tag="Assignments", changes=Affects.ASSIGNMENTS)
+router = Router(coordination, tag="Assignments")
 
 
 EndState = Literal["completed", "unroutable", "cancelled", "expired"]

@@ -20,7 +20,7 @@ from blueprints.api import fields, schemas
 from blueprints.api.admission import record_write
 from blueprints.api.auth import PUBLISH_ACCESS, any_of
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.cloud_events import (
     PublishCloudEventRequest,
     PublishCloudEventToAgentRequest,
@@ -91,8 +91,8 @@ PUBLISHED_EXAMPLE: dict[str, Any] = {
 }
 
 blueprint = Blueprint("events", __name__, url_prefix="/api/v1/events")
-router = Router(blueprint, tag="Publishing", changes=Affects.EVENTS)
-agent_router = Router(agents, tag="Publishing", changes=Affects.EVENTS)
+router = Router(blueprint, tag="Publishing")
+agent_router = Router(agents, tag="Publishing")
 
 
 class Presence(ResponseModel):

@@ -11,7 +11,7 @@ from pydantic_core import PydanticCustomError
 from blueprints.api import fields, responses, schemas
 from blueprints.api.auth import PUBLISH_ACCESS, any_of
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects, ApiRequest, ApiResponse
+from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
 from blueprints.api.parsing import RAW_FIELDS
@@ -28,7 +28,7 @@ from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante_server.extensions import app_state
 
-router = Router(coordination, tag="Rooms", changes=Affects.ROOMS)
+router = Router(coordination, tag="Rooms")
 
 
 READ_ACCESS = any_of(ScopeAction.READ, TenantScope.EVENTS_READ)

@@ -12,7 +12,7 @@ from flask import Blueprint, Response, request
 
 from blueprints.api.admission import admit_caller, pace_upload, read_admitted
 from blueprints.api.auth import public, requires
-from blueprints.api.call import Affects, ApiResponse
+from blueprints.api.call import ApiResponse
 from blueprints.api.middleware import record_published
 from blueprints.api.parsing import iter_content
 from blueprints.api.problems import BodyTooLarge, MalformedJson
@@ -21,7 +21,7 @@ from restante.inbox.publishing.publication import serialize_published
 from restante.instrumentation import EngineMetric, Measurement
 from restante.sources.body import END_BYTES, MAX_BODY_BYTES, START_BYTES, DeliveryBody
 from restante.sources.counts import Outcome
-from restante.sources.manage import Source, load_receiving_source
+from restante.sources.manage import load_receiving_source
 from restante.sources.ordering_keys import extract_ordering_key
 from restante.sources.receive import SourceVerifier, load_verifier, receive_delivery
 from restante.sources.schemes import Headers, describe_delivery
@@ -106,7 +106,7 @@ def _receive(verifier: SourceVerifier, headers: Headers, body: DeliveryBody) -> 
     outcome, events = app_state().database.run(
         lambda session: receive_delivery(session, source, delivery, body, key)
     )
-    _announce(source, outcome)
+    _count_delivery(outcome)
     record_published(request, serialize_published(events))
     if delivery.challenge is not None:
         return {"challenge": delivery.challenge}
@@ -119,12 +119,8 @@ def _count_refusal(source_id: bytes, error: errors.RestanteError) -> None:
         state = app_state()
         source = state.database.run(lambda session: load_receiving_source(session, source_id))
         state.source_refusals.record(state.database, source.id, cause, str(error))
-        _announce(source, cause)
+        _count_delivery(cause)
 
 
-def _announce(source: Source, outcome: Outcome) -> None:
-    """Update the metric and the open console pages."""
-    state = app_state()
-    state.metrics.observe([Measurement(EngineMetric.SOURCE_DELIVERY, (outcome.value,))])
-    topics = Affects.SOURCES + (Affects.EVENTS if outcome is Outcome.ACCEPTED else ())
-    state.console_changes.record(source.tenant_id, topics)
+def _count_delivery(outcome: Outcome) -> None:
+    app_state().metrics.observe([Measurement(EngineMetric.SOURCE_DELIVERY, (outcome.value,))])

@@ -5,5 +5,5 @@ other processes on the same host through `peers`, and other hosts through the ta
 polls. Delivery is best effort, so a periodic sweep finds any events that were missed.
 
 `streams` tracks the open streams of one process, and `registry` those of all processes. `presence`
-records when agents were last seen. `console_feed` drives live updates in the console.
+records when agents were last seen.
 """

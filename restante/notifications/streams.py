@@ -172,9 +172,8 @@ class Stream(Subscription, Generic[SubscriberT]):
 class OpenStreams(Generic[SubscriberT]):
     """The open streams of this process, up to `limit`.
 
-    A ninth stream for one recipient replaces the oldest. If `limit_per_subscriber` is true, each
-    subscriber's streams are counted separately. Opened and closed streams are collected for
-    `registry`, which other processes read.
+    A ninth stream for one recipient replaces the oldest. Opened and closed streams are collected
+    for `registry`, which other processes read.
     """
 
     def __init__(
@@ -185,12 +184,8 @@ class OpenStreams(Generic[SubscriberT]):
         heartbeat_seconds: float,
         lifetime_seconds: float = 3600.0,
         clock: Callable[[], float] = time.monotonic,
-        stream_class: type[Stream[SubscriberT]] = Stream,
-        limit_per_subscriber: bool = False,
     ) -> None:
         self.hub = hub
-        self._stream_class = stream_class
-        self._limit_per_subscriber = limit_per_subscriber
         self.limit = limit
         self.heartbeat_seconds = heartbeat_seconds
         self.lifetime_seconds = lifetime_seconds
@@ -226,7 +221,7 @@ class OpenStreams(Generic[SubscriberT]):
         now = self.clock()
         # Add jitter, so that streams opened together do not all end together.
         lifetime = self.lifetime_seconds * random.uniform(0.9, 1.0)  # noqa: S311 - jitter
-        stream = self._stream_class(
+        stream = Stream(
             self.hub,
             recipient_id,
             project_ids,
@@ -286,9 +281,7 @@ class OpenStreams(Generic[SubscriberT]):
         siblings = [
             subscription
             for subscription in self.hub.get_subscriptions(new.recipient_id)
-            if isinstance(subscription, Stream)
-            and subscription.ending is None
-            and (not self._limit_per_subscriber or subscription.subscriber == new.subscriber)
+            if isinstance(subscription, Stream) and subscription.ending is None
         ]
         for stream in sorted(siblings, key=lambda s: s.opened_at)[:-MAX_STREAMS_PER_AGENT]:
             stream.end(EndReason.REPLACED)

@@ -227,8 +227,6 @@ class Runtime:
             streams.StreamRegistryJob(self.database, self.streams),
             streams.AgentHeartbeatJob(self.database, self.streams, state.presence),
             NotificationPollJob(self.database, self.hub, self.deduplicator, polling),
-            streams.ConsoleHeartbeatJob(self.database, state.console_streams),
-            streams.ConsoleFeedJob(self.database, state.console_changes, state.console_streams),
             *make_process_jobs(self.database, state),
         ]
         pause = min(0.5, self.streams.heartbeat_seconds / 5)

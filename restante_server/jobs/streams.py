@@ -1,32 +1,25 @@
-"""Background jobs for the open SSE streams of agents and of the console.
+"""Background jobs for the open SSE streams of agents.
 
-The heartbeat jobs authorise each stream again before its heartbeat, with one query for all due
-streams. `StreamRegistryJob` records this process's streams for other processes, and
-`ConsoleFeedJob` notifies the console of changes.
+The heartbeat job authorizes each stream again before its heartbeat, with one query for all due
+streams. `StreamRegistryJob` records this process's streams for other processes.
 """
 
 from __future__ import annotations
 
 import random
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Generic
 
 from sqlalchemy.exc import SQLAlchemyError
 
 from restante.auth.access_tokens import Claims
 from restante.auth.authenticator import reauthorize_streams
-from restante.auth.login.sessions import Watcher, reauthorize_watchers
 from restante.errors import RestanteError
 from restante.notifications import registry
-from restante.notifications.console_feed import ALL_TOPIC_IDS, ChangedTopics, Topic, notify_consoles
-from restante.notifications.notify import Notification
 from restante.notifications.presence import PresenceBuffer
 from restante.notifications.registry import StreamRegistration
-from restante.notifications.streams import EndReason, OpenStreams, Stream, SubscriberT
-from restante.reporting.stats.samples import SLOT_SECONDS
-from restante.session import Session
+from restante.notifications.streams import EndReason, OpenStreams, Stream
 from restante.storage.ids import new_id
 from restante.storage.transaction import Database
 from restante_server.jobs.base import IDLE_SECONDS, Job, JobResult
@@ -49,23 +42,17 @@ FRAMES_PER_YIELD, YIELD_SECONDS = 20, 0.001
 LIVENESS_UPDATE_PASSES = 5
 
 
-class HeartbeatJob(Job, Generic[SubscriberT]):
+class AgentHeartbeatJob(Job):
     """A job that sends heartbeats, and ends streams that are too old or no longer authorised."""
 
-    def __init__(self, database: Database, streams: OpenStreams[SubscriberT]) -> None:
-        super().__init__(database, self.name, min(1.0, streams.heartbeat_seconds / 5) / SLICES)
+    def __init__(
+        self, database: Database, streams: OpenStreams[Claims], presence: PresenceBuffer
+    ) -> None:
+        super().__init__(database, "heartbeat", min(1.0, streams.heartbeat_seconds / 5) / SLICES)
         self.idle_seconds, self.has_work = IDLE_SECONDS, lambda: len(streams)
         self._streams = streams
+        self._presence = presence
         self._pass_number = 0
-
-    def authorize(
-        self, session: Session, subscribers: set[SubscriberT]
-    ) -> Mapping[SubscriberT, frozenset[bytes]]:
-        """Return the project ids that each subscriber may follow. An empty set ends its streams."""
-        raise NotImplementedError
-
-    def on_authorized(self, stream: Stream[SubscriberT]) -> None:
-        """Handle a stream that passed its check. Subclasses may override this."""
 
     def run_once(self) -> JobResult:
         now = self._streams.clock()
@@ -96,10 +83,10 @@ class HeartbeatJob(Job, Generic[SubscriberT]):
             revoked += self._check_and_beat(checked[first : first + MAX_STREAMS_PER_CHECK])
         return {"beats": len(due) - revoked, "revoked": revoked}
 
-    def _check_and_beat(self, streams: Sequence[Stream[SubscriberT]]) -> int:
+    def _check_and_beat(self, streams: Sequence[Stream[Claims]]) -> int:
         subscribers = {stream.subscriber for stream in streams}
         try:
-            allowed = self.database.run(lambda session: self.authorize(session, subscribers))
+            allowed = self.database.run(lambda session: reauthorize_streams(session, subscribers))
         except (RestanteError, SQLAlchemyError):
             self._beat_unchecked(streams)
             return 0
@@ -116,11 +103,11 @@ class HeartbeatJob(Job, Generic[SubscriberT]):
                 continue
             if project_ids != stream.project_ids:
                 stream.project_ids = project_ids
-            self.on_authorized(stream)
+            self._presence.record(stream.recipient_id, is_request=False)
             self._beat_and_reschedule(stream, now)
         return revoked
 
-    def _beat_unchecked(self, streams: Sequence[Stream[SubscriberT]]) -> None:
+    def _beat_unchecked(self, streams: Sequence[Stream[Claims]]) -> None:
         """Send heartbeats while the database is unreachable. Revoked streams briefly stay open."""
         now = self._streams.clock()
         for stream in streams:
@@ -130,39 +117,19 @@ class HeartbeatJob(Job, Generic[SubscriberT]):
             else:
                 self._beat_and_reschedule(stream, now)
 
-    def _beat_and_reschedule(self, stream: Stream[SubscriberT], now: float) -> None:
+    def _beat_and_reschedule(self, stream: Stream[Claims], now: float) -> None:
         # Schedule early, so that no stream goes unchecked for longer than one heartbeat interval.
         interval = self._streams.heartbeat_seconds
         stream.heartbeat_at = now + interval * random.uniform(0.75, 0.9)  # noqa: S311 - jitter
         stream.request_heartbeat()
 
-    def _disconnect_if_stalled(self, stream: Stream[SubscriberT], now: float) -> None:
+    def _disconnect_if_stalled(self, stream: Stream[Claims], now: float) -> None:
         """Disconnect a client that is a whole heartbeat interval overdue in reading its last frame."""
         if (
             now > stream.heartbeat_at + self._streams.heartbeat_seconds
             and stream.connection is not None
         ):
             stream.connection.hang_up()
-
-
-class AgentHeartbeatJob(HeartbeatJob[Claims]):
-    """The heartbeat job for the streams of agents."""
-
-    name = "heartbeat"
-
-    def __init__(
-        self, database: Database, streams: OpenStreams[Claims], presence: PresenceBuffer
-    ) -> None:
-        super().__init__(database, streams)
-        self._presence = presence
-
-    def authorize(
-        self, session: Session, subscribers: set[Claims]
-    ) -> dict[Claims, frozenset[bytes]]:
-        return reauthorize_streams(session, subscribers)
-
-    def on_authorized(self, stream: Stream[Claims]) -> None:
-        self._presence.record(stream.recipient_id, is_request=False)
 
 
 class StreamRegistryJob(Job):
@@ -256,51 +223,3 @@ class StreamRegistryJob(Job):
                 stream.end(EndReason.REPLACED)
                 replaced += 1
         return replaced
-
-
-class ConsoleHeartbeatJob(HeartbeatJob[Watcher]):
-    """The heartbeat job for the console. It ends a stream whose session ended or whose role changed."""
-
-    name = "watch_beats"
-
-    def authorize(
-        self, session: Session, subscribers: set[Watcher]
-    ) -> Mapping[Watcher, frozenset[bytes]]:
-        authorized = reauthorize_watchers(session, subscribers)
-        return {
-            subscriber: ALL_TOPIC_IDS if subscriber in authorized else frozenset()
-            for subscriber in subscribers
-        }
-
-
-class ConsoleFeedJob(Job):
-    """A job that notifies console streams of this process's changes, and of each new sample.
-
-    A pass uses one transaction, or none if nothing changed.
-    """
-
-    def __init__(
-        self, database: Database, changes: ChangedTopics, console_streams: OpenStreams[Watcher]
-    ) -> None:
-        super().__init__(database, "watching", 1.0, idle_seconds=IDLE_SECONDS)
-        self.has_work = lambda: changes.has_pending() or len(console_streams)
-        self._changes = changes
-        self._console_streams = console_streams
-        self._pass_number = 0
-
-    def run_once(self) -> JobResult:
-        changes = self._changes.take()
-        notified = (
-            self.database.run(lambda session: notify_consoles(session, changes)) if changes else 0
-        )
-        self._console_streams.take_changes()  # Console streams are not registered, so discard their changes.
-        self._pass_number = (self._pass_number + 1) % SLOT_SECONDS
-        refreshed = 0
-        if self._pass_number == 0:
-            recipient_ids = {stream.recipient_id for stream in self._console_streams.all()}
-            notifications = [
-                Notification(recipient_id, Topic.FIGURES.id)
-                for recipient_id in sorted(recipient_ids)
-            ]
-            refreshed = self._console_streams.hub.deliver(notifications)
-        return {"notified": notified, "by_time": refreshed}

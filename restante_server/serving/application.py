@@ -116,7 +116,7 @@ class GunicornApplication(BaseApplication):
 
         def get_capacity() -> int:
             # A stream leaves gunicorn's pool, but keeps its file descriptor.
-            free_files = files - len(state.streams) - len(state.console_streams)
+            free_files = files - len(state.streams)
             limit: int = min(self.cfg.worker_connections, free_files)
             return max(limit - SPARE_CONNECTIONS, limit // 2)
 

@@ -29,7 +29,6 @@
     k: () => moveFocus(-1),
     x: () => currentRow()?.querySelector("input[type=checkbox]")?.click(),
     ".": () => currentRow()?.querySelector("summary, button, .button")?.focus(),
-    n: () => click(".newer"),
     f: () => document.querySelector("main .filters :is(.search input, summary, select, a)")?.focus(),
     "[": () => firstPage(),
     "]": () => click("a[rel=next]"),

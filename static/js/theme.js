@@ -9,7 +9,7 @@
     event.preventDefault();
     const body = new URLSearchParams(new FormData(form));
     body.set("theme", button.value);
-    const headers = { "Restante-Live": "1", "HX-Request": "true" };
+    const headers = { "HX-Request": "true" };
     const response = await fetch(form.action, { method: "POST", body, headers }).catch(() => null);
     if (!response || response.status !== 204) {
       const input = document.createElement("input");

@@ -11,10 +11,8 @@ from werkzeug.routing import Rule
 from blueprints.api.auth import get_access
 from restante.permissions.roles import Role, role_allows
 
-NO_PAGES = frozenset({"/live", "/consent"})
-"""A stream, and a redirect that needs an OAuth request. See test_consent_page.py for its target."""
-FRAGMENT_SUFFIX = "/progress"
-"""The suffix of HTML fragments. The page that contains a fragment shows it too."""
+NO_PAGES = frozenset({"/consent"})
+"""A redirect that needs an OAuth request. See test_consent_page.py for its target."""
 ORDERS = frozenset(f"/quarantine/{verb}" for verb in ("redrive", "amend", "discard"))
 """Bulk action pages, which are opened for all quarantined events."""
 

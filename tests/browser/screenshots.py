@@ -14,7 +14,7 @@ from playwright.sync_api import Browser, Page
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import device
 from tests.blueprints.console.support.resources import latest_entry_id
-from tests.browser.pages import FRAGMENT_SUFFIX, pages_of
+from tests.browser.pages import pages_of
 from tests.browser.seeded_server import TENANT, SeededServer, seeded_server
 from tests.support.chromium import chromium
 
@@ -61,12 +61,7 @@ def _capture_pages(server: SeededServer, browser: Browser, folder: Path, words: 
         (Role.PLATFORM_ADMIN, root),
         (None, list(PUBLIC_PAGES)),
     ):
-        wanted = [
-            path
-            for path in paths
-            if not path.endswith(FRAGMENT_SUFFIX)
-            and (not words or any(word in path for word in words))
-        ]
+        wanted = [path for path in paths if not words or any(word in path for word in words)]
         for theme in ("light", "dark"):
             for width in WIDTHS:
                 how = {"color_scheme": theme, "viewport": {"width": width, "height": HEIGHT}}

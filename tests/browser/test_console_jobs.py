@@ -182,11 +182,6 @@ def test_pages_update_live_and_show_when_offline(server: SeededServer, page: Pag
     send(server.admin_service, publications(agent, "research", "late", 7))
     expect(row.locator("td").nth(1)).to_contain_text(str(before + 7))
     another = server.world.agent(TENANT, "another-one", ["agent:research:read"])
-    newer = page.get_by_role("button", name="Show 1 new inbox")
-    send(server.admin_service, publications(agent, "research", "late", 1))
-    expect(newer).to_be_visible()
-    expect(page.get_by_role("row").filter(has_text="another-one")).to_have_count(0)
-    page.keyboard.press("n")
     expect(page.get_by_role("row").filter(has_text="another-one")).to_have_count(1)
     page.goto(f"/inboxes/{another.id}")
     expect(page.locator("#events")).to_contain_text("No open events")
@@ -194,10 +189,9 @@ def test_pages_update_live_and_show_when_offline(server: SeededServer, page: Pag
     expect(page.locator("#events tbody tr")).to_have_count(1)
     expect(page.locator("#states")).to_contain_text(re.compile(r"1\s*pending"))
     page.context.set_offline(True)
-    send(server.admin_service, publications(agent, "research", "late", 1))
-    expect(page.get_by_text("Retrying every 10 s")).to_be_visible()
+    expect(page.get_by_text("The server cannot be reached")).to_be_visible()
     page.context.set_offline(False)
-    expect(page.get_by_text("Retrying every 10 s")).to_be_hidden()
+    expect(page.get_by_text("The server cannot be reached")).to_be_hidden()
 
 
 def test_keyboard_shortcuts_navigate_and_toggle_local_time(
@@ -247,8 +241,6 @@ def test_lease_countdown_updates_without_layout_shift(server: SeededServer, page
         lambda route: route.fallback() if route.request.is_navigation_request() else None,
     )
     page.goto(f"/inboxes/{agent.id}/in-flight")
-    # Without a stream, advancing the clock would show a banner, which moves the page down.
-    expect(page.locator("#live")).to_be_visible()
     lease = page.locator(".lease").first
     words, ring = lease.locator("time"), lease.locator("svg")
     before, where = words.inner_text(), (lease.bounding_box(), words.bounding_box())
@@ -268,33 +260,6 @@ def test_lease_countdown_updates_without_layout_shift(server: SeededServer, page
     page.emulate_media(reduced_motion="reduce")
     expect(ring).to_be_hidden()
     expect(words).to_be_visible()
-
-
-def test_two_tabs_share_one_stream(server: SeededServer, page: Page) -> None:
-    assert server.admin_service is not None
-    page.goto("/overview")
-    requested: list[str] = []
-    other = page.context.new_page()
-    other.on("request", lambda request: requested.append(request.url))
-    other.goto("/overview")
-    pending = other.locator("[data-stat=pending]")
-    before = pending.inner_text()
-    send(server.admin_service, publications(server.agents["report-writer"], "research", "late", 3))
-    expect(pending).not_to_have_text(before)
-    assert not [url for url in requested if url.endswith("/live")]
-    with other.expect_request(re.compile("/live$")):
-        page.close()
-
-
-def test_unresponsive_stream_shows_disconnected_notice(server: SeededServer, page: Page) -> None:
-    page.route(re.compile("/live$"), lambda _: None)
-    page.clock.install()
-    page.goto("/overview")
-    for hidden in (page.locator("#live"), page.locator("#disconnected")):
-        expect(hidden).to_be_hidden()
-    page.clock.fast_forward(10_000)
-    expect(page.locator("#disconnected")).to_be_visible()
-    expect(page.locator("#live")).to_be_hidden()
 
 
 def test_bracket_keys_go_to_next_and_first_page(server: SeededServer, page: Page) -> None:

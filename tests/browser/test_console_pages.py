@@ -15,7 +15,7 @@ from playwright.sync_api import Browser, Page
 from restante.permissions.roles import Role
 from testkit.unavailable import skip_if_unavailable
 from tests.blueprints.console.support.resources import latest_entry_id
-from tests.browser.pages import FRAGMENT_SUFFIX, pages_of
+from tests.browser.pages import pages_of
 from tests.browser.seeded_conversation import CORRELATION_ID
 from tests.browser.seeded_server import TENANT, SeededServer, seeded_server
 from tests.support.axe_core import OF_COLOUR, found_by, script
@@ -91,7 +91,7 @@ def test_pages_pass_axe_and_do_not_overflow(
         paths = [
             path
             for path in pages_of(server.world.app, role, server.ids)
-            if path.startswith("/platform") is not mine and not path.endswith(FRAGMENT_SUFFIX)
+            if path.startswith("/platform") is not mine
         ]
         assert len(paths) > (10 if mine else 1)
         paths += DOCS if mine else ()

@@ -85,8 +85,6 @@ def test_enrol_sign_in_confirm_and_resume(page: Page, server: SeededServer) -> N
     page.goto("/members/invite")
     page.get_by_label("Email").fill("billing@example.com")
     age_sessions(database, timedelta(hours=1))
-    with page.expect_response(lambda response: response.status == 401 and "invite" in response.url):
-        pass  # The live update finds the session expired, and must leave the typed form alone.
     page.get_by_label("Email").press("Enter")
     press(page, "Sign in with a passkey")
     press(page, "Invite member")

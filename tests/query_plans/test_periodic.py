@@ -16,10 +16,8 @@ from sqlalchemy import delete, insert
 
 from restante.audit.entries import SERVER, Action, AuditEntry
 from restante.auth.access_tokens import Claims
-from restante.auth.login.sessions import Watcher
 from restante.member_notifications import notifier
 from restante.notifications import tailer
-from restante.notifications.console_feed import Topic
 from restante.reporting.stats import usage
 from restante.reporting.stats.samples import SLOT_SECONDS
 from restante.session import Session
@@ -170,19 +168,13 @@ def give_jobs_work(state: AppState, inbox: AgentInbox) -> None:
     claims = Claims("token", "kid", inbox.id, agent.kind, new_id(), agent.scopes, 0, 2**40)
     checked = state.streams.open(inbox.id, [project_id], tenant_id=b"tenant", subscriber=claims)
     swept = state.streams.open(inbox.id, [project_id], tenant_id=b"tenant", subscriber=claims)
-    watcher = Watcher(new_id(), inbox.tenant.id, "operator")
-    console = state.console_streams.open(
-        inbox.tenant.id, [], tenant_id=b"tenant", subscriber=watcher
-    )
     assert checked is not None
     assert swept is not None
-    assert console is not None
-    checked.heartbeat_at = console.heartbeat_at = swept.sweep_at = 0
+    checked.heartbeat_at = swept.sweep_at = 0
     swept.heartbeat_at = float("inf")
     state.presence.record(inbox.id)
     state.audit_repeats._unsaved.append(AuditEntry(None, SERVER, Action.SCHEDULE_PAUSE))
     state.source_refusals._keep({(new_id(), Outcome.BAD_SIGNATURE): _Unsaved(1, "")})
-    state.console_changes.record(inbox.tenant.id, [Topic.FIGURES])
     hook = {
         "callback_id": new_id(),
         "tenant_id": inbox.tenant.id,

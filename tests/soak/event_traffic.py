@@ -214,7 +214,6 @@ def drop_connections(site: Installation, name: str) -> None:
     for stream in (
         client.stream("GET", f"{path}/subscribe", headers=agent.headers),
         client.stream("GET", f"{path}/subscribe?ticket={ticket.json()['ticket']}"),
-        site.console.client.stream("GET", "/live"),
     ):
         with stream as response:
             assert "event: ready" in response.iter_lines()

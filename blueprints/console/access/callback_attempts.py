@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from flask import Response, url_for
 
-from blueprints.api.call import Affects
 from blueprints.console.access.callback_health import explain_result
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
@@ -27,7 +26,7 @@ def show(session: Session, attempt_id: str) -> Response:
 
 
 @blueprint.post("/callbacks/attempts/<attempt_id>/response")
-@permission_required(Permission.CALLBACKS_DEBUG, changes=Affects.CALLBACKS)
+@permission_required(Permission.CALLBACKS_DEBUG)
 def show_response(session: Session, attempt_id: str) -> Response:
     """Show an attempt with its response excerpt. This is a POST because it writes an audit entry."""
     detail = read_attempt(session, current_user.admin, attempt_id, with_excerpt=True)

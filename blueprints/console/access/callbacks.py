@@ -10,7 +10,6 @@ from datetime import timedelta
 
 from flask import Response, request, url_for
 
-from blueprints.api.call import Affects
 from blueprints.console import forms
 from blueprints.console.access import callback_status
 from blueprints.console.filters import duration
@@ -167,7 +166,6 @@ def _next_pending_id(session: Session, callback: Callback) -> str | None:
     Permission.CALLBACKS_WRITE,
     own_transactions=True,
     sudo_label="Approve webhook",
-    changes=Affects.CALLBACKS,
 )
 def approve(callback_id: str) -> Response:
     """Check the callback's URL again, and approve it."""
@@ -179,7 +177,6 @@ def approve(callback_id: str) -> Response:
     Permission.CALLBACKS_WRITE,
     own_transactions=True,
     sudo_label="Resume webhook",
-    changes=Affects.CALLBACKS,
 )
 def resume(callback_id: str) -> Response:
     """Resume a suspended callback. It is challenged first unless it has just passed a challenge."""
@@ -191,7 +188,6 @@ def resume(callback_id: str) -> Response:
     Permission.CALLBACKS_WRITE,
     own_transactions=True,
     sudo_label="Retry challenge",
-    changes=Affects.CALLBACKS,
 )
 def challenge(callback_id: str) -> Response:
     """Ask the receiver to prove again that it has the secret."""
@@ -202,7 +198,7 @@ def challenge(callback_id: str) -> Response:
 
 
 @blueprint.post("/callbacks/<callback_id>/test")
-@permission_required(Permission.CALLBACKS_DEBUG, own_transactions=True, changes=Affects.CALLBACKS)
+@permission_required(Permission.CALLBACKS_DEBUG, own_transactions=True)
 def send_test_delivery(callback_id: str) -> Response:
     """Send a signed test request to an approved callback, and show the result."""
     admin, state = current_user.admin, app_state()
@@ -238,7 +234,7 @@ def _redirect_to_earlier_test(session: Session, callback_id: str, sent_id: bytes
 
 
 @blueprint.post("/callbacks/<callback_id>/retry")
-@permission_required(Permission.CALLBACKS_DEBUG, own_transactions=True, changes=Affects.CALLBACKS)
+@permission_required(Permission.CALLBACKS_DEBUG, own_transactions=True)
 def retry(callback_id: str) -> Response:
     """End the callback's backoff. The view has its own transaction, so that an error undoes it."""
     try:
@@ -250,18 +246,14 @@ def retry(callback_id: str) -> Response:
 
 
 @blueprint.post("/callbacks/<callback_id>/reject")
-@permission_required(
-    Permission.CALLBACKS_SUSPEND, draft_label="Reject webhook", changes=Affects.CALLBACKS
-)
+@permission_required(Permission.CALLBACKS_SUSPEND, draft_label="Reject webhook")
 def reject(session: Session, callback_id: str) -> Response:
     """Reject the callback, so that nothing is sent to it."""
     return _decide(session, callback_id, CallbackTransition.REJECT)
 
 
 @blueprint.post("/callbacks/<callback_id>/suspend")
-@permission_required(
-    Permission.CALLBACKS_SUSPEND, draft_label="Suspend webhook", changes=Affects.CALLBACKS
-)
+@permission_required(Permission.CALLBACKS_SUSPEND, draft_label="Suspend webhook")
 def suspend(session: Session, callback_id: str) -> Response:
     """Suspend the callback. No delivery starts until it is resumed."""
     return _decide(session, callback_id, CallbackTransition.SUSPEND)
@@ -271,7 +263,6 @@ def suspend(session: Session, callback_id: str) -> Response:
 @permission_required(
     Permission.CALLBACKS_WRITE,
     sudo_label="Rotate webhook secret",
-    changes=Affects.CALLBACKS,
 )
 def create_secret(session: Session, callback_id: str) -> Response:
     """Rotate the secret, and show the new one once."""

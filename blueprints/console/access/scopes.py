@@ -9,7 +9,6 @@ from typing import Any
 
 from flask import Response, request, url_for
 
-from blueprints.api.call import Affects
 from blueprints.console.access import scope_labels
 from blueprints.console.forms import FormError, check_reason, parse_count, read_reason
 from blueprints.console.guard import permission_required, require_sudo
@@ -164,7 +163,6 @@ def _common_context() -> dict[str, Any]:
     Permission.GRANTS_REVOKE,
     max_bytes=MAX_FORM_BYTES,
     draft_label="Preview scope changes",
-    changes=Affects.SCOPES,
 )
 def preview(session: Session) -> Response:
     """List the changes without applying them, as a page or as an htmx fragment for the matrix."""
@@ -178,7 +176,6 @@ def preview(session: Session) -> Response:
     max_bytes=MAX_FORM_BYTES,
     draft_label="Preview scope changes",
     sudo_resume="console.scopes.preview",
-    changes=Affects.SCOPES,
 )
 def apply(session: Session) -> Response | SudoRequired:
     """Apply all the changes, or none of them. Only adding a scope requires sudo mode."""

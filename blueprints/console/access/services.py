@@ -8,7 +8,6 @@ from functools import partial
 from flask import Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
-from blueprints.api.call import Affects
 from blueprints.console.forms import FormError, field_errors
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
@@ -123,7 +122,6 @@ def show(session: Session, service_id: str) -> Response:
 @permission_required(
     Permission.CREDENTIALS_WRITE,
     sudo_label="Create client secret",
-    changes=Affects.AGENTS,
 )
 def create_secret(session: Session, service_id: str) -> Response:
     """Create another secret and show it once. Earlier secrets stay valid until they are revoked."""
@@ -136,7 +134,7 @@ def create_secret(session: Session, service_id: str) -> Response:
 
 
 @blueprint.post("/services/<service_id>/credentials/<credential_id>/revoke")
-@permission_required(Permission.CREDENTIALS_REVOKE, changes=Affects.AGENTS)
+@permission_required(Permission.CREDENTIALS_REVOKE)
 def revoke(session: Session, service_id: str, credential_id: str) -> Response:
     """Revoke a credential."""
     credentials.revoke_credential(session, current_user.admin, SERVICE, service_id, credential_id)

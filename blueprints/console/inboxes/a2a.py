@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from flask import Blueprint, Response, url_for
 
-from blueprints.api.call import Affects
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from blueprints.console.responses import redirect
@@ -41,14 +40,14 @@ def show(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/a2a/on")
-@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
+@permission_required(Permission.AGENTS_WRITE)
 def turn_on(session: Session, agent_id: str) -> Response:
     """Publish the agent's card and accept A2A requests for it."""
     return _set_a2a(session, agent_id, on=True)
 
 
 @blueprint.post("/inboxes/<agent_id>/a2a/off")
-@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
+@permission_required(Permission.AGENTS_WRITE)
 def turn_off(session: Session, agent_id: str) -> Response:
     """Make the agent's card and A2A endpoint return 404. Its events stay in the inbox."""
     return _set_a2a(session, agent_id, on=False)

@@ -7,7 +7,6 @@ from typing import Any
 
 from flask import Response, request, url_for
 
-from blueprints.api.call import Affects
 from blueprints.console.access.scope_labels import MatrixCell, build_cell
 from blueprints.console.forms import FormError, check_reason, parse_count, read_reason
 from blueprints.console.guard import permission_required
@@ -206,7 +205,7 @@ def memory(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/memory")
-@permission_required(Permission.EVENTS_READ, changes=Affects.MEMORY)
+@permission_required(Permission.EVENTS_READ)
 def show_memory_value(session: Session, agent_id: str) -> Response:
     """Show one memory value. This is a POST because it writes an audit entry."""
     inbox, form = load_inbox(session, agent_id), request.form
@@ -258,7 +257,7 @@ def confirm_removal(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/remove")
-@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
+@permission_required(Permission.AGENTS_WRITE)
 def remove(session: Session, agent_id: str) -> Response:
     """Remove the agent permanently, after checking the reason and the typed name."""
     agent = load_inbox(session, agent_id).agent

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 from flask import Blueprint, Response, request
 
-from blueprints.api.call import Affects
 from blueprints.console.csv_format import CSV_MEDIA_TYPE, format_csv_row
 from blueprints.console.forms import InvalidInput, join_errors
 from blueprints.console.guard import permission_required
@@ -34,14 +33,14 @@ EXPORT_COLUMNS = (
 
 
 @blueprint.post("/inboxes/pause")
-@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
+@permission_required(Permission.AGENTS_WRITE)
 def pause(session: Session) -> Response:
     """Pause the selected agents."""
     return _set_paused(session, paused=True)
 
 
 @blueprint.post("/inboxes/resume")
-@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
+@permission_required(Permission.AGENTS_WRITE)
 def resume(session: Session) -> Response:
     """Resume the selected agents."""
     return _set_paused(session, paused=False)
@@ -59,7 +58,7 @@ def _set_paused(session: Session, *, paused: bool) -> Response:
 
 
 @blueprint.post("/inboxes/export")
-@permission_required(Permission.EVENTS_READ, changes=())
+@permission_required(Permission.EVENTS_READ)
 def export(session: Session) -> Response:
     """Return the agents that match the filter as CSV. This is a POST because it is audited."""
     admin, query = current_user.admin, parse_inbox_query(request.args)

@@ -6,7 +6,6 @@ from functools import partial
 
 from flask import Blueprint, Response, url_for
 
-from blueprints.api.call import Affects
 from blueprints.console.edit_form import EditForm, TextField, WholeNumberField, WordsField
 from blueprints.console.forms import parse_count
 from blueprints.console.guard import permission_required
@@ -70,7 +69,7 @@ def show(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/settings")
-@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS, max_bytes=MAX_FORM_BYTES)
+@permission_required(Permission.AGENTS_WRITE, max_bytes=MAX_FORM_BYTES)
 def update(session: Session, agent_id: str) -> Response:
     """Save the edited settings, unless someone else has changed one of them in the meantime."""
     agent = lock_live_client(session, current_user.admin.tenant_id, PrincipalKind.AGENT, agent_id)

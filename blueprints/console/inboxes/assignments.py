@@ -6,7 +6,6 @@ from dataclasses import replace
 
 from flask import Response, request, url_for
 
-from blueprints.api.call import Affects
 from blueprints.console import forms
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
@@ -80,7 +79,7 @@ def show(session: Session, assignment_id: str) -> Response:
 
 
 @blueprint.post("/assignments/<assignment_id>/cancel")
-@permission_required(Permission.EVENTS_CANCEL, changes=Affects.ASSIGNMENTS)
+@permission_required(Permission.EVENTS_CANCEL)
 def cancel(session: Session, assignment_id: str) -> Response:
     """Cancel an assignment. An agent that has claimed its event is asked to stop."""
     if message := forms.check_reason():
@@ -140,7 +139,7 @@ def confirm_reassign(session: Session, assignment_id: str) -> Response:
 
 
 @blueprint.post("/assignments/<assignment_id>/reassign")
-@permission_required(Permission.ASSIGNMENTS_REASSIGN, changes=Affects.ASSIGNMENTS)
+@permission_required(Permission.ASSIGNMENTS_REASSIGN)
 def reassign(session: Session, assignment_id: str) -> Response:
     """Reassign the assignment, or show the form again with another candidate."""
     if "consider" in request.form:

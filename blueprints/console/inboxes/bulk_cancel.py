@@ -11,7 +11,6 @@ from typing import Any
 from flask import Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
-from blueprints.api.call import Affects
 from blueprints.console import forms
 from blueprints.console.guard import CSRF_FIELD, permission_required
 from blueprints.console.inboxes.event_filter import MAX_VALUE_LENGTH, VERBATIM_FIELDS
@@ -56,7 +55,7 @@ def confirm(session: Session) -> Response:
 
 
 @blueprint.post("/events/cancel")
-@permission_required(Permission.EVENTS_CANCEL, changes=Affects.QUARANTINE)
+@permission_required(Permission.EVENTS_CANCEL)
 def start(session: Session) -> Response:
     """Start the job. Events that were published after the dry run are not cancelled."""
     form = request.form

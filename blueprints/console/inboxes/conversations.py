@@ -75,7 +75,7 @@ def show(session: Session) -> Response:
 
 
 @blueprint.post("/conversations")
-@permission_required(Permission.EVENTS_READ, changes=())
+@permission_required(Permission.EVENTS_READ)
 def show_contents(session: Session) -> Response:
     """Redirect to the conversation with its contents. This is a POST because it writes an audit entry."""
     correlation_id = request.form.get("correlation_id", "")

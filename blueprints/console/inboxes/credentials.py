@@ -7,7 +7,6 @@ from typing import Any
 
 from flask import Blueprint, Response, request, url_for
 
-from blueprints.api.call import Affects
 from blueprints.console.forms import FormError, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
@@ -41,9 +40,7 @@ def index(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/secret")
-@permission_required(
-    Permission.CREDENTIALS_WRITE, sudo_label="Create client secret", changes=Affects.AGENTS
-)
+@permission_required(Permission.CREDENTIALS_WRITE, sudo_label="Create client secret")
 def create_secret(session: Session, agent_id: str) -> Response:
     """Create a client secret, and show it once."""
     if (created_id := previous_result(session)) is not None:
@@ -57,9 +54,7 @@ def create_secret(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/key")
-@permission_required(
-    Permission.CREDENTIALS_WRITE, sudo_label="Register public key", changes=Affects.AGENTS
-)
+@permission_required(Permission.CREDENTIALS_WRITE, sudo_label="Register public key")
 def create_key(session: Session, agent_id: str) -> Response:
     """Register a public key, given as a JWK."""
     load_inbox(session, agent_id)
@@ -80,9 +75,7 @@ def create_key(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/<credential_id>/extend")
-@permission_required(
-    Permission.CREDENTIALS_WRITE, sudo_label="Extend login", changes=Affects.AGENTS
-)
+@permission_required(Permission.CREDENTIALS_WRITE, sudo_label="Extend login")
 def extend(session: Session, agent_id: str, credential_id: str) -> Response:
     """Make a login last for 90 days from now."""
     if not credentials.extend_login(session, current_user.admin, agent_id, credential_id):
@@ -92,7 +85,7 @@ def extend(session: Session, agent_id: str, credential_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/<credential_id>/revoke")
-@permission_required(Permission.CREDENTIALS_REVOKE, changes=Affects.AGENTS)
+@permission_required(Permission.CREDENTIALS_REVOKE)
 def revoke(session: Session, agent_id: str, credential_id: str) -> Response:
     """Revoke a credential with its tokens, signing keys and login, at once on all nodes."""
     credentials.revoke_credential(session, current_user.admin, AGENT, agent_id, credential_id)

@@ -6,7 +6,6 @@ from typing import Any
 
 from flask import Response, request, url_for
 
-from blueprints.api.call import Affects
 from blueprints.console.forms import FormError, check_reason, read_reason, read_typed_reason
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
@@ -35,7 +34,7 @@ def confirm_event(session: Session, event_id: str) -> Response:
 
 
 @blueprint.post("/events/<event_id>/erase")
-@permission_required(Permission.DATA_ERASE, sudo_label="Erase event", changes=Affects.ERASURE)
+@permission_required(Permission.DATA_ERASE, sudo_label="Erase event")
 def erase_event(session: Session, event_id: str) -> Response:
     """Erase an event and its copies."""
     if errors := _check_reason():
@@ -55,7 +54,7 @@ def confirm_agent(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/erase")
-@permission_required(Permission.DATA_ERASE, sudo_label="Erase data", changes=Affects.ERASURE)
+@permission_required(Permission.DATA_ERASE, sudo_label="Erase data")
 def erase_agent(session: Session, agent_id: str) -> Response:
     """Start the job that erases a removed agent, after checking the reason and the typed name."""
     agent = read_client(session, current_user.admin, PrincipalKind.AGENT, agent_id)

@@ -60,7 +60,7 @@ def render_event_list(session: Session, **context: Any) -> Response:
 
 @blueprint.post("/events/payloads")
 @blueprint.post("/events/selected")
-@permission_required(Permission.EVENTS_READ, changes=())
+@permission_required(Permission.EVENTS_READ)
 def open_payloads(session: Session) -> Response:
     """Redirect to the same URL with `view`, which lets this session see the payloads.
 
@@ -176,7 +176,7 @@ def _render(
     return render_page(
         "inboxes/events.html",
         session,
-        live_url=_build_list_url(),  # A live update must not read payloads again.
+        poll_url=_build_list_url(),  # A poll must not read payloads again.
         page=page,
         filters=parsed.fields,
         error=FormError(errors=parsed.errors, status=status),

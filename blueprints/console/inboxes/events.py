@@ -6,7 +6,6 @@ from datetime import datetime
 
 from flask import Response, request, url_for
 
-from blueprints.api.call import Affects
 from blueprints.console.forms import FormError, check_reason, read_reason
 from blueprints.console.guard import deny, permission_required
 from blueprints.console.inboxes.event_list import render_event_list
@@ -62,7 +61,7 @@ def show(session: Session, event_id: str) -> Response:
 
 
 @blueprint.post("/events/<event_id>/payload")
-@permission_required(Permission.EVENTS_READ, changes=Affects.EVENTS)
+@permission_required(Permission.EVENTS_READ)
 def open_payload(session: Session, event_id: str) -> Response:
     """Redirect to the event with its payload. As a POST, no other site can cause the audited read."""
     inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))  # Or NotFound.
@@ -89,7 +88,7 @@ def show_payload(session: Session, event_id: str) -> Response:
 
 
 @blueprint.post("/events/<event_id>/raw")
-@permission_required(Permission.EVENTS_READ, changes=Affects.EVENTS)
+@permission_required(Permission.EVENTS_READ)
 def download(session: Session, event_id: str) -> Response | RestanteError:
     """Return the exact payload as a file. The operator must be allowed to see it unredacted."""
     try:
@@ -102,7 +101,7 @@ def download(session: Session, event_id: str) -> Response | RestanteError:
 
 
 @blueprint.post("/events/<event_id>/cancel")
-@permission_required(Permission.EVENTS_CANCEL, changes=Affects.EVENTS)
+@permission_required(Permission.EVENTS_CANCEL)
 def cancel(session: Session, event_id: str) -> Response:
     """Cancel an event. An agent that has claimed it is asked to stop, but its ack still wins."""
     if error := check_reason():
@@ -118,7 +117,7 @@ def cancel(session: Session, event_id: str) -> Response:
 
 
 @blueprint.post("/events/<event_id>/republish")
-@permission_required(Permission.EVENTS_REDRIVE, changes=Affects.EVENTS)
+@permission_required(Permission.EVENTS_REDRIVE)
 def republish_event(session: Session, event_id: str) -> Response:
     """Republish an event that expired at the end of the retention period, and redirect to the new event."""
     if error := check_reason():
@@ -198,7 +197,7 @@ def _render_event(
         and not quarantined
         and event.status not in FINAL_STATUSES,
         content=content,
-        live_url=url_for("console.events.show", event_id=event_id),
+        poll_url=url_for("console.events.show", event_id=event_id),
         keeps_payloads=bool(project and project.keep_payload_seconds),
     )
 

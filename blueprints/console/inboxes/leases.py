@@ -8,7 +8,6 @@ from flask import Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects
 from blueprints.console import forms
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox
@@ -37,9 +36,7 @@ def confirm(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/release")
-@permission_required(
-    Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM, changes=Affects.EVENTS
-)
+@permission_required(Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM)
 def release(session: Session, agent_id: str) -> Response:
     """Release the leases in the form. A claim that was made since then is never released."""
     agent, reason = load_inbox(session, agent_id).agent, forms.read_typed_reason()
@@ -67,7 +64,7 @@ def release(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/events/<event_id>/deliver")
-@permission_required(Permission.EVENTS_REDRIVE, changes=Affects.EVENTS)
+@permission_required(Permission.EVENTS_REDRIVE)
 def deliver(session: Session, event_id: str) -> Response:
     """Make a waiting event available. The event's page shows the outcome, also of a repeat."""
     generation = forms.parse_count(request.form.get("generation", "")) or 0

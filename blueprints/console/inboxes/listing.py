@@ -9,7 +9,6 @@ from typing import NamedTuple
 from flask import Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
-from blueprints.api.call import Affects
 from blueprints.console.filter_bar import with_query
 from blueprints.console.forms import INVALID_CHOICE, parse_count, read_state_filter
 from blueprints.console.guard import permission_required
@@ -136,14 +135,14 @@ def show(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/pause")
-@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
+@permission_required(Permission.AGENTS_WRITE)
 def pause(session: Session, agent_id: str) -> Response:
     """Pause the agent. Its claims return nothing, but its inbox still receives events."""
     return _redirect_to_inbox(pause_agent(session, current_user.admin, agent_id).public_id)
 
 
 @blueprint.post("/inboxes/<agent_id>/resume")
-@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
+@permission_required(Permission.AGENTS_WRITE)
 def resume(session: Session, agent_id: str) -> Response:
     """Resume a paused agent."""
     return _redirect_to_inbox(
@@ -152,7 +151,7 @@ def resume(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/disable")
-@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
+@permission_required(Permission.AGENTS_WRITE)
 def disable(session: Session, agent_id: str) -> Response:
     """Disable the agent. Its tokens and streams end within a second, and its events are kept."""
     agent = set_status(session, current_user.admin, AGENT, agent_id, ClientStatus.DISABLED)
@@ -160,7 +159,7 @@ def disable(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/enable")
-@permission_required(Permission.AGENTS_WRITE, changes=Affects.AGENTS)
+@permission_required(Permission.AGENTS_WRITE)
 def enable(session: Session, agent_id: str) -> Response:
     """Enable a disabled agent."""
     agent = set_status(session, current_user.admin, AGENT, agent_id, ClientStatus.ACTIVE)

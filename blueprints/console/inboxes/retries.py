@@ -7,7 +7,6 @@ from functools import partial
 
 from flask import Response, request, url_for
 
-from blueprints.api.call import Affects
 from blueprints.console.forms import InvalidInput
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox
@@ -28,7 +27,7 @@ EVENTS_PER_REQUEST = 10_000
 
 
 @blueprint.post("/inboxes/<agent_id>/retry")
-@permission_required(Permission.EVENTS_REDRIVE, own_transactions=True, changes=Affects.EVENTS)
+@permission_required(Permission.EVENTS_REDRIVE, own_transactions=True)
 def retry_all(agent_id: str) -> Response:
     """Retry the events that had failed when the form was shown, oldest first."""
     admin = current_user.admin

@@ -5,7 +5,6 @@ from __future__ import annotations
 from flask import Response, request, url_for
 
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects
 from blueprints.console.forms import FormError, create_once, parse_count
 from blueprints.console.guard import permission_required
 from blueprints.console.json_viewer import choose_message_bytes
@@ -56,7 +55,7 @@ def show(session: Session, room_id: str) -> Response:
 
 
 @blueprint.post("/rooms/<room_id>/posts")
-@permission_required(Permission.EVENTS_READ, changes=())
+@permission_required(Permission.EVENTS_READ)
 def show_posts(session: Session, room_id: str) -> Response:
     """Redirect to the room with its posts' content. This is a POST because it writes an audit entry."""
     admin = current_user.admin
@@ -68,9 +67,7 @@ def show_posts(session: Session, room_id: str) -> Response:
 
 
 @blueprint.post("/rooms/<room_id>/messages")
-@permission_required(
-    Permission.EVENTS_SEND, changes=Affects.ROOMS, max_bytes=BodyLimit.PAYLOAD_FORM
-)
+@permission_required(Permission.EVENTS_SEND, max_bytes=BodyLimit.PAYLOAD_FORM)
 def post_message(session: Session, room_id: str) -> Response:
     """Post the operator's text once, and return to the room's latest posts."""
     admin = current_user.admin

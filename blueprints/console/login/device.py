@@ -28,7 +28,6 @@ from restante.auth.oauth.device_approval import approve as approve_device
 from restante.auth.oauth.device_approval import deny as deny_device
 from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME
 from restante.errors import NotFound, QuotaExceeded, ValidationFailed
-from restante.notifications.console_feed import Topic
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import parse_scope
 from restante.permissions.token_scopes import MAX_SCOPES, InvalidScope
@@ -65,7 +64,6 @@ def confirm(session: Session) -> Response:
 @permission_required(
     Permission.DEVICES_APPROVE,
     sudo_label="Approve device",
-    changes=(Topic.AGENTS, Topic.SCOPES, Topic.TENANT),
 )
 def approve(session: Session) -> Response:
     """Approve the device login with the selected scopes, after creating its agent if it is new."""

@@ -23,7 +23,7 @@ blueprint = Blueprint("notifications", __name__)
 
 
 @blueprint.post("/account/notifications")
-@permission_required(Permission.EVENTS_READ, changes=())
+@permission_required(Permission.EVENTS_READ)
 def save(session: Session) -> Response:
     """Save the URL, the format and the token. They are secrets, so the form is never a draft."""
     settings = app_state().settings
@@ -44,7 +44,7 @@ def save(session: Session) -> Response:
 
 
 @blueprint.post("/account/notifications/test")
-@permission_required(Permission.EVENTS_READ, changes=(), own_transactions=True)
+@permission_required(Permission.EVENTS_READ, own_transactions=True)
 def send_test() -> Response:
     """Send a test message, and show the result."""
     state, started = app_state(), time.monotonic()
@@ -62,7 +62,7 @@ def send_test() -> Response:
 
 
 @blueprint.post("/account/notifications/delete")
-@permission_required(Permission.EVENTS_READ, changes=())
+@permission_required(Permission.EVENTS_READ)
 def turn_off(session: Session) -> Response:
     """Delete the URL and the token."""
     delete_channel(session, current_user.operator, audit=current_user.origin)

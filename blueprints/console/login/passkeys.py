@@ -36,7 +36,7 @@ def new(session: Session) -> Response | SudoRequired:
 
 
 @blueprint.post("/account/passkeys/options")
-@login_required(changes=())
+@login_required()
 def start_registration(session: Session) -> Response | SudoRequired:
     """Return the options with which the browser creates a passkey."""
     party, cookie = (

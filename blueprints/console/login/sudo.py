@@ -68,7 +68,7 @@ def create(session: Session) -> Response:
 
 
 @blueprint.post("/sign-in/again/passkey/options")
-@login_required(changes=())
+@login_required()
 def start_passkey(session: Session) -> Response:
     """Return the options with which the browser asks for one of the operator's passkeys."""
     party, cookie = require_relying_party(), read_cookie(request, SESSION_COOKIE) or ""

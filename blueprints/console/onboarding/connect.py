@@ -7,7 +7,6 @@ from typing import Any
 
 from flask import Blueprint, Response, request, url_for
 
-from blueprints.api.call import Affects
 from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
@@ -36,9 +35,7 @@ def show(session: Session, agent_id: str) -> Response:
 
 
 @blueprint.post("/inboxes/<agent_id>/connect")
-@permission_required(
-    Permission.CREDENTIALS_WRITE, sudo_label="Create client secret", changes=Affects.AGENTS
-)
+@permission_required(Permission.CREDENTIALS_WRITE, sudo_label="Create client secret")
 def create_secret(session: Session, agent_id: str) -> Response:
     """Create a client secret, and show it inside the snippets once."""
     chosen: dict[str, Any] = {
@@ -82,7 +79,7 @@ def _render_tab(
         inbox,
         tab="connect",
         error=error,
-        live_url=url_for(
+        poll_url=url_for(
             "console.connect.show",
             agent_id=agent.public_id,
             project=project,

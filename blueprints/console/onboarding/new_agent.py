@@ -27,7 +27,6 @@ from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.grants import ALL_PROJECTS, MAX_GRANTS
 from restante.accounts.projects import SUGGESTED_KEEP_PAYLOAD_SECONDS, add_project
 from restante.errors import QuotaExceeded, ValidationFailed
-from restante.notifications.console_feed import Topic
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, parse_scope
 from restante.session import Session
@@ -59,7 +58,6 @@ def new(session: Session) -> Response:
 @permission_required(
     Permission.GRANTS_WRITE,
     sudo_label="Create agent",
-    changes=(Topic.AGENTS, Topic.SCOPES, Topic.TENANT),
     max_bytes=MAX_FORM_BYTES,
 )
 def create(session: Session) -> Response:

@@ -11,7 +11,6 @@ from flask import Response, request, url_for
 from wtforms import ValidationError
 
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects
 from blueprints.console.edit_form import EditField, EditForm, TextField
 from blueprints.console.forms import FormError, create_once
 from blueprints.console.guard import permission_required
@@ -105,9 +104,7 @@ def new(session: Session) -> Response:
 
 
 @blueprint.post("/events/new")
-@permission_required(
-    Permission.EVENTS_SEND, max_bytes=BodyLimit.PAYLOAD_FORM, changes=Affects.EVENTS
-)
+@permission_required(Permission.EVENTS_SEND, max_bytes=BodyLimit.PAYLOAD_FORM)
 def create(session: Session) -> Response:
     """Publish the event once, and open its page."""
     form = EventForm()
@@ -117,7 +114,7 @@ def create(session: Session) -> Response:
 
 
 @blueprint.post("/events/<event_id>/again")
-@permission_required(Permission.EVENTS_SEND, changes=Affects.EVENTS)
+@permission_required(Permission.EVENTS_SEND)
 def copy(session: Session, event_id: str) -> Response:
     """Show the form, filled in from an event. As a POST, no other site can cause the audited read."""
     event = inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from flask import Response, request, url_for
 
-from blueprints.api.call import Affects
 from blueprints.console.forms import FormError, field_errors
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
@@ -42,7 +41,7 @@ def edit(session: Session, source_id: str) -> Response:
 
 
 @blueprint.post("/sources/<source_id>/secret")
-@permission_required(Permission.SOURCES_WRITE, sudo_label="Save secret", changes=Affects.SOURCES)
+@permission_required(Permission.SOURCES_WRITE, sudo_label="Save secret")
 def update(session: Session, source_id: str) -> Response:
     """Save the pasted secret. If there is none and the provider allows it, generate one."""
     source = get_source(session, current_user.admin, source_id)
@@ -59,9 +58,7 @@ def update(session: Session, source_id: str) -> Response:
 
 
 @blueprint.post("/sources/<source_id>/revoke-old-secrets")
-@permission_required(
-    Permission.SOURCES_WRITE, sudo_label="Revoke old secret", changes=Affects.SOURCES
-)
+@permission_required(Permission.SOURCES_WRITE, sudo_label="Revoke old secret")
 def revoke_old(session: Session, source_id: str) -> Response:
     """Stop accepting the secrets that have been replaced."""
     update_source(

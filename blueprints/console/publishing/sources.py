@@ -12,7 +12,6 @@ from typing import Any
 from flask import Response, request, url_for
 from wtforms import ValidationError
 
-from blueprints.api.call import Affects
 from blueprints.console.edit_form import CheckboxField, EditField, EditForm, LinesField, TextField
 from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
@@ -120,7 +119,6 @@ def new(session: Session) -> Response:
     Permission.SOURCES_WRITE,
     sudo_label="Create inbound webhook",
     draft_form=NewSourceForm,
-    changes=Affects.SOURCES,
     max_bytes=MAX_FORM_BYTES,
 )
 def create(session: Session) -> Response:
@@ -173,7 +171,6 @@ def edit(session: Session, source_id: str) -> Response:
     Permission.SOURCES_WRITE,
     sudo_label="Save inbound webhook",
     draft_form=SourceForm,
-    changes=Affects.SOURCES,
     max_bytes=MAX_FORM_BYTES,
 )
 def update(session: Session, source_id: str) -> Response:
@@ -197,9 +194,7 @@ def confirm_delete(session: Session, source_id: str) -> Response:
 
 
 @blueprint.post("/sources/<source_id>/delete")
-@permission_required(
-    Permission.SOURCES_WRITE, sudo_label="Delete inbound webhook", changes=Affects.SOURCES
-)
+@permission_required(Permission.SOURCES_WRITE, sudo_label="Delete inbound webhook")
 def delete(session: Session, source_id: str) -> Response:
     """Delete the source. Its events are kept."""
     manage.delete_source(session, current_user.admin, source_id)

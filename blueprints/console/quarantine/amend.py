@@ -12,7 +12,6 @@ import orjson
 from flask import Response, request
 
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects
 from blueprints.console import forms
 from blueprints.console.drafts import load_triage_form
 from blueprints.console.guard import deny, permission_required
@@ -46,9 +45,7 @@ PATCH_CHANGED = (
 
 
 @blueprint.post("/events/<event_id>/amend")
-@permission_required(
-    Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM, changes=Affects.EVENTS
-)
+@permission_required(Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM)
 def single(session: Session, event_id: str) -> Response | RestanteError:
     """Open the editor, preview the change or apply it, depending on the field `step`."""
     admin, raw_id = current_user.admin, decode_id(Prefix.EVENT, event_id)
@@ -184,9 +181,7 @@ def confirm_bulk(session: Session) -> Response:
 
 
 @blueprint.post("/quarantine/amend")
-@permission_required(
-    Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM, changes=Affects.QUARANTINE
-)
+@permission_required(Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM)
 def bulk(session: Session) -> Response:
     """Check the merge patch or start the job, depending on the field `step`."""
     form = request.form

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from flask import Response, request, url_for
 
-from blueprints.api.call import Affects
 from blueprints.console.forms import create_once
 from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
@@ -43,18 +42,28 @@ def index(session: Session) -> Response:
 @permission_required(Permission.QUARANTINE_READ)
 def show(session: Session, job_id: str) -> Response:
     """Show a job."""
-    return _render_job(session, job_id, "quarantine/job.html")
-
-
-@blueprint.get("/jobs/<job_id>/progress")
-@permission_required(Permission.QUARANTINE_READ, polled=True)
-def progress(session: Session, job_id: str) -> Response:
-    """Return the progress fragment that the job's page polls."""
-    return _render_job(session, job_id, "quarantine/_job_progress.html", is_fragment=True)
+    admin = current_user.admin
+    job = jobs.read_job(session, admin, decode_id(Prefix.JOB, job_id))
+    stopper_id = find_cancelling_actor(session, admin, job)
+    running = list_job_progress(session, admin, job_id=job.job_id)
+    is_halted = job.awaits_canary or job.state is JobState.CANCELLED
+    return render_page(
+        "quarantine/job.html",
+        session,
+        section="events" if job.action in ("cancel", "erase") else "quarantine",
+        job=job,
+        progress=running[0] if running else None,
+        canary=load_canary(session, admin, job),
+        has_remaining=is_halted and remaining.has_remaining(session, job.job_id),
+        outcomes=remaining.count_outcomes(session, job.job_id) if is_halted else [],
+        stopped_by=stopper_id,
+        names=load_names(session, [job.actor_id, stopper_id, job.agent_public_id]),
+        may_cancel=current_user.can(jobs.REQUIRED_PERMISSIONS[job.action]),
+    )
 
 
 @blueprint.post("/jobs/<job_id>/cancel")
-@permission_required(Permission.EVENTS_REDRIVE, changes=Affects.QUARANTINE)
+@permission_required(Permission.EVENTS_REDRIVE)
 def cancel(session: Session, job_id: str) -> Response:
     """Stop a job. Events that it has already processed stay as they are."""
     job = jobs.cancel_job(session, current_user.admin, decode_id(Prefix.JOB, job_id))
@@ -62,7 +71,7 @@ def cancel(session: Session, job_id: str) -> Response:
 
 
 @blueprint.post("/jobs/<job_id>/continue")
-@permission_required(Permission.EVENTS_REDRIVE, changes=Affects.QUARANTINE)
+@permission_required(Permission.EVENTS_REDRIVE)
 def resume(session: Session, job_id: str) -> Response:
     """Redrive the remaining events of a job that waits for its first event or has stopped.
 
@@ -78,7 +87,7 @@ def resume(session: Session, job_id: str) -> Response:
 
 
 @blueprint.post("/jobs/<job_id>/dismiss")
-@permission_required(Permission.EVENTS_REDRIVE, changes=Affects.QUARANTINE)
+@permission_required(Permission.EVENTS_REDRIVE)
 def dismiss(session: Session, job_id: str) -> Response:
     """Remove a stopped job from the overview's alerts."""
     remaining.dismiss_job(session, current_user.admin, decode_id(Prefix.JOB, job_id))
@@ -94,27 +103,3 @@ def start_job_once(session: Session, order: jobs.TriageRequest) -> Response:
 def redirect_to_job(job_id: bytes) -> Response:
     """Redirect to a job's page."""
     return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
-
-
-def _render_job(
-    session: Session, job_id: str, template: str, *, is_fragment: bool = False
-) -> Response:
-    admin = current_user.admin
-    job = jobs.read_job(session, admin, decode_id(Prefix.JOB, job_id))
-    stopper_id = find_cancelling_actor(session, admin, job)
-    running = list_job_progress(session, admin, job_id=job.job_id)
-    is_halted = job.awaits_canary or job.state is JobState.CANCELLED
-    return render_page(
-        template,
-        session,
-        section="events" if job.action in ("cancel", "erase") else "quarantine",
-        job=job,
-        progress=running[0] if running else None,
-        is_fragment=is_fragment,
-        canary=load_canary(session, admin, job),
-        has_remaining=is_halted and remaining.has_remaining(session, job.job_id),
-        outcomes=remaining.count_outcomes(session, job.job_id) if is_halted else [],
-        stopped_by=stopper_id,
-        names=load_names(session, [job.actor_id, stopper_id, job.agent_public_id]),
-        may_cancel=current_user.can(jobs.REQUIRED_PERMISSIONS[job.action]),
-    )

@@ -83,7 +83,7 @@ def show_cause(session: Session, signature: str) -> Response:
 
 
 @blueprint.post("/quarantine/causes/<signature>")
-@permission_required(Permission.QUARANTINE_READ, changes=())
+@permission_required(Permission.QUARANTINE_READ)
 def show_sample(session: Session, signature: str) -> Response:
     """Show a cause with its latest payload. This is a POST because it writes an audit entry."""
     return _render_events(session, cause=signature)

@@ -9,7 +9,6 @@ from flask import Response, request, url_for
 from werkzeug.datastructures import MultiDict
 
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects
 from blueprints.console import forms
 from blueprints.console.drafts import DRAFT_FIELD, TRIAGE_FORMS, load_triage_form, save_triage_form
 from blueprints.console.guard import permission_required
@@ -57,9 +56,7 @@ def confirm(session: Session) -> Response:
 
 
 @blueprint.post("/quarantine/redrive")
-@permission_required(
-    Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM, changes=Affects.QUARANTINE
-)
+@permission_required(Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM)
 def create(session: Session) -> Response:
     """Start a job that redrives the counted events."""
     return _start_job(session, TriageAction.REDRIVE)
@@ -73,9 +70,7 @@ def confirm_discard(session: Session) -> Response:
 
 
 @blueprint.post("/quarantine/discard")
-@permission_required(
-    Permission.EVENTS_DISCARD, max_bytes=BodyLimit.PAYLOAD_FORM, changes=Affects.QUARANTINE
-)
+@permission_required(Permission.EVENTS_DISCARD, max_bytes=BodyLimit.PAYLOAD_FORM)
 def discard(session: Session) -> Response:
     """Start a job that discards the counted events."""
     return _start_job(session, TriageAction.DISCARD)

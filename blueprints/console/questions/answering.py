@@ -9,7 +9,6 @@ from typing import Any
 from flask import Response, request, url_for
 
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import Affects
 from blueprints.console.forms import FormError, field_errors
 from blueprints.console.guard import deny, is_background_request, permission_required
 from blueprints.console.json_format import format_json
@@ -55,9 +54,7 @@ def show(session: Session, event_id: str) -> Response:
 
 
 @blueprint.post("/questions/<event_id>")
-@permission_required(
-    Permission.EVENTS_READ, changes=Affects.ASSIGNMENTS, max_bytes=BodyLimit.PAYLOAD_FORM
-)
+@permission_required(Permission.EVENTS_READ, max_bytes=BodyLimit.PAYLOAD_FORM)
 def answer(session: Session, event_id: str) -> Response | RestanteError:
     """Save an answer, and go on to the next question."""
     person, raw_id = current_user.operator, decode_id(Prefix.EVENT, event_id)

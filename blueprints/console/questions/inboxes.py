@@ -7,7 +7,6 @@ from typing import Any
 
 from flask import Response, url_for
 
-from blueprints.api.call import Affects
 from blueprints.console.edit_form import EditForm, TextField, WordsField
 from blueprints.console.forms import create_once
 from blueprints.console.guard import permission_required
@@ -52,7 +51,6 @@ def new(session: Session) -> Response:
     Permission.ANSWERERS_WRITE,
     sudo_label="Create question inbox",
     draft_form=QuestionInboxForm,
-    changes=Affects.SCOPES,
     max_bytes=MAX_FORM_BYTES,
 )
 def create(session: Session) -> Response:
@@ -73,7 +71,6 @@ def create(session: Session) -> Response:
     Permission.ANSWERERS_WRITE,
     sudo_label="Save people",
     draft_form=AnswerersForm,
-    changes=Affects.AGENTS,
     max_bytes=MAX_FORM_BYTES,
 )
 def update_answerers(session: Session, agent_id: str) -> Response:

@@ -14,10 +14,10 @@ from blueprints.console.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.csv_format import CSV_MEDIA_TYPE, format_csv_row
 from blueprints.console.filter_bar import with_query
 from blueprints.console.forms import InvalidInput, join_errors, parse_times
-from blueprints.console.guard import is_background_request, permission_required
+from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
-from blueprints.console.responses import attachment, no_content
+from blueprints.console.responses import attachment
 from blueprints.console.user import current_user
 from restante.accounts.names import find_id_by_name
 from restante.audit.entries import Action
@@ -120,8 +120,6 @@ def show(session: Session, entry_id: str) -> Response:
 @permission_required(Permission.AUDIT_READ)
 def verify(session: Session) -> Response:
     """Verify the next batch of the chain. The page requests further batches until it is done."""
-    if is_background_request():  # Only the operator may start another verification.
-        return no_content()
     admin = current_user.admin
     admin.require(Permission.AUDIT_READ)
     token_scope = ("audit verification", admin.tenant_id.hex())

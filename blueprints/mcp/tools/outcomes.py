@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from blueprints.api.call import Affects, ApiResponse
+from blueprints.api.call import ApiResponse
 from blueprints.api.long_polling import wait_for_outcome
 from blueprints.mcp.tools.arguments import DEFAULT_WAIT_SECONDS, Id, Seconds
 from blueprints.mcp.tools.context import ToolContext
@@ -30,7 +30,6 @@ from restante.inbox.publishing.hops import LOOP_REASON, is_loop_rejection
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, decode_id
-from restante_server.extensions import app_state
 
 OPEN_STATUSES = ("scheduled", "pending", "claimed", "assigned")
 _ANSWERED = "The answer is the result in untrusted_content."
@@ -214,4 +213,3 @@ def _dismiss_report(context: ToolContext, project: str, event_id: str, status: s
     # The result must be returned even if this fails.
     with suppress(InsufficientScope, Overloaded, OutcomeUnknown):
         context.run(partial(dismiss_report, project=project, event_id=event_id, status=status))
-        app_state().console_changes.record(context.principal.tenant_id, Affects.EVENTS)

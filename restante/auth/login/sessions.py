@@ -9,13 +9,12 @@ Sessions expire by the database's clock, as `restante.context.SessionTimeouts` s
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Any, Self
+from typing import Any
 
-from sqlalchemy import bindparam, delete, exists, insert, select, update
+from sqlalchemy import delete, exists, insert, select, update
 
 from restante.accounts.operators import OPERATORS, Operator, OperatorStatus, select_operators
 from restante.audit.chain import record, record_refusal
@@ -28,7 +27,6 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader
 from restante.storage.tables.accounts import operator, operator_session
-from restante.storage.tenant_status import not_suspended
 from restante.tokens import hash_secret, new_secret
 
 TOUCH_INTERVAL = timedelta(minutes=1)
@@ -341,45 +339,3 @@ def _update_with_new_token(session: Session, signed_in: SignedIn, **values: Any)
     if not result.rowcount:
         raise NotFound
     return token
-
-
-@dataclass(frozen=True, slots=True)
-class Watcher:
-    """The state of a session at the time when one of its pages opened a live stream."""
-
-    session_id: bytes
-    tenant_id: bytes | None
-    role: str
-
-    @classmethod
-    def from_session(cls, signed_in: SignedIn) -> Self:
-        """Capture the current state of a session."""
-        return cls(
-            signed_in.session_id, signed_in.operator.tenant_id, signed_in.operator.role.value
-        )
-
-
-def reauthorize_watchers(session: Session, watchers: Collection[Watcher]) -> set[Watcher]:
-    """Return the watchers whose session is live and whose operator is active with the same role.
-
-    This takes one statement for any number of watchers, and does not extend their sessions.
-    """
-    ids = sorted({watcher.session_id for watcher in watchers})
-    if not ids:
-        return set()
-    values = {"sessions": ids, "now": database_now(session)}
-    rows = session.execute(_LIVE_SESSIONS, values)
-    live = {Watcher(row.session_id, row.tenant_id, row.role) for row in rows}
-    return live.intersection(watchers)
-
-
-_LIVE_SESSIONS = (
-    select(operator_session.c.session_id, operator.c.tenant_id, operator.c.role)
-    .join(operator, operator.c.operator_id == operator_session.c.operator_id)
-    .where(
-        operator_session.c.session_id.in_(bindparam("sessions", expanding=True)),
-        operator_session.c.expires_at > bindparam("now"),
-        operator.c.status == OperatorStatus.ACTIVE.value,
-        not_suspended(operator),
-    )
-)

@@ -9,7 +9,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from blueprints.agents.stream import FrameIterator, final_frame, notification_frame, ready_frame
+from blueprints.agents.stream import (
+    NOTIFICATION_GAP_SECONDS,
+    FrameIterator,
+    final_frame,
+    notification_frame,
+    ready_frame,
+)
 from blueprints.api.stream_socket import StreamSocket
 from restante.inbox.summary import InitialState
 from restante.notifications.hub import Hub
@@ -100,7 +106,7 @@ def test_rapid_notifications_are_coalesced_into_one_frame(
     assert next(frames) == notification_frame(1)
     streams.hub.publish([Notification(AGENT_ID, PROJECT_ID, 2)])
     assert next(frames) == notification_frame(99)
-    assert pauses == [pytest.approx(FrameIterator.gap_seconds)]
+    assert pauses == [pytest.approx(NOTIFICATION_GAP_SECONDS)]
     assert not stream.notified
 
 

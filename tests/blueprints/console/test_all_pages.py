@@ -10,7 +10,7 @@ import pytest
 from blueprints.console.inboxes.agent import EVENTS_PER_PAGE
 from restante.permissions.roles import Role
 from restante.reporting.stats.series import RANGES
-from tests.blueprints.console.support.browser import Browser, signed_in
+from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
 from tests.blueprints.console.support.html import Element
 from tests.blueprints.console.support.html_checks import (
     check_markup,
@@ -47,6 +47,15 @@ def asset_urls(page: Element) -> list[str]:
     return sorted(set(found))
 
 
+def check_polling(world: World, browser: Browser) -> None:
+    """Check that a page with changing regions polls, and that its poll writes no audit entry."""
+    if not any("hx-swap-oob" in part.attributes for part in browser.page.one("main")):
+        return
+    url, entries = browser.page.one("div", id="poll").attributes["hx-get"], audit_entries(world)
+    assert browser.get(url, headers={"HX-Request": "true", "HX-Trigger": "poll"}).status_code == 200
+    assert len(audit_entries(world)) == len(entries), url
+
+
 def check_page(browser: Browser, path: str) -> None:
     page = browser.page
     check_markup(page)
@@ -57,7 +66,7 @@ def check_page(browser: Browser, path: str) -> None:
         if form.attributes.get("method") == "post":
             assert form.all("input", name="csrf"), (path, form.attributes)
     for part in page:
-        if "data-live" in part.attributes:
+        if "hx-swap-oob" in part.attributes:
             assert part.attributes.get("id"), (path, part.attributes)
     for cell in page.all("table"):
         assert len(cell.all("caption")) == 1, path
@@ -91,6 +100,7 @@ def test_every_tenant_page_passes_the_page_checks(world: World, what: str) -> No
         if not browser.page.all("nav", id="main-nav"):
             continue  # A fragment.
         check_page(browser, path)
+        check_polling(world, browser)
         looked_at += 1
     assert looked_at > (25 if full else 12)
 

@@ -8,7 +8,6 @@ import re
 
 import pytest
 
-from restante.context import SessionTimeouts
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html_checks import STATIC, check_markup, check_style_size
@@ -144,11 +143,3 @@ def test_root_redirects_signed_in_user_to_overview(world: World) -> None:
     assert browser.get("/").headers["Location"] == "/overview"
     assert "no-store" in browser.answer.headers["Cache-Control"]
     assert Browser(world).get("/").status_code == 200
-
-
-def test_wu_016_polling_does_not_extend_the_session(world: World) -> None:
-    browser: Browser = signed_in(world)
-    world.pass_time(SessionTimeouts().idle.total_seconds() - 60)
-    assert browser.get("/jobs/x/progress").status_code == 404
-    world.pass_time(90)
-    assert browser.get("/quarantine").status_code == 303

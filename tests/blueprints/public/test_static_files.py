@@ -12,7 +12,7 @@ from tests.blueprints.support.world import World
 GZIP = {"Accept-Encoding": "gzip"}
 
 
-@pytest.mark.parametrize("name", ["css/base.css", "js/live.js", "img/icons.svg"])
+@pytest.mark.parametrize("name", ["css/base.css", "js/polling.js", "img/icons.svg"])
 def test_file_is_compressed_only_if_the_client_accepts_gzip(world: World, name: str) -> None:
     client, url = world.app.test_client(), f"/static/{name}"
     with client.get(url) as plain, client.get(url, headers=GZIP) as compressed:

@@ -28,7 +28,6 @@ from restante.auth.access_tokens import Claims
 from restante.inbox import retention, search_index
 from restante.member_notifications import notifier
 from restante.member_notifications.items import Item
-from restante.notifications.console_feed import Topic
 from restante.notifications.notify import notify_maintenance
 from restante.notifications.peers import LocalPeers
 from restante.notifications.streams import Stream
@@ -273,12 +272,10 @@ def test_retention_does_not_rest_while_it_finds_rows(
 
 
 def test_every_kind_of_change_wakes_maintenance(server: Server, inbox: AgentInbox) -> None:
-    worker = server.workers[-1]
     entry = AuditEntry(None, SERVER, Action.SCHEDULE_PAUSE)
     changes: dict[str, Callable[[], object]] = {
         "publish elsewhere": inbox.publish,
         "schedule elsewhere": lambda: inbox.publish(delay_seconds=86_400),
-        "request": lambda: worker.state.console_changes.record(inbox.tenant.id, [Topic.MEMORY]),
         "command": lambda: inbox.run(lambda session: record_entry(session, entry)),
         "clock": lambda: setattr(server, "clock_step_seconds", -10),
     }

@@ -123,7 +123,7 @@ def test_results_can_be_loaded_again_only_by_the_same_session_for_a_while(
     for _ in range(2):
         browser.get(url)
         assert browser.page.one("mark").text == "Nordvik"
-    assert browser.page.one("main").attributes["data-url"] == "/events"
+    assert not browser.page.all("div", id="poll")
     for invalid in (url, url[:-9], "/events/payloads?view=é%00", "/events/payloads?view=AQ"):
         assert "Nordvik" not in other.get(invalid).text
         assert "has expired" in other.page.text

@@ -104,7 +104,7 @@ def test_theme_change_on_post_response_redirects_to_get_page(
 def test_theme_change_by_script_returns_204(browser: Browser, world: World) -> None:
     browser.get("/overview")
     assert "theme.js" in browser.answer.text
-    form, headers = browser.page.form("/theme"), {"Restante-Live": "1", "HX-Request": "true"}
+    form, headers = browser.page.form("/theme"), {"HX-Request": "true"}
     assert browser.post("/theme", {**form, "theme": "dark"}, headers=headers).status_code == 204
     assert browser.cookie("restante-theme") == "dark"
     world.pass_time(SessionTimeouts().idle.total_seconds() + 1)

@@ -173,7 +173,7 @@ def test_live_refresh_of_an_expired_session_remembers_the_page(
     world: World, browser: Browser
 ) -> None:
     world.pass_time(3600)
-    headers = {"HX-Request": "true", "Restante-Live": "1", "Referer": f"{ORIGIN}/members"}
+    headers = {"HX-Request": "true", "HX-Trigger": "poll", "Referer": f"{ORIGIN}/members"}
     response = browser.get("/members", headers=headers)
     assert response.headers["HX-Redirect"] == "/sign-in?next=/members"
 

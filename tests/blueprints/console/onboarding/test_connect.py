@@ -41,14 +41,14 @@ def test_status_is_polled_until_an_mcp_client_connects(
     admin.get(path)
     status = admin.page.one("div", id="connection")
     assert status.one("h2").text == "Waiting for first connection…"
-    assert "data-poll" in status.attributes
+    assert admin.page.one("div", id="poll").attributes["hx-trigger"] == "every 2s"
     ping = {"jsonrpc": "2.0", "id": 1, "method": "ping"}
     world.client.post("/mcp", json=ping, headers={"Authorization": f"Bearer {alice.token}"})
     world.state.database.run(lambda s: write_presence(s, world.state.presence.take()))
     admin.get(path)
     status = admin.page.one("div", id="connection")
     assert status.one("h2").text == "Connected"
-    assert "data-poll" not in status.attributes
+    assert admin.page.one("div", id="poll").attributes["hx-trigger"] == "every 5s"
 
 
 def test_removed_agent_has_no_snippets(admin: Browser, alice: Caller) -> None:

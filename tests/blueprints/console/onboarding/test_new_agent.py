@@ -68,7 +68,7 @@ def test_new_agent_in_a_new_project_gets_a_working_secret(world: World, admin: B
     assert read_grants(world) == set(scopes)
     assert world.narrowed(agent, scopes).claim() == []
     assert "pack, ship" in admin.page.text
-    assert agent.secret not in admin.get(admin.page.one("main").attributes["data-url"]).text
+    assert agent.secret not in admin.get(admin.page.one("div", id="poll").attributes["hx-get"]).text
 
 
 def test_double_submit_creates_one_agent_and_one_secret(world: World, admin: Browser) -> None:

@@ -212,7 +212,7 @@ def test_only_those_who_answer_see_the_payload_and_that_is_audited(
         text = person.get(page).text
         assert f"&lt;b&gt;{MARKER}" in text
         assert not re.search("<[iu]>", text)
-    person.get(path, headers={"Restante-Live": "1"})
+    person.get(path, headers={"HX-Trigger": "poll"})
     reads = [(e.target, e.reason) for e in audit_entries(world) if e.action == "payload.read"]
     assert reads == [(event_id, "question preview"), (event_id, "question")]
 

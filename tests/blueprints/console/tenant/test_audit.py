@@ -133,7 +133,7 @@ def test_chain_is_verified_in_batches(world: World, monkeypatch: pytest.MonkeyPa
     count = sum(entry.chain_id == world.tenants["acme"] for entry in audit_entries(world))
     assert f"Audit log verified: {count} entries, no changes found." in browser.page.text
     assert steps >= 3
-    assert browser.get("/audit/verification", headers={"Restante-Live": "1"}).status_code == 204
+    assert not browser.page.all("div", id="poll")
     assert len(audit_entries(world)) == before
     world.state.database.run(
         lambda s: s.execute(

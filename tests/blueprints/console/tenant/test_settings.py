@@ -238,7 +238,7 @@ def test_sensitive_actions_redirect_to_reauthentication(world: World, ci: Caller
         assert response.headers["Location"].startswith("/sign-in/again"), path
     assert browser.get("/services/new").headers["Location"] == "/sign-in/again?next=/services/new"
     # A background refresh must not redirect a user who is typing.
-    live = {"Restante-Live": "1", "HX-Request": "true"}
+    live = {"HX-Trigger": "poll", "HX-Request": "true"}
     response = browser.get("/services/new", headers=live)
     assert (response.status_code, response.headers.get("HX-Redirect")) == (204, None)
     assert len(audit_entries(world)) == before

@@ -1,4 +1,4 @@
-"""Test that live-updated fragments are present in every state of a page."""
+"""Test the requests that keep a page up to date, and the regions that they replace."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from restante.context import SessionTimeouts
 from restante.permissions.roles import Role
 from restante.storage.ids import Prefix, encode_id
 from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
@@ -15,8 +16,6 @@ from tests.blueprints.support.world import Caller, World
 
 TEMPLATES = Path(__file__).parents[3] / "templates" / "console"
 FIXED_BY_URL = {
-    "is_first_page",
-    "not (shows_payloads or page_token)",
     "payload is none",
     "result is none",
     "progress is none",
@@ -25,7 +24,7 @@ FIXED_BY_URL = {
 }
 """Template conditions that cannot change while the page's URL still returns 200."""
 _STEPS = re.compile(
-    r"\{%-? *(if|for|macro|elif|else|endif|endfor|endmacro)\b ?(.*?) *-?%\}|data-live="
+    r"\{%-? *(if|for|macro|elif|else|endif|endfor|endmacro)\b ?(.*?) *-?%\}|hx-swap-oob="
 )
 
 
@@ -53,7 +52,9 @@ def test_live_fragments_are_rendered_unconditionally() -> None:
 
 
 def live_fragments(browser: Browser) -> dict[str, Element]:
-    return {item.attributes["id"]: item for item in browser.page if "data-live" in item.attributes}
+    return {
+        item.attributes["id"]: item for item in browser.page if "hx-swap-oob" in item.attributes
+    }
 
 
 @pytest.mark.parametrize("tab", ["", "/in-flight"])
@@ -96,3 +97,12 @@ def test_disabling_updates_the_same_live_fragments(
     changed = {name for name, part in before.items() if part.text != after[name].text}
     assert {"summary", "actions", "notices"} <= changed
     assert "disabled" in after["summary"].text + after["notices"].text
+
+
+def test_wu_016_polling_does_not_extend_the_session(world: World) -> None:
+    browser, headers = signed_in(world), {"HX-Trigger": "poll", "HX-Request": "true"}
+    world.pass_time(SessionTimeouts().idle.total_seconds() / 2)
+    assert browser.get("/quarantine", headers=headers).status_code == 200
+    world.pass_time(SessionTimeouts().idle.total_seconds() / 2 + 1)
+    response = browser.get("/quarantine", headers=headers)
+    assert (response.status_code, response.headers["HX-Redirect"]) == (401, "/sign-in")
