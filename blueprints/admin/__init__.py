@@ -7,7 +7,6 @@ name and docstring appear in the OpenAPI document.
 
 from blueprints.admin import (
     agents,
-    assignments,
     audit,
     callbacks,
     credentials,
@@ -25,7 +24,6 @@ from blueprints.admin.blueprint import admin
 __all__ = [
     "admin",
     "agents",
-    "assignments",
     "audit",
     "callbacks",
     "credentials",

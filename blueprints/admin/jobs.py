@@ -70,7 +70,7 @@ class Job(ResponseModel):
     )
     assigned: int | None = Field(
         description="The number of matched events that cannot be amended because they belong to "
-        "assignments. Redrive them unchanged, or reassign the assignments. Set only in a dry run "
+        "assignments. Redrive them unchanged, or create new assignments. Set only in a dry run "
         "that amends events."
     )
     removed: int | None = Field(

@@ -159,7 +159,7 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         {"current_version": 17},
     ),
     "event-final": ProblemText(
-        "The event or assignment has already finished, so it cannot be cancelled or reassigned. "
+        "The event or assignment has already finished, so it cannot be cancelled. "
         "`event_status` gives its final status.",
         "Do not retry. To undo the effects of a completed event, publish a new event that reverses "
         "them.",

@@ -52,7 +52,6 @@ _PAGES = {
     Prefix.AGENT: _Page("Agents", "inboxes.show", "agent_id"),
     Prefix.SERVICE: _Page("Services", "services.show", "service_id", Permission.AGENTS_READ),
     Prefix.PROJECT: _Page("Projects", "projects.show", "slug", Permission.AGENTS_READ),
-    Prefix.ROOM: _Page("Rooms", "rooms.show", "room_id"),
     Prefix.SOURCE: _Page("Inbound webhooks", "sources.show", "source_id", Permission.SOURCES_READ),
     Prefix.SCHEDULE: _Page("Schedules", "schedules.show", "schedule_id", Permission.SCHEDULES_READ),
     Prefix.OPERATOR: _Page("Members", "members.show", "operator_id", Permission.OPERATORS_READ),
@@ -68,7 +67,7 @@ _PAGES = {
     Prefix.TENANT: _Page("Tenant", "overview.index", None),
 }
 _NAMED = (
-    *(Prefix.AGENT, Prefix.SERVICE, Prefix.PROJECT, Prefix.ROOM),
+    *(Prefix.AGENT, Prefix.SERVICE, Prefix.PROJECT),
     *(Prefix.SOURCE, Prefix.SCHEDULE, Prefix.OPERATOR),
 )
 _EVENT_VALUES = {

@@ -11,7 +11,6 @@ import re
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from functools import reduce
 from typing import Any
 
 import orjson
@@ -72,13 +71,11 @@ class RedactedJson:
     Redaction is slow, so read only what is shown, and outside a transaction.
 
     Attributes:
-        path: Where the value is in its event's payload, to which the rules refer.
         is_report: The value is the payload of a delivery report.
     """
 
     _stored: bytes = field(repr=False)
     rules: tuple[str, ...]
-    path: tuple[str, ...] = ()
     is_report: bool = False
 
     def __len__(self) -> int:
@@ -97,8 +94,7 @@ class RedactedJson:
             rules = _list_hidden_paths(
                 self.rules, is_report=self.is_report, is_truncated=_is_truncated(self._stored)
             )
-            root = _Matcher([(rule, split_pointer(rule)) for rule in rules])
-            matcher = reduce(_Matcher.enter, self.path, root)
+            matcher = _Matcher([(rule, split_pointer(rule)) for rule in rules])
             return _redact(self._stored.decode(), matcher, max_bytes).encode()
         except (ValueError, RecursionError):
             return f"{MARK}{self.rules[0]}{MARK}".encode()

@@ -16,7 +16,9 @@ from typing import Any, NamedTuple
 
 from sqlalchemy import insert, or_, select, update
 
+from restante.accounts.operators import Administrator
 from restante.accounts.quotas.volume import Growth
+from restante.audit.entries import Action
 from restante.coordination.routing import (
     RoutingPolicy,
     choose_candidate,
@@ -38,6 +40,7 @@ from restante.inbox.rows import find_event
 from restante.lifecycle import CANCEL_REQUESTED, State
 from restante.notifications.notify import notify_outcome
 from restante.permissions.principal import Principal
+from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.session import Session
 from restante.storage.clock import database_now
@@ -58,6 +61,10 @@ class AssignmentState(StrEnum):
     UNROUTABLE = "unroutable"
     CANCELLED = "cancelled"
     EXPIRED = "expired"
+
+
+OPEN_STATES = (AssignmentState.ASSIGNED, AssignmentState.UNROUTABLE)
+"""The states in which an assignment can still be completed or cancelled."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,7 +180,7 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
         "report": " ".join(sorted(work.report)) or None,
         "created_by": producer.public_id,
         "envelope": publication.envelope(producer, now, hops),
-        "payload": work.payload,
+        "payload": work.payload if is_routed else b"",
         "agent_id": None if chosen is None else chosen.agent_id,
         "event_id": event_id,
         "reason": LOOP_REASON if is_loop else None,
@@ -191,7 +198,7 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
     return assignment_id
 
 
-def get_assignment(session: Session, tenant_id: bytes, assignment_id: bytes | None) -> Assignment:
+def _get_assignment(session: Session, tenant_id: bytes, assignment_id: bytes | None) -> Assignment:
     """Return one of a tenant's assignments without checking access, or raise NotFound."""
     query = ASSIGNMENTS.select().where(assignment.c.tenant_id == tenant_id)
     return ASSIGNMENTS.one(session, query.where(assignment.c.assignment_id == assignment_id))
@@ -199,7 +206,7 @@ def get_assignment(session: Session, tenant_id: bytes, assignment_id: bytes | No
 
 def find_assignment(session: Session, caller: Principal, assignment_id: bytes | None) -> Assignment:
     """Return the assignment if the caller may read or cancel it. Raises NotFound otherwise."""
-    row = get_assignment(session, caller.tenant_id, assignment_id)
+    row = _get_assignment(session, caller.tenant_id, assignment_id)
     if not caller.has(TenantScope.EVENTS_CANCEL) and not may_read(caller, row):
         raise NotFound
     return row
@@ -261,12 +268,34 @@ def cancel(session: Session, caller: Principal, assignment_id: bytes | None, rea
     row = find_assignment(session, caller, assignment_id)
     if not caller.has(TenantScope.EVENTS_CANCEL) and not _may_cancel(caller, row):
         raise NotFound
-    return cancel_unchecked(session, row, by=caller.public_id, reason=reason)
+    return _cancel_unchecked(session, row, by=caller.public_id, reason=reason)
 
 
-def cancel_unchecked(session: Session, row: Assignment, *, by: str, reason: str) -> bool:
+def cancel_assignment(
+    session: Session, administrator: Administrator, assignment_id: bytes | None, reason: str
+) -> bool:
+    """Cancel an assignment on behalf of an administrator, and audit it.
+
+    Returns:
+        True if the assignment has ended. False if its holder was asked to stop, in which case an
+        ack still completes it.
+
+    Raises:
+        NotFound: The tenant has no such assignment.
+        EventFinal: The assignment has already ended.
+    """
+    administrator.require(Permission.EVENTS_CANCEL)
+    row = _get_assignment(session, administrator.tenant_id, assignment_id)
+    actor = administrator.audit.actor
+    has_ended = _cancel_unchecked(session, row, by=actor.label, reason=reason)
+    target = encode_id(Prefix.ASSIGNMENT, row.assignment_id)
+    administrator.record(session, Action.EVENT_CANCEL, target, reason=reason)
+    return has_ended
+
+
+def _cancel_unchecked(session: Session, row: Assignment, *, by: str, reason: str) -> bool:
     """Cancel an assignment without checking permissions. See `cancel` for the result."""
-    if row.state not in (AssignmentState.ASSIGNED, AssignmentState.UNROUTABLE):
+    if row.state not in OPEN_STATES:
         raise EventFinal(
             f"The assignment cannot be cancelled, because its state is already {row.state}.",
             event_status=row.state,
@@ -322,9 +351,8 @@ def list_open_assignments(session: Session, agent: Principal, *, limit: int = 10
 
 
 def build_end_values(session: Session, state: AssignmentState) -> dict[str, Any]:
-    """Return the column values that end an assignment. Only unroutable ones keep the payload."""
-    values = {"state": state, "ended_at": database_now(session), "due_at": None}
-    return values if state is AssignmentState.UNROUTABLE else {**values, "payload": b""}
+    """Return the column values that end an assignment."""
+    return {"state": state, "ended_at": database_now(session), "due_at": None, "payload": b""}
 
 
 def send_end_report(

@@ -12,18 +12,14 @@ from datetime import datetime
 import orjson
 from sqlalchemy import insert, select, update
 
-from restante.accounts.operators import Administrator
 from restante.accounts.quotas.volume import Growth
-from restante.audit.entries import Action
 from restante.coordination.rooms import Room, find_room, member_ids
 from restante.errors import NotFound, PayloadTooLarge, RecipientRefused, ValidationFailed
 from restante.inbox.json_text import check_depth
 from restante.inbox.page_size import fit_page, iter_sizes, stored_size
-from restante.inbox.publishing.operators import build_operator_principal
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
 from restante.permissions.principal import Principal, PrincipalKind
-from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
 from restante.storage.clock import database_now
@@ -109,22 +105,6 @@ def add_post(
     )
     _publish_post(session, author, message, len(content))
     return _insert_post(session, target_room, post_id, author, content)
-
-
-def add_operator_post(
-    session: Session, admin: Administrator, room_id: bytes | None, text: str, *, max_bytes: int
-) -> int:
-    """Post text on behalf of an operator, audit it without the text, and return the post's number.
-
-    The author is the operator's id, and the events have a producer of the kind `operator`. No agent
-    or service can publish with that kind. The errors are those of `add_post`.
-    """
-    admin.require(Permission.EVENTS_SEND)
-    author = build_operator_principal(session, admin)
-    number = add_post(session, author, room_id, orjson.dumps(text), max_bytes=max_bytes)
-    target = encode_id(Prefix.ROOM, room_id or b"")
-    admin.record(session, Action.ROOM_POST, target, reason=f"message {number}")
-    return number
 
 
 def read_post(session: Session, room_id: bytes, number: int) -> Post:

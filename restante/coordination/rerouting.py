@@ -16,6 +16,7 @@ from sqlalchemy import select, update
 from restante.coordination import routing
 from restante.coordination.assignments import (
     ASSIGNMENTS,
+    OPEN_STATES,
     Assignment,
     AssignmentState,
     build_end_values,
@@ -56,7 +57,7 @@ def update_assignments(session: Session, changes: Sequence[transitions.Change]) 
 
 def _follow_event(session: Session, row: Assignment, change: transitions.Change) -> None:
     if change.state is State.COMPLETED:
-        if row.state in (AssignmentState.ASSIGNED, AssignmentState.UNROUTABLE):
+        if row.state in OPEN_STATES:
             end_assignment(session, row, AssignmentState.COMPLETED, result=change.result)
     elif row.state != AssignmentState.ASSIGNED:
         return
@@ -78,7 +79,7 @@ def _waits_for_holder(session: Session, row: Assignment) -> bool:
     """Return whether only the agent whose lease has lapsed can still do the work."""
     if has_passed(row.deadline_at, database_now(session)):
         return False
-    _, chosen, _ = choose_next_candidate(session, row)
+    _, chosen, _ = _choose_next_candidate(session, row)
     return chosen is None or row.failed + 1 >= row.max_candidates
 
 
@@ -145,15 +146,15 @@ def _reroute(session: Session, row: Assignment, cause: str) -> bytes | None:
     if row.deadline_at is not None and row.deadline_at <= database_now(session):
         end_assignment(session, row, AssignmentState.EXPIRED, reason=cause)
         return None
-    candidates, chosen, reason = choose_next_candidate(session, row)
+    candidates, chosen, reason = _choose_next_candidate(session, row)
     routing.record_decision(session, row.assignment_id, candidates, chosen, f"{cause}: {reason}")
     if chosen is None:
         end_assignment(session, row, AssignmentState.UNROUTABLE, reason=f"{cause}: {reason}")
         return None
-    return send_to_candidate(session, row, chosen, envelope=row.envelope, payload=row.payload)
+    return _send_to_candidate(session, row, chosen)
 
 
-def choose_next_candidate(
+def _choose_next_candidate(
     session: Session, row: Assignment
 ) -> tuple[list[routing.Candidate], routing.Candidate | None, str]:
     """Choose among the agents not yet tried. Return the candidates, the choice and the reason."""
@@ -162,10 +163,11 @@ def choose_next_candidate(
             assignment_event.c.assignment_id == row.assignment_id
         )
     ).scalars()
+    slug = select(project.c.slug).where(project.c.project_id == row.project_id)
     candidates = routing.find_candidates(
         session,
         row.tenant_id,
-        get_project_slug(session, row.project_id),
+        session.execute(slug).scalar_one(),
         project_id=row.project_id,
         capability=row.capability,
         named=None if row.candidates is None else list(map(bytes.fromhex, row.candidates)),
@@ -179,31 +181,11 @@ def choose_next_candidate(
     return candidates, chosen, reason
 
 
-def get_project_slug(session: Session, project_id: bytes) -> str:
-    """Return a project's slug."""
-    query = select(project.c.slug).where(project.c.project_id == project_id)
-    slug: str = session.execute(query).scalar_one()
-    return slug
-
-
-def send_to_candidate(
-    session: Session,
-    row: Assignment,
-    chosen: routing.Candidate,
-    *,
-    envelope: bytes,
-    payload: bytes,
-    **values: Any,
-) -> bytes:
-    """Publish the work to a candidate as a new event, and return the event's id.
-
-    The caller must hold the lock of the assignment row. `envelope` and `payload` are also stored
-    in that row, and `values` are further columns to update.
-    """
+def _send_to_candidate(session: Session, row: Assignment, chosen: routing.Candidate) -> bytes:
+    """Publish a locked assignment's work to a candidate, and return the new event's id."""
     now = database_now(session)
-    values |= {"envelope": envelope, "payload": payload}
-    renewed = orjson.loads(envelope) | {"created_at": format_timestamp(now)}
-    event = build_server_event(session, chosen.agent_id, row.project_id, renewed, payload, now)
+    envelope = orjson.loads(row.envelope) | {"created_at": format_timestamp(now)}
+    event = build_server_event(session, chosen.agent_id, row.project_id, envelope, row.payload, now)
     event.expires_at, event.claim_only = row.deadline_at, True
     event.original_id = row.event_id  # This link outlives the assignment.
     append_before_commit(session, event)
@@ -212,16 +194,12 @@ def send_to_candidate(
     if row.sticky_hash is not None:
         routing.set_sticky_agent(session, row.project_id, row.sticky_hash, chosen.agent_id)
     unread_at = None if row.unread_ms is None else now + timedelta(milliseconds=row.unread_ms)
-    _update_assignment(
-        session, row, agent_id=chosen.agent_id, event_id=event_id, due_at=unread_at, **values
-    )
+    _update_assignment(session, row, agent_id=chosen.agent_id, event_id=event_id, due_at=unread_at)
     return event_id
 
 
-def lock_assignment(session: Session, assignment_id: bytes | None) -> Assignment | None:
+def lock_assignment(session: Session, assignment_id: bytes) -> Assignment | None:
     """Lock and return the assignment row, or None if it does not exist."""
-    if assignment_id is None:
-        return None
     query = ASSIGNMENTS.select().where(assignment.c.assignment_id == assignment_id)
     return ASSIGNMENTS.first(session, query.with_for_update())
 

@@ -51,14 +51,12 @@ class Candidate:
 
     Attributes:
         why: The reason why the agent is not eligible, or None.
-        able: An administrator can assign the work to this agent, even if it is not eligible.
     """
 
     agent_id: bytes
     presence: str
     pending: int
     why: str | None = None
-    able: bool = True
 
     @property
     def eligible(self) -> bool:
@@ -114,9 +112,7 @@ def find_candidates(
         row = rows.get(agent_id)
         if row is None:
             candidates.append(
-                Candidate(
-                    agent_id, "away", 0, "is unknown or cannot claim in this project", able=False
-                )
+                Candidate(agent_id, "away", 0, "is unknown or cannot claim in this project")
             )
             continue
         # Include the follow-up events that this transaction has not written yet.
@@ -130,8 +126,7 @@ def find_candidates(
         why = _ineligibility_reason(row, capability, full=full)
         if agent_id in tried:
             why = "was already tried"
-        able = row.status == "active" and not full and not row.answered_by_people
-        candidates.append(Candidate(agent_id, reachability[agent_id]["mode"], pending, why, able))
+        candidates.append(Candidate(agent_id, reachability[agent_id]["mode"], pending, why))
     return candidates
 
 

@@ -18,8 +18,7 @@ from restante.a2a.models import TaskState
 from restante.a2a.tasks import EntryKind, lock_task
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
-from restante.coordination.assignments import AssignmentState
-from restante.coordination.reassign import OPEN_STATES
+from restante.coordination.assignments import OPEN_STATES, AssignmentState
 from restante.coordination.rerouting import end_assignment, lock_assignment
 from restante.erasure.copies import lock_copies
 from restante.inbox import (

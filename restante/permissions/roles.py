@@ -34,7 +34,6 @@ class Permission(StrEnum):
     EVENTS_DISCARD = "events.discard"
     EVENTS_CANCEL = "events.cancel"
     EVENTS_SEND = "events.send"
-    ASSIGNMENTS_REASSIGN = "assignments.reassign"
     SCHEDULES_READ = "schedules.read"
     SCHEDULES_MANAGE = "schedules.manage"
     DEVICES_APPROVE = "devices.approve"
@@ -120,14 +119,7 @@ RULES: Mapping[Permission, PermissionRule] = {
     Permission.EVENTS_CANCEL: PermissionRule(
         "cancel events", _TENANT_ROLES, scope=TenantScope.EVENTS_CANCEL
     ),
-    Permission.EVENTS_SEND: PermissionRule(
-        "send test events and post in rooms from the console", _ADMIN
-    ),
-    Permission.ASSIGNMENTS_REASSIGN: PermissionRule(
-        "reassign work to another agent (a service also needs `tenant:events:cancel`)",
-        _TENANT_ROLES,
-        scope=TenantScope.EVENTS_PUBLISH,
-    ),
+    Permission.EVENTS_SEND: PermissionRule("send test events from the console", _ADMIN),
     Permission.SCHEDULES_READ: PermissionRule("view schedules", _TENANT_ROLES),
     Permission.SCHEDULES_MANAGE: PermissionRule("edit, pause, resume and delete schedules", _ADMIN),
     Permission.DEVICES_APPROVE: PermissionRule(

@@ -39,7 +39,7 @@ _SUPERSEDED = (
 )
 _IS_REMOVED = "belongs to an agent that was removed. Discard the event instead."
 _IS_ASSIGNED = (
-    "belongs to an assignment and cannot be amended. Redrive the event or reassign the assignment."
+    "belongs to an assignment and cannot be amended. Redrive the event or create a new assignment."
 )
 _EVENT = agent_inbox.alias("failed_event")
 _ENVELOPE = (

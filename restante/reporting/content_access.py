@@ -1,4 +1,4 @@
-"""Let an operator keep reading one room or conversation after a single audit entry.
+"""Let an operator keep reading one conversation after a single audit entry.
 
 A page that shows messages is reloaded for every live update and every older page. Recording each
 load would flood the audit log, so one entry covers a fixed period. The proof is a signed token that
@@ -26,7 +26,7 @@ def grant_access(
     """Record that the administrator reads `subject`, and return the token that `has_access` takes.
 
     Args:
-        subject: Identifies the room or the conversation. It is not stored.
+        subject: Identifies the conversation. It is not stored.
         target: The public id for the audit entry.
         description: What is read, such as `all messages`.
     """

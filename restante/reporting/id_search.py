@@ -28,7 +28,7 @@ from restante.storage.tables.accounts import (
 )
 from restante.storage.tables.audit import audit_entry
 from restante.storage.tables.auth import signing_key
-from restante.storage.tables.coordination import assignment, room, room_post
+from restante.storage.tables.coordination import assignment
 from restante.storage.tables.inbox import agent_inbox, archived_event, inbox, scheduled_event
 from restante.storage.tables.quarantine import triage_job
 from restante.storage.tables.schedules import schedule
@@ -71,7 +71,6 @@ _OWN_IDS = {
     Prefix.SOURCE: source.c.source_id,
     Prefix.OPERATOR: operator.c.operator_id,
     Prefix.ASSIGNMENT: assignment.c.assignment_id,
-    Prefix.ROOM: room.c.room_id,
     Prefix.SCHEDULE: schedule.c.schedule_id,
     Prefix.JOB: triage_job.c.job_id,
 }
@@ -115,7 +114,6 @@ _LOOKUPS: dict[Prefix, Sequence[_Lookup]] = {
             callback.c.tenant_id,
         )
     ],
-    Prefix.POST: [_lookup(Prefix.ROOM, room.c.room_id, room_post.c.post_id)],
     Prefix.SESSION: [
         _lookup(Prefix.OPERATOR, operator.c.operator_id, operator_session.c.session_id)
     ],
@@ -130,8 +128,8 @@ def locate(
 ) -> Location | None:
     """Return the tenant's resource with this id, or None. Another tenant's id is unknown.
 
-    A credential leads to its owner, a post to its room, a session or passkey to its member, and an
-    A2A task to its latest event. The caller must check that the administrator may open the resource.
+    A credential leads to its owner, a session or passkey to its member, and an A2A task to its
+    latest event. The caller must check that the administrator may open the resource.
     """
     administrator.require(Permission.EVENTS_READ)
     if prefix is Prefix.EVENT:

@@ -15,7 +15,6 @@ from restante.reporting.search_terms import rank_matches
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import operator, principal
-from restante.storage.tables.coordination import room
 from restante.storage.tables.schedules import schedule
 from restante.storage.tables.sources import source
 from restante.storage.text import contains_text
@@ -48,7 +47,6 @@ def _clients(kind: PrincipalKind) -> _NameColumns:
 _COLUMNS = {
     Prefix.AGENT: _clients(PrincipalKind.AGENT),
     Prefix.SERVICE: _clients(PrincipalKind.SERVICE),
-    Prefix.ROOM: _NameColumns(Permission.EVENTS_READ, room.c.room_id, (room.c.name,)),
     Prefix.SOURCE: _NameColumns(Permission.SOURCES_READ, source.c.source_id, (source.c.name,)),
     Prefix.SCHEDULE: _NameColumns(
         Permission.SCHEDULES_READ, schedule.c.schedule_id, (schedule.c.name,)

@@ -6,7 +6,6 @@ from functools import partial
 
 import pytest
 
-from blueprints.console.inboxes import rooms
 from restante.operations.restore import restore_inboxes, restore_memory, restore_rooms
 from restante.permissions.roles import Role
 from restante.reporting.stats.arrivals import count_arrivals
@@ -107,10 +106,7 @@ def test_console_counts_events_and_claims(world: World, alice: Caller) -> None:
     assert browser.page.one("a", href="?state=completed").one("b").text == "1"
 
 
-def test_console_counts_and_pages_posts(
-    world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(rooms, "POSTS_PER_PAGE", 1)
+def test_console_counts_posts(world: World, alice: Caller) -> None:
     room = create_room(alice)
     for _ in range(2):
         alice.post(f"{room}/posts", {"content": "a"})
@@ -119,7 +115,3 @@ def test_console_counts_and_pages_posts(
     browser.get("/rooms")
     assert "2 messages" in browser.page.text
     assert "None" not in browser.page.one("table").text
-    browser.get(f"/{room}?before=2")
-    assert " 2 messages" in browser.page.text
-    assert " 2 unread" in browser.page.text
-    assert "Newer messages" not in browser.page.text

@@ -1,4 +1,4 @@
-"""Seed a conversation with a result, a stack trace and an open event, and a chat in a room."""
+"""Seed a conversation with a result, a stack trace and an open event."""
 
 from __future__ import annotations
 
@@ -55,13 +55,3 @@ def add_conversation(world: World, tenant: str) -> str:
 
 def _failure() -> dict[str, Any]:
     return {"delay_seconds": 3_600, "error": {"code": "exit_1", "message": TRACE, "trace": TRACE}}
-
-
-def add_chat(room_id: str, first: Caller, second: Caller) -> None:
-    """Add posts of text and of JSON to a room."""
-    for author, content in (
-        (second, "I can take it.\nThe customer wrote in Portuguese, so I will translate first."),
-        (second, {"case": 17, "language": "pt", "confidence": 0.98}),
-        (first, "Thank you. I will draft the reply."),
-    ):
-        assert author.post(f"rooms/{room_id}/posts", {"content": content}).status_code == 201

@@ -35,7 +35,7 @@ from tests.blueprints.console.support.publishing import deliver, make_schedule, 
 from tests.blueprints.console.support.questions import ask
 from tests.blueprints.support.callbacks import call_out_to, decided, register, registered
 from tests.blueprints.support.world import ALL_VERBS, Caller, World, open_world, verbs
-from tests.browser.seeded_conversation import add_chat, add_conversation
+from tests.browser.seeded_conversation import add_conversation
 from tests.support.sample_history import write_sample_history
 
 TENANT = "Alder Freight"
@@ -162,7 +162,6 @@ def _fill(one: SeededServer, poison: int) -> None:
     members = [drafter.id, one.agents["translator-eu"].id]
     room = drafter.post("rooms", {"project": "support", "name": "front desk", "members": members})
     drafter.post(f"rooms/{room.json['room_id']}/posts", {"content": "Who takes the Lisbon case?"})
-    add_chat(room.json["room_id"], drafter, one.agents["translator-eu"])
     work = {"project": "support", "candidates": members[1:], "payload": {"case": 17}}
     assigned = drafter.post("assignments", work)
     drafter.post("assignments", {"project": "support", "capability": "sign", "payload": {}})
@@ -183,7 +182,6 @@ def _fill(one: SeededServer, poison: int) -> None:
         "agent_id": clerk.id,
         "event_id": group["sample"]["event_id"] if "sample" in group else held[1]["event_id"],
         "signature": group["failure_signature"],
-        "room_id": room.json["room_id"],
         "assignment_id": assigned.json["assignment_id"],
         "callback_id": callback_id,
         "unwanted": unwanted,

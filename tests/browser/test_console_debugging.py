@@ -1,4 +1,4 @@
-"""Debug real agents in a browser: stack traces, the JSON viewer, conversations and rooms."""
+"""Debug real agents in a browser: stack traces, the JSON viewer and conversations."""
 
 from __future__ import annotations
 
@@ -139,25 +139,6 @@ def test_exchange_between_agents_appears_live(
     expect(messages.nth(3)).to_contain_text("How heavy is drum?")
     expect(messages.nth(3)).to_contain_text("In reply to price.asked")
     expect(messages.first.locator("details").first).not_to_have_attribute("open", "")
-
-
-def test_chat_stays_at_the_newest_message(page: Page, server: SeededServer) -> None:
-    caller, account = create_agent(server, "member")
-    room = caller.post("rooms", {"project": "support", "name": "standup", "members": []}).json
-    for number in range(22):
-        caller.post(f"rooms/{room['room_id']}/posts", {"content": f"Update {number}"})
-    page.goto(f"/rooms/{room['room_id']}")
-    page.get_by_role("button", name="Show messages").click()
-    page.get_by_label("Your message").fill("Please stop.")
-    page.get_by_role("button", name="Post message").click()
-    expect(page.get_by_text("Please stop.")).to_be_in_viewport()
-    page.get_by_label("Your message").fill("A draft")
-    with account.client() as client:
-        (event,) = client.claim().events
-        assert (event.producer.kind, event.payload["content"]) == ("operator", "Please stop.")
-        client.post(room["room_id"], "Stopping.")
-    expect(page.get_by_text("Stopping.")).to_be_in_viewport()
-    expect(page.get_by_label("Your message")).to_have_value("A draft")
 
 
 def test_links_in_event_rows_are_large_enough_targets(page: Page, server: SeededServer) -> None:

@@ -1,4 +1,4 @@
-"""Races between an assignment's timer, claims, cancellation and reassignment."""
+"""Races between an assignment's timer, claims, cancellation and rerouting."""
 
 from __future__ import annotations
 
@@ -8,18 +8,14 @@ from typing import Any
 import pytest
 from sqlalchemy import select
 
-from restante.accounts.operators import Administrator
-from restante.audit.entries import SERVER
 from restante.coordination import assignments
 from restante.coordination.assignments import AssignmentRequest, AssignmentState
-from restante.coordination.reassign import reassign
 from restante.coordination.rerouting import run_timer
 from restante.coordination.routing import RoutingPolicy
-from restante.errors import RestanteError, ValidationFailed
+from restante.errors import RestanteError
 from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.settle import Ack, Reject, settle_one
 from restante.lifecycle import State
-from restante.permissions.roles import Role
 from restante.session import Session
 from restante.storage.tables.coordination import assignment
 from restante_server.engine_context import FOLLOWERS
@@ -115,37 +111,6 @@ def test_concurrent_cancel_and_ack_complete_the_assignment(tenant: Tenant) -> No
             b'{"n":1}',
         )
         assert one.state(event.id) is State.COMPLETED
-
-
-def reassigning(tenant: Tenant, assignment_id: bytes) -> Callable[[Session], object]:
-    who = Administrator(tenant.id, SERVER, role=Role.TENANT_ADMIN)
-    return lambda s: reassign(s, who, assignment_id, reason="moves")
-
-
-def test_concurrent_reassign_and_claim_leave_one_assignee(tenant: Tenant) -> None:
-    one, two = tenant.agent("p"), tenant.agent("p")
-    assigned = assign(tenant, one, two)
-    holder = Player(tenant.database, claiming(one), holding=True)
-    mover = Player(tenant.database, reassigning(tenant, assigned))
-    mover.wait_until_blocked()
-    assert len(holder.commit()) == 1
-    with pytest.raises(ValidationFailed):  # it takes force now
-        mover.answer()
-    assert (row(tenant, assigned).agent_id, two.take()) == (one.id, [])
-    assigned = assign(tenant, one, two)
-    mover = Player(tenant.database, reassigning(tenant, assigned), holding=True)
-    assert one.take() == []
-    mover.commit()
-    assert (row(tenant, assigned).agent_id, one.take(), len(two.take())) == (two.id, [], 1)
-
-
-def test_concurrent_reassignments_apply_in_turn(tenant: Tenant) -> None:
-    mails = [tenant.agent("p") for _ in range(3)]
-    assigned = assign(tenant, *mails)
-    outcomes = at_once(tenant.database, [reassigning(tenant, assigned)] * 2)
-    assert not [o for o in outcomes if isinstance(o, Exception)]
-    assert row(tenant, assigned).agent_id == mails[2].id
-    assert [len(inbox.take()) for inbox in mails] == [0, 0, 1]
 
 
 def test_opposite_reroutes_both_succeed(tenant: Tenant) -> None:

@@ -122,7 +122,7 @@ def test_late_answer_arrives_in_the_receipt_and_as_a_report(server: Server) -> N
     assert report.result == {"late": True}
 
 
-def test_ask_by_capability_follows_reassignment(server: Server, client: Client) -> None:
+def test_ask_by_capability_follows_rerouting(server: Server, client: Client) -> None:
     with pytest.raises(AskFailed, match=r"unroutable.*Reason"):
         client.ask(capability="sum", payload={})
     first = server.named_agent("first", capabilities=["sum"])

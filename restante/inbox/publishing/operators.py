@@ -65,7 +65,7 @@ def publish_as_operator(
         delay_seconds=delay_seconds,
     )
     publication = replace(checked.publication, recipients=(recipient_id,), payload=payload)
-    producer = build_operator_principal(session, admin)
+    producer = _build_producer(session, admin)
     original_id = _lock_original(session, admin, copy_of, recipient_id) if copy_of else None
     [event] = publish(session, producer, [publication])
     write_events(session)  # A full inbox must fail here and not at the commit.
@@ -88,7 +88,7 @@ def _lock_original(
     return original.event_id
 
 
-def build_operator_principal(session: Session, admin: Administrator) -> Principal:
+def _build_producer(session: Session, admin: Administrator) -> Principal:
     """Return the producer of an operator's events. It may publish in every project of the tenant."""
     return Principal(
         admin.tenant_id,

@@ -30,7 +30,7 @@ assignment = Table(
     Column("created_by", types.ascii_text(64), nullable=False),
     # The envelope of the assignment's events, without their creation time.
     Column("envelope", types.Blob, nullable=False),
-    # Dropped when the assignment ends. It is kept while no agent has the work, for a reassignment.
+    # Kept for the next candidate, and dropped when the assignment ends.
     Column("payload", types.Blob, nullable=False),
     # The current or last agent, and the event that it received.
     Column("agent_id", types.Id, nullable=True),

@@ -210,7 +210,6 @@ def test_blank_or_control_character_reason_returns_422(world: World, reason: str
     admin_service = world.service("acme", "boss", [f"tenant:{one}" for one in may])
     for path, body in (
         (f"{ADMIN}/quarantine/discard", {"event_ids": ["evt_x"]}),
-        (f"{ADMIN}/assignments/asg_x/reassign", {}),
         ("assignments/asg_x/cancel", {}),
         ("events/evt_x/cancel", {}),
     ):
@@ -260,7 +259,7 @@ def test_assignment_event_cannot_be_amended(world: World, alice: Caller, triager
     assert response.status_code == 422
     (fault,) = response.json["errors"]
     assert fault["pointer"] == "/event_ids/0"
-    assert "Redrive the event or reassign the assignment" in fault["detail"]
+    assert "Redrive the event or create a new assignment" in fault["detail"]
     patch = {"filter": {}, "merge_patch": {"n": 2}, "dry_run": True}
     counted = triager.post(f"{ADMIN}/quarantine/redrive", patch).json
     assert (counted["matched"], counted["assigned"], counted["total"]) == (1, 1, 0)

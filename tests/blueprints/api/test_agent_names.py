@@ -9,7 +9,7 @@ import pytest
 from werkzeug.test import TestResponse
 
 from restante.permissions.scopes import TenantScope
-from tests.blueprints.support.assignments import assign, settle
+from tests.blueprints.support.assignments import settle
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
@@ -71,16 +71,12 @@ def test_names_are_exact_and_unknown_ones_fail_like_unknown_ids(
 ) -> None:
     world.agent("acme", "elsewhere", verbs("other"))
     room = admin.post("rooms", {"project": "main", "name": "r", "members": []}).json["room_id"]
-    assignment = assign(admin, bob)["assignment_id"]
     requests: list[Callable[[str], TestResponse]] = [
         lambda a: admin.post("rooms", {"project": "main", "name": "r", "members": [a]}),
         lambda a: admin.call("PUT", f"rooms/{room}/members/{a}"),
         lambda a: admin.post("assignments", {**WORK, "candidates": [a]}),
         lambda a: admin.post("a2a/receivers", {"recipient": a, "project": "main"}),
         lambda a: admin.call("PUT", f"agents/{a}/memory/main/k", json={"value": 1}),
-        lambda a: admin.post(
-            f"admin/assignments/{assignment}/reassign", {"agent_id": a, "reason": "r"}
-        ),
     ]
 
     def describe(response: TestResponse, address: str) -> tuple[Any, ...]:

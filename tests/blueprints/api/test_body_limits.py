@@ -51,7 +51,6 @@ LARGER = {
     ("POST", "/events/new"): PAYLOAD_FORM,
     ("POST", "/inboxes/<agent_id>/release"): PAYLOAD_FORM,
     ("POST", "/questions/<event_id>"): PAYLOAD_FORM,
-    ("POST", "/rooms/<room_id>/messages"): PAYLOAD_FORM,
     ("POST", "/quarantine/amend"): PAYLOAD_FORM,
     ("POST", "/quarantine/redrive"): PAYLOAD_FORM,
     ("POST", "/quarantine/discard"): PAYLOAD_FORM,

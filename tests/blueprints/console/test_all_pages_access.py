@@ -27,7 +27,6 @@ ABSENT = {
     "signature": "0" * 64,
     "event_id": unknown_id("evt"),
     "agent_id": unknown_id("agt"),
-    "room_id": unknown_id("room"),
     "assignment_id": unknown_id("asg"),
     "callback_id": unknown_id("cb"),
     "attempt_id": unknown_id("att"),

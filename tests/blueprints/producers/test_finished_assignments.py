@@ -56,8 +56,7 @@ def test_payload_is_dropped_when_the_assignment_ends(
     path = f"assignments/{called_off['assignment_id']}/cancel"
     assert producer.post(path, {"reason": "by hand"}).status_code == 200
     unroutable = assign(producer, capability="none has it")
-    assert [kept(m) for m in (done, called_off)] == [b"", b""]
-    assert kept(unroutable) == b'{"ref": "main"}'  # kept so that it can be reassigned
+    assert [kept(m) for m in (done, called_off, unroutable)] == [b"", b"", b""]
     assert kept(open_one) != b""
 
 
@@ -80,3 +79,14 @@ def test_sticky_key_is_pruned_after_90_days(world: World, one: Caller, producer:
         world.pass_time(days * 86_400)
         make_job("pruner", world.state.database).run_once()
         assert count_rows(world, assignment_sticky) == kept
+
+
+def test_cancel_scope_does_not_reveal_the_result(
+    world: World, producer: Caller, one: Caller
+) -> None:
+    manager = world.service("acme", "manager", ["tenant:events:publish", "tenant:events:cancel"])
+    path = f"assignments/{assign(producer, one)['assignment_id']}"
+    settle(one, "ack", result={"iban": "s3cret"})
+    assert producer.get(path).json["result"] == {"iban": "s3cret"}
+    seen = manager.get(path).json
+    assert (seen["state"], seen["result"]) == ("completed", None)

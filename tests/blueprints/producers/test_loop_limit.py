@@ -99,22 +99,17 @@ def test_rerouted_assignment_keeps_its_hops(
     assert [(e["causation_id"], e["hops"]) for e in carol.claim()] == [(causes[0], 1)]
 
 
-@pytest.mark.parametrize("action", ["redrive", "reassign"])
 def test_assignment_beyond_the_limit_is_unroutable_until_an_operator_continues_it(
-    world: World, admin: Caller, alice: Caller, bob: Caller, causes: list[str], action: str
+    world: World, admin: Caller, alice: Caller, bob: Caller, causes: list[str]
 ) -> None:
     created = assign(alice, bob, causation_id=causes[1], unread_timeout_seconds=5)
     assert (created["state"], created["reason"]) == ("unroutable", "loop")
     assert [e["event_id"] for e in list_quarantine(admin)] == [created["event_id"]]
-    if action == "redrive":
-        response = admin.post(
-            "admin/quarantine/redrive", {"event_ids": [created["event_id"]], "reason": "ok"}
-        )
-        run_triage_jobs(world)
-    else:
-        path = f"admin/assignments/{created['assignment_id']}/reassign"
-        response = admin.post(path, {"reason": "ok", "agent_id": bob.id})
-    assert response.status_code in (200, 202), response.text
+    response = admin.post(
+        "admin/quarantine/redrive", {"event_ids": [created["event_id"]], "reason": "ok"}
+    )
+    assert response.status_code == 202, response.text
+    run_triage_jobs(world)
     assert bob.get("A/inbox").json["events"][-1]["hops"] == 0
     settle(bob, "ack")
     assert read(alice, created)["state"] == "completed"

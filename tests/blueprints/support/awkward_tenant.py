@@ -195,11 +195,11 @@ class AwkwardTenant:
 
     def _iter_content_pages(self) -> Iterator[tuple[str, Request]]:
         """Yield the pages that show content only at the URL to which a form redirects."""
-        event_id, room_id = self._values["event_id"], self._values["room_id"]
+        event_id = self._values["event_id"]
         forms = [("/events/payloads", {"text": text}) for text in SEARCHES]
         forms += [("/conversations", {"correlation_id": name}) for name in ("ack", "reject")]
         forms += [(f"/events/selected?selected={event_id}", {})]
-        forms += [(f"/events/{event_id}/payload", {}), (f"/rooms/{room_id}/posts", {})]
+        forms += [(f"/events/{event_id}/payload", {})]
         forms += [("/quarantine/amend", {"all": "yes", "patch": '{"added": 1}'})]
         for role in (Role.OPERATOR, Role.TENANT_ADMIN):
             for url, fields in forms:

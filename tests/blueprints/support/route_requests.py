@@ -199,9 +199,6 @@ CALLS: dict[tuple[str, str], ValidRequest] = {
     ),
     ("GET", "/api/v1/assignments/<assignment_id>"): NO_BODY,
     ("POST", "/api/v1/assignments/<assignment_id>/cancel"): with_body(reason="no"),
-    ("POST", f"{ADMIN}/assignments/<assignment_id>/reassign"): ValidRequest(
-        lambda ids: {"agent_id": ids.agent_id, "reason": "no"}
-    ),
     ("POST", f"{ADMIN}/agents"): with_body(name="new"),
     ("GET", f"{ADMIN}/agents"): NO_BODY,
     ("GET", AGENT): NO_BODY,

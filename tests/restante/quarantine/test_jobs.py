@@ -309,5 +309,5 @@ def test_a_work_assignment_is_not_amended(inbox: AgentInbox) -> None:
         assert fault == {
             "pointer": "/event_ids/0",
             "detail": "belongs to an assignment and cannot be amended. "
-            "Redrive the event or reassign the assignment.",
+            "Redrive the event or create a new assignment.",
         }

@@ -1,4 +1,4 @@
-"""Test the console's lists of events, assignments, rooms and failure causes."""
+"""Test the console's lists of events, assignments and failure causes."""
 
 from __future__ import annotations
 
@@ -6,15 +6,13 @@ from restante.accounts.operators import Administrator, find_operator, invite_ope
 from restante.accounts.tenants import list_tenants
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.coordination.assignments import AssignmentRequest, AssignmentState, assign
-from restante.coordination.posts import add_post
-from restante.coordination.rooms import create_room
 from restante.lifecycle import Status
 from restante.operations.status import database_report, load_system_status
 from restante.permissions.roles import Role
 from restante.quarantine import causes, listing
 from restante.quarantine.causes import load_trends
 from restante.quarantine.selection import FailureFilter
-from restante.reporting import assignments, rooms
+from restante.reporting import assignments
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import list_tenant_events
 from testkit.factories import AgentInbox, make_tenant, pass_time
@@ -72,28 +70,6 @@ def test_assignments_are_sorted_by_state_then_newest(inbox: AgentInbox) -> None:
     assert inbox.run(lambda s: assignments.count_unroutable(s, who)) == 2
     stranger = operator(make_tenant(inbox.database).id)
     assert inbox.run(lambda s: assignments.list_assignments(s, stranger, limit=3)) == ([], None)
-
-
-def test_room_posts_show_contents_only_after_the_room_is_opened(inbox: AgentInbox) -> None:
-    agent = inbox.agent
-    room_id = inbox.run(lambda s: create_room(s, agent, project="p", name="r", members=[inbox.id]))
-    for number in range(3):
-        content = f'"{number}"'.encode()
-        inbox.run(lambda s, c=content: add_post(s, agent, room_id, c, max_bytes=1000))
-    who = operator(inbox.tenant.id)
-    (line,), token = inbox.run(lambda s: rooms.list_rooms(s, who, limit=5))
-    assert (line.members, line.room.last_number, token) == (1, 3, None)
-    assert line.posted_at is not None
-    posts = inbox.run(lambda s: rooms.list_room_posts(s, who, line.room, before=3, limit=5))
-    assert [(post.number, post.size, post.content) for post in posts] == [
-        (1, 3, None),
-        (2, 3, None),
-    ]
-    token = inbox.run(lambda s: rooms.open_room(s, who, line.room))
-    (latest,) = inbox.run(
-        lambda s: rooms.list_room_posts(s, who, line.room, before=None, limit=1, access_token=token)
-    )
-    assert (latest.number, latest.content.read()) == (3, b'"2"')
 
 
 def test_causes_come_from_the_latest_events(inbox: AgentInbox, monkeypatch) -> None:

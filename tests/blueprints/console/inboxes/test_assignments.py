@@ -99,15 +99,6 @@ def test_away_warning_needs_absent_agent_and_no_unread_timeout(
     assert "will not move to another agent" not in browser.page.text
 
 
-def test_unassigned_work_links_to_reassign(world: World, alice: Caller, bob: Caller) -> None:
-    path = f"/assignments/{assign(bob, capability='none')['assignment_id']}/reassign"
-    assign(bob, alice)
-    browser = signed_in(world)
-    browser.get("/assignments")
-    (link,) = [a for a in browser.page.all("a") if a.text == "Reassign…"]
-    assert link.attributes["href"] == path
-
-
 def test_cancel_requires_a_reason_and_is_audited(world: World, alice: Caller, bob: Caller) -> None:
     add_colleague(world)
     assignment = assign(bob, alice)

@@ -57,7 +57,6 @@ def test_erased_agent_leaves_pages_that_render_without_its_data(world: World) ->
     for page in (
         *(f"/events/evt_{row.event_id.hex()}" for row in events),
         *(f"/assignments/asg_{row.assignment_id.hex()}" for row in rows["assignment"]),
-        *(f"/rooms/room_{row.room_id.hex()}" for row in rows["room"]),
         *(f"{path}{tab}" for tab in ("", "/memory", "/callbacks", "/history")),
         *("/events", "/assignments", "/rooms", "/quarantine", "/jobs", "/audit"),
     ):

@@ -94,15 +94,14 @@ def test_redaction_blocks_amend_and_hides_results(world: World, alice: Caller, b
 def test_redaction_applies_to_room_posts(world: World, alice: Caller, bob: Caller) -> None:
     set_redacted_paths(world, "/content/iban")
     created = bob.post("rooms", {"project": "main", "name": "r", "members": [alice.id]}).json
-    room = f"/rooms/{created['room_id']}"
-    for content in ({"iban": IBAN, "n": 1}, IBAN):
-        bob.post(f"rooms/{created['room_id']}/posts", {"content": content})
+    bob.post(f"rooms/{created['room_id']}/posts", {"content": {"iban": IBAN, "n": 1}})
+    path = f"/events/{alice.claim()[0]['event_id']}"
     browser = signed_in(world)
-    browser.get(room)
-    browser.send(f"{room}/posts")
+    browser.get(path)
+    browser.send(f"{path}/payload")
     browser.follow()
-    assert browser.page.json_texts() == ['{"iban":"[redacted: /content/iban]","n":1}']
-    assert browser.page.one("p", **{"class": "plain-text"}).text == IBAN
+    assert '{"iban":"[redacted: /content/iban]","n":1}' in browser.page.json_texts()[0]
+    assert IBAN not in browser.answer.text
 
 
 def test_payload_line_named_by_the_error_is_highlighted(

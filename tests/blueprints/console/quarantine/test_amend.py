@@ -164,7 +164,7 @@ def test_preview_count_excludes_skipped_events(world: World, alice: Caller, bob:
     actual = read_totals(browser)
     assert actual["Matching events"] == "4"
     assert actual["Events to amend"] == "2"
-    left = "Skipped: part of an assignment (redrive or reassign instead)"
+    left = "Skipped: part of an assignment (redrive instead)"
     assert actual[left] == "1"
     assert "alice 2" in browser.page.all("p", **{"class": "breakdown"})[0].text
     (go,) = [item for item in browser.page.buttons() if item.startswith("Amend 2")]
@@ -174,7 +174,7 @@ def test_preview_count_excludes_skipped_events(world: World, alice: Caller, bob:
     assert not [item for item in browser.page.buttons() if item.startswith("Amend")]
     form = {"csrf": browser.token(), "step": "check", "payload": "{}"}
     response = browser.post(f"/events/{work}/amend", form)
-    assert (response.status_code, "reassign the assignment" in response.text) == (409, True)
+    assert (response.status_code, "create a new assignment" in response.text) == (409, True)
 
 
 def test_out_of_order_amend_requires_force(world: World, alice: Caller, bob: Caller) -> None:

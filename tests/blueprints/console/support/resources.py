@@ -34,7 +34,6 @@ def seed_resources(
         "signature": event["failure_signature"],
         "event_id": home.ids.event_id,
         "agent_id": home.ids.agent_id,
-        "room_id": home.ids.room_id,
         "assignment_id": home.ids.assignment_id,
         "callback_id": home.ids.callback_id,
         "attempt_id": add_attempts(world, home.ids.active, 502, event_id=home.ids.event_id),
