@@ -145,8 +145,8 @@ class TooManyKeys(RestanteError):
     """The agent already has the maximum of four active signing keys. Revoke one first."""
 
 
-class TooManyMemoryKeys(TooManyKeys):
-    """The agent's memory has reached the limit of 10,000 keys in this project. Delete some keys."""
+class LimitReached(RestanteError):
+    """The maximum number of objects of this kind already exists. Delete one first."""
 
 
 class VersionConflict(RestanteError):
@@ -260,18 +260,8 @@ class RateLimited(RestanteError):
         self.retry_after_seconds = retry_after_seconds
 
 
-class QuotaExceeded(RestanteError):
-    """The request would exceed one of the tenant's quotas, so nothing was changed.
-
-    `quota` is the quota's name, and `limit` is its value. `retry_after_seconds` is None if waiting
-    does not help.
-    """
-
-    def __init__(
-        self, detail: str | None = None, *, retry_after_seconds: int | None = None, **members: Any
-    ) -> None:
-        super().__init__(detail, **members)
-        self.retry_after_seconds = retry_after_seconds
+class TooManyWaiting(RateLimited):
+    """The request would have to wait, and too many of the tenant's requests already do."""
 
 
 class Overloaded(RestanteError):

@@ -32,7 +32,6 @@ class EngineMetric(StrEnum):
     STALE_SETTLE = "stale_settle"  # verb, reason
     CALLBACK_TRIED = "callback_tried"  # outcome
     SOURCE_DELIVERY = "source_delivery"  # outcome
-    QUOTA_REFUSED = "quota_refused"  # quota
     SCHEDULE_TRIED = "schedule_tried"  # outcome: published | delayed | paused
     SCHEDULE_LAG_SECONDS = "schedule_lag_seconds"  # from an occurrence's time to its publication
 

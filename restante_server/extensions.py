@@ -34,7 +34,6 @@ from restante.auth.oauth.refresh_tokens import RefreshTokens
 from restante.auth.rate_limits import RateLimiter
 from restante.auth.server_keys import KeyPurpose, ServerKeys, TokenKeys
 from restante.auth.signatures.signing_keys import SigningKeys
-from restante.auth.tenant_limiter import TenantLimiter
 from restante.cache import LRUCache
 from restante.cooperation import set_checkpoint_handler
 from restante.egress.client import Egress
@@ -52,6 +51,7 @@ from restante.member_notifications.notifier import MemberNotifier
 from restante.notifications.hub import Hub
 from restante.notifications.presence import PresenceBuffer
 from restante.notifications.streams import OpenStreams
+from restante.notifications.waiting import WaitingRequests
 from restante.reporting.stats.counters import CounterBuffer
 from restante.session import Session
 from restante.sources.refusals import RefusalCounter
@@ -133,7 +133,7 @@ class AppState:
 
     Attributes:
         signing_keys: The keys with which clients sign their requests.
-        tenant_limiter: Counts each tenant's requests and streams against its quotas.
+        waiting_requests: Counts each tenant's long polls.
         denials: Writes denied requests to the audit log.
         audit_repeats: Summarizes repeated audit entries.
         hub: Delivers notifications to the subscribers in this process.
@@ -159,7 +159,7 @@ class AppState:
     signing_keys: SigningKeys
     origins: AllowedOrigins
     rate_limiter: RateLimiter
-    tenant_limiter: TenantLimiter
+    waiting_requests: WaitingRequests
     denials: DenialRecorder
     audit_repeats: RepeatSummarizer
     hub: Hub
@@ -207,7 +207,7 @@ def install(app: Flask, settings: Settings) -> AppState:
         signing_keys=signing_keys,
         origins=AllowedOrigins(database),
         rate_limiter=RateLimiter(settings.rate_limit_per_second),
-        tenant_limiter=TenantLimiter(),
+        waiting_requests=WaitingRequests(),
         denials=DenialRecorder(database, audit_repeats),
         audit_repeats=audit_repeats,
         hub=hub,

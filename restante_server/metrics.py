@@ -7,8 +7,6 @@ queries.
 
 from __future__ import annotations
 
-import heapq
-import math
 import os
 import threading
 import time
@@ -30,16 +28,11 @@ from prometheus_client import (
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from restante.accounts.quotas.limits import Quota
 from restante.instrumentation import EngineMetric, Measurement
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure, SampleValues
-from restante.reporting.stats.usage import QuotaUse
 from restante.sources.counts import Outcome
-from restante.storage.ids import Prefix, encode_id
 
 MULTIPROC_DIR_VARIABLE = "PROMETHEUS_MULTIPROC_DIR"
-TOP_TENANTS = 50
-"""For each quota, the number of tenants closest to their limit that get their own series."""
 disable_created_metrics()
 _REGISTRY = CollectorRegistry()
 _DELIVERY_BUCKETS_MS = (
@@ -104,9 +97,6 @@ COUNTERS = {
     EngineMetric.SOURCE_DELIVERY: _counter(
         "source_deliveries_total", "Inbound webhook deliveries, by outcome.", "outcome"
     ),
-    EngineMetric.QUOTA_REFUSED: _counter(
-        "quota_refusals_total", "Requests refused because of a tenant's quota, by quota.", "quota"
-    ),
 }
 for _metric, _values in {
     EngineMetric.CLAIMED: ("first", "again"),
@@ -114,7 +104,6 @@ for _metric, _values in {
     EngineMetric.ATTEMPT_FAILED: ("lease_expired", "released", "rejected"),
     EngineMetric.QUARANTINED: ("attempts_exhausted", "release_loop", "rejected", "loop"),
     EngineMetric.SOURCE_DELIVERY: tuple(outcome.value for outcome in Outcome),
-    EngineMetric.QUOTA_REFUSED: tuple(quota.value for quota in Quota),
 }.items():
     for _value in _values:  # Export each series from zero, so that rate() sees the first increase.
         COUNTERS[_metric].labels(_value)
@@ -191,55 +180,6 @@ LEASE_EXPIRY_RATE = Gauge(
     registry=_REGISTRY,
     multiprocess_mode="livesum",
 )
-PROCESS_QUOTA_USAGE = Gauge(
-    "process_quota_usage",
-    "A tenant's usage of a quota that counts per process, in the process where it is highest.",
-    ("tenant", "quota"),
-    registry=_REGISTRY,
-    multiprocess_mode="livemax",
-)
-PROCESS_QUOTA_LIMIT = Gauge(
-    "process_quota_limit",
-    "A tenant's limit for a quota that counts per process. +Inf means no limit.",
-    ("tenant", "quota"),
-    registry=_REGISTRY,
-    multiprocess_mode="livemostrecent",
-)
-
-
-def _select_fullest(usage: Sequence[QuotaUse]) -> list[QuotaUse]:
-    """Return the usage of the `TOP_TENANTS` of each quota, which bounds the number of series."""
-    return [
-        use
-        for quota in Quota
-        for use in heapq.nlargest(
-            TOP_TENANTS,
-            (use for use in usage if use.quota is quota),
-            key=lambda use: (use.share, use.used),
-        )
-    ]
-
-
-def _get_labels(use: QuotaUse) -> tuple[str, str]:
-    return encode_id(Prefix.TENANT, use.tenant_id), use.quota.value
-
-
-class _QuotaCollector(Collector):
-    """A collector for the last measured usage of the tenants' quotas."""
-
-    def __init__(self, usage: Sequence[QuotaUse]) -> None:
-        self._usage = usage
-
-    def collect(self) -> Iterable[Metric]:
-        labels = ["tenant", "quota"]
-        used = GaugeMetricFamily("quota_usage", "A tenant's usage of a quota.", labels=labels)
-        limit = GaugeMetricFamily(
-            "quota_limit", "A tenant's limit for a quota. +Inf means no limit.", labels=labels
-        )
-        for use in self._usage:
-            used.add_metric(_get_labels(use), use.used)
-            limit.add_metric(_get_labels(use), math.inf if use.limit is None else use.limit)
-        return used, limit
 
 
 class _SampleCollector(Collector):
@@ -288,12 +228,6 @@ class _AllProcessesCollector(Collector):
 
     def collect(self) -> Iterable[Metric]:
         families = list(self._files.collect())
-        # The files cannot forget a series, so they hold every tenant that was ever active.
-        quotas = {f.name: f for f in families if f.name.startswith("process_quota_")}
-        if usage := quotas.get("process_quota_usage"):
-            in_use = [sample.labels for sample in usage.samples if sample.value]
-            for family in quotas.values():
-                family.samples = [sample for sample in family.samples if sample.labels in in_use]
         yield from families
         names = {family.name for family in families}
         for family in _REGISTRY.collect():
@@ -334,8 +268,6 @@ class Metrics:
     def __init__(self) -> None:
         self._sample: SampleValues = {}
         self._read_at = time.monotonic()
-        self._measured_usage: list[QuotaUse] = []
-        self._process_series: set[tuple[str, str]] = set()
         self.expired_leases = 0
         self._lock = threading.Lock()
         self._counts: Counts[tuple[EngineMetric, tuple[str, ...]]] = Counts()
@@ -350,21 +282,6 @@ class Metrics:
     @sample.setter
     def sample(self, sample: SampleValues) -> None:
         self._sample, self._read_at = sample, time.monotonic()
-
-    def set_measured_usage(self, usage: Sequence[QuotaUse]) -> None:
-        """Replace the usage of the quotas that are measured in the database."""
-        self._measured_usage = _select_fullest(usage)
-
-    def set_process_usage(self, usage: Sequence[QuotaUse]) -> None:
-        """Replace this process's usage of the quotas that count per process."""
-        current = {_get_labels(use): use for use in _select_fullest(usage) if use.used}
-        # The shared files cannot drop a series, so one that is no longer reported stays at zero.
-        for labels in self._process_series - current.keys():
-            PROCESS_QUOTA_USAGE.labels(*labels).set(0)
-        for labels, use in current.items():
-            PROCESS_QUOTA_USAGE.labels(*labels).set(use.used)
-            PROCESS_QUOTA_LIMIT.labels(*labels).set(math.inf if use.limit is None else use.limit)
-        self._process_series = set(current)
 
     def observe(self, observations: Sequence[Measurement]) -> None:
         """Count observations from committed operations. This is `EngineContext.on_metrics`."""
@@ -418,7 +335,6 @@ class Metrics:
         self.flush()
         registry = CollectorRegistry()
         registry.register(_SampleCollector(self._sample, time.monotonic() - self._read_at))
-        registry.register(_QuotaCollector(self._measured_usage))
         if folder := os.environ.get(MULTIPROC_DIR_VARIABLE):
             registry.register(_AllProcessesCollector(folder))
             return generate_latest(registry)

@@ -2,7 +2,7 @@
 
 A mistake in the message is a JSON-RPC error with the status 200, because A2A clients do not read
 the body of an error status. A failure of the HTTP request (token, permission, size, rate limit,
-quota, full inbox, database) is a problem document, as in the API.
+full inbox, database) is a problem document, as in the API.
 """
 
 from __future__ import annotations
@@ -23,7 +23,6 @@ from blueprints.api.auth import PUBLISH_ACCESS, requires
 from blueprints.api.call import LATENCY_START_KEY, ApiResponse
 from blueprints.api.problems import UnsupportedMediaType
 from blueprints.api.protocol_auth import authenticate
-from blueprints.api.quotas import count_request
 from restante.a2a.agents import find_agent, open_channel
 from restante.a2a.errors import A2AError, ContentTypeNotSupported, VersionNotSupported
 from restante.permissions.protocols import AgentProtocol
@@ -62,8 +61,6 @@ def serve_a2a(agent_id: str) -> Response:
         if _check_method(message.method) == legacy.VERSION:
             is_legacy = True
             message = legacy.upgrade_request(message)
-        if message.method != "CancelTask":
-            count_request(call.caller)
         encoder = ResponseEncoder(message.id, is_legacy)
         return METHODS[message.method](A2ACall(state, call, agent_id, message, encoder))
     except UnsupportedMediaType as error:

@@ -22,7 +22,6 @@ from restante.a2a.agents import Channel
 from restante.a2a.errors import PushNotSupported, UnsupportedOperation
 from restante.a2a.tasks import Task
 from restante.a2a.views import Json, read_task, serialize_task, serialize_tasks
-from restante.accounts.quotas.limits import Quota
 from restante.session import Session
 
 
@@ -32,7 +31,7 @@ def send_message(call: A2ACall) -> Response:
     if params.configuration.return_immediately:
         return call.respond({"task": _send(call, params)[1]})
     body = partial(BlockingResponse, history_length=params.configuration.history_length)
-    return follow_task(call, lambda: _send(call, params), body, [Quota.HELD_REQUESTS])
+    return follow_task(call, lambda: _send(call, params), body)
 
 
 def send_streaming_message(call: A2ACall) -> Response:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import ExitStack
 
 from flask import Response
@@ -17,13 +17,11 @@ from flask import Response
 from blueprints.a2a.call import A2ACall, run_authorized
 from blueprints.agents.stream import HEADERS, MEDIA_TYPE, FrameIterator
 from blueprints.api.call import LATENCY_START_KEY
-from blueprints.api.quotas import attach_slots, take_slot
 from blueprints.api.stream_socket import StreamSocket
 from restante.a2a.agents import Channel
 from restante.a2a.errors import A2AError, WaitEnded
 from restante.a2a.tasks import Task
 from restante.a2a.views import Json, list_updates, read_task, serialize_task
-from restante.accounts.quotas.limits import Quota
 from restante.auth.access_tokens import Claims
 from restante.errors import OutcomeUnknown, Overloaded, RateLimited, RestanteError
 from restante.notifications.notify import OUTCOME
@@ -73,7 +71,6 @@ def follow_task(
     call: A2ACall,
     start: Callable[[], tuple[Task, Json]],
     build_body: Callable[[A2ACall, Stream[Claims], Task, Json], TaskFrames],
-    quotas: Sequence[Quota] = (Quota.STREAMS, Quota.HELD_REQUESTS),
 ) -> Response:
     """Return a response that stays open and follows a task.
 
@@ -81,30 +78,26 @@ def follow_task(
         call: The request.
         start: Returns the task as a row and as JSON. It runs only if the limits allow a stream.
         build_body: Creates the body from the request, its stream and the result of `start`.
-        quotas: The quotas in which the response takes a place.
 
     Raises:
         Overloaded: This process cannot open another stream.
         RateLimited: The caller has too many streams.
-        QuotaExceeded: The tenant has too many streams or held requests.
         WaitEnded: The last free place was taken while `start` ran.
     """
     check_stream_limits(call)
     state, claims, environ = call.state, call.request.claims, call.request.http_request.environ
+    task, snapshot = start()
+    try:
+        check_stream_limits(call)  # Other streams may have opened in the meantime.
+    except (Overloaded, RateLimited):
+        raise WaitEnded(task.ids, _NO_ROOM) from None
+    stream = state.streams.open(
+        task.task_id, [OUTCOME], tenant_id=call.request.principal.tenant_id, subscriber=claims
+    )
+    if stream is None:
+        raise WaitEnded(task.ids, _NO_ROOM)
     with ExitStack() as on_error:
-        slots = [on_error.enter_context(take_slot(call.request.caller, quota)) for quota in quotas]
-        task, snapshot = start()
-        try:
-            check_stream_limits(call)  # Other streams may have opened in the meantime.
-        except (Overloaded, RateLimited):
-            raise WaitEnded(task.ids, _NO_ROOM) from None
-        stream = state.streams.open(
-            task.task_id, [OUTCOME], tenant_id=call.request.principal.tenant_id, subscriber=claims
-        )
-        if stream is None:
-            raise WaitEnded(task.ids, _NO_ROOM)
         on_error.callback(state.streams.close, stream)
-        attach_slots(stream, *slots)
         frames = build_body(call, stream, task, snapshot)
         on_error.pop_all()
     state.streams.limit_to_token(stream, claims.expires_at - state.authenticator.estimate_time())

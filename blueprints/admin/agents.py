@@ -30,6 +30,7 @@ from restante.accounts.grants import MAX_GRANTS, get_grants, read_grants, replac
 from restante.accounts.names import MAX_NAME_LENGTH
 from restante.accounts.operators import MAX_EMAIL_LENGTH
 from restante.accounts.tenants import MAX_PENDING
+from restante.errors import LimitReached
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.questions.answerers import MAX_ANSWERERS, change_agent_and_answerers, list_answerers
@@ -265,6 +266,7 @@ class AgentList(ResponseModel):
         }
     },
     status=201,
+    problems=(LimitReached,),
 )
 def create_agent(
     session: Session, call: ApiRequest, body: CreateAgentRequest

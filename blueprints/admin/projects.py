@@ -14,6 +14,7 @@ from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
 from blueprints.api.responses import NextPageToken, PageItems, PublicId, ResponseModel, UtcTimestamp
 from restante.accounts import projects as tenant_projects
 from restante.accounts.projects import list_projects as load_projects
+from restante.errors import LimitReached
 from restante.permissions.principal import DEFAULT_MAX_HOPS
 from restante.permissions.roles import Permission
 from restante.session import Session
@@ -112,7 +113,7 @@ PROJECT_EXAMPLE: dict[str, Any] = {
     examples={"basic": {"slug": "main"}},
     response_examples={"created": PROJECT_EXAMPLE},
     status=201,
-    problems=IDEMPOTENCY_PROBLEMS,
+    problems=(LimitReached, *IDEMPOTENCY_PROBLEMS),
     idempotent=True,
 )
 def create_project(session: Session, call: ApiRequest, body: CreateProjectRequest) -> Project:

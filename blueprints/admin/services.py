@@ -17,6 +17,7 @@ from blueprints.api.responses import NextPageToken, PageItems, PublicId, Respons
 from restante.accounts.clients import ClientStatus, read_client, set_status
 from restante.accounts.grants import get_grants
 from restante.accounts.services import add_service
+from restante.errors import LimitReached
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.session import Session
@@ -91,6 +92,7 @@ _SERVICE_EXAMPLE: dict[str, Any] = {
         }
     },
     status=201,
+    problems=(LimitReached,),
 )
 def create_service(
     session: Session, call: ApiRequest, body: CreateServiceRequest

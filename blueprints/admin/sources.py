@@ -15,7 +15,7 @@ from blueprints.api.fields import AgentAddress, ListQuery, RequestModel, Slug
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
 from blueprints.api.responses import NextPageToken, PageItems, PublicId, ResponseModel, UtcTimestamp
 from restante.accounts.names import MAX_NAME_LENGTH
-from restante.errors import RecipientRefused
+from restante.errors import LimitReached, RecipientRefused
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import TenantScope
 from restante.session import Session
@@ -125,7 +125,6 @@ class DeliveryCounts(ResponseModel):
     malformed: DeliveryCount = Field(description="Refused because the body was incomplete.")
     no_recipient: DeliveryCount = Field(description="Refused because no recipient has the project.")
     inbox_full: DeliveryCount = Field(description="Refused because an inbox was full.")
-    over_quota: DeliveryCount = Field(description="Refused because of a quota of the tenant.")
 
 
 class _SourceFields(ResponseModel):
@@ -195,7 +194,7 @@ _SOURCE_EXAMPLE: dict[str, Any] = {
     examples={"github": {**_SETTINGS_EXAMPLE, "secret": "replace-with-a-long-random-secret"}},
     response_examples={"created": _SOURCE_EXAMPLE},
     status=201,
-    problems=(RecipientRefused, *IDEMPOTENCY_PROBLEMS),
+    problems=(LimitReached, RecipientRefused, *IDEMPOTENCY_PROBLEMS),
     idempotent=True,
 )
 def create_source(session: Session, call: ApiRequest, body: CreateSourceRequest) -> Source:

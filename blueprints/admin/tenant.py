@@ -1,4 +1,4 @@
-"""Endpoints to read and update a tenant's settings, and to read its quotas."""
+"""Endpoints to read and update a tenant's settings."""
 
 from __future__ import annotations
 
@@ -12,8 +12,6 @@ from blueprints.api.endpoint import Router
 from blueprints.api.fields import JSON_INT, RequestModel
 from blueprints.api.responses import ResponseModel
 from restante.accounts.origins import MAX_ORIGINS
-from restante.accounts.quotas.limits import DEFAULT_LIMITS
-from restante.accounts.quotas.manage import read_own_quotas
 from restante.accounts.redaction import MAX_RULE_LENGTH, MAX_RULES
 from restante.accounts.tenants import MAX_PENDING, change_settings, read_settings
 from restante.permissions.roles import Permission
@@ -140,44 +138,3 @@ def update_tenant(session: Session, call: ApiRequest, body: UpdateTenantRequest)
         if value is not None or name == "max_pending"
     }
     return Tenant(**change_settings(session, call.admin, changes).to_dict())
-
-
-class TenantQuotas(ResponseModel):
-    """The quotas of the caller's tenant, and its usage of them."""
-
-    tenant_id: str
-    quotas: dict[str, int | None] = Field(
-        description="The limit of each quota, by name. Null means no limit."
-    )
-    usage: dict[str, int] = Field(
-        description="The usage by name, without the quotas that each server process counts. "
-        "`pending_events` and `stored_bytes` can lag by a minute."
-    )
-
-
-@router.get(
-    "/tenant/quotas",
-    access=any_permission(Permission.SETTINGS_WRITE),
-    summary="Get tenant quotas",
-    description="Returns the tenant's quotas and its usage of them. Only a platform admin can "
-    "change a quota.",
-    response_examples={
-        "basic": {
-            "tenant_id": TENANT_EXAMPLE["tenant_id"],
-            "quotas": {str(quota): limit for quota, limit in DEFAULT_LIMITS.items()},
-            "usage": {
-                "agents": 12,
-                "services": 2,
-                "projects": 3,
-                "rooms": 1,
-                "schedules": 4,
-                "sources": 1,
-                "pending_events": 310,
-                "stored_bytes": 5_242_880,
-            },
-        }
-    },
-)
-def get_tenant_quotas(session: Session, call: ApiRequest) -> TenantQuotas:
-    """Return the tenant's quotas and usage."""
-    return TenantQuotas(**read_own_quotas(session, call.admin).to_dict())

@@ -43,7 +43,6 @@ router = Router(agents, tag="Claims")
 
 
 _MAX_EVENTS = 1_000
-_QUOTA_POLL_MS = 1_000
 _LOCKED_RECHECK_SECONDS = 1.0
 """When a long poll tries locked events again. No notification comes if their lock simply ends."""
 _NO_SETTLEMENTS = SettleRequest()
@@ -144,11 +143,10 @@ class ClaimResponse(ResponseModel):
         "settled events, they are counted only up to 1."
     )
     next_poll_ms: int = Field(description="How long to wait before the next poll, in milliseconds.")
-    reason: Literal["paused", "throttled", "in_flight", "quota"] | None = Field(
+    reason: Literal["paused", "throttled", "in_flight"] | None = Field(
         default=None,
         description="Present if the agent is paused (`paused`), has reached its "
-        "`max_claims_per_hour` (`throttled`) or holds its maximum number of events (`in_flight`). "
-        "It is `quota` if the settlements were applied, but a quota of the tenant refused the claim.",
+        "`max_claims_per_hour` (`throttled`) or holds its maximum number of events (`in_flight`).",
     )
     throttled_until: UtcTimestamp | None = Field(
         default=None, description="Present if `reason` is `throttled`. The time when the hour ends."
@@ -240,7 +238,6 @@ class ReleaseClaimsResponse(ResponseModel):
         },
     },
     problems=(CursorGone,),
-    settles=lambda body: bool(body.settlements()),
     traced=True,
     cloud_events=True,
     body_limit=BodyLimit.BATCH,
@@ -273,17 +270,15 @@ def claim_events(call: ApiRequest, body: ClaimRequest) -> ApiResponse[ClaimRespo
         traceparent=traceparent(call.http_request),
         count_cap=1 if items else COUNT_CAP,
     )
-    started_at, refusal = monotonic(), call.caller.find_claim_refusal()
+    started_at = monotonic()
     is_abandoned = body.wait_seconds > 0 and call.is_client_gone()
     results, result = settle_then_claim(
         call,
         _NO_SETTLEMENTS if call.settled else body,
-        None if call.settle_only or refusal or is_abandoned or body.resume else options,
+        None if is_abandoned or body.resume else options,
     )
-    if body.resume:  # No quota refuses this, because the worker would then stop its handlers.
+    if body.resume:
         result = _resume(call, body.resume, options)
-    elif refusal and not items:  # The transaction has confirmed that the refusal is up to date.
-        raise refusal
     call.settled = call.settled or Settled(started_at, results)
     settled_at, results = call.settled
     if body.renew and settled_at < started_at:
@@ -292,12 +287,8 @@ def claim_events(call: ApiRequest, body: ClaimRequest) -> ApiResponse[ClaimRespo
         if items:
             result.error.members["results"] = results
         raise result.error
-    if result is None:
-        result = ClaimResult(
-            claim_id=body.claim_id or uuid4().hex,
-            next_poll_ms=_QUOTA_POLL_MS,
-            reason=None if is_abandoned else "quota",
-        )
+    if result is None:  # The client has disconnected.
+        result = ClaimResult(claim_id=body.claim_id or uuid4().hex, next_poll_ms=1_000)
     content = _serialize_claim(result)
     if not _SETTLEMENT_FIELDS.isdisjoint(body.model_fields_set):
         content["results"] = results

@@ -165,7 +165,7 @@ _WRITE_PROBLEMS = (
     errors.VersionConflict,
     errors.RecipientRefused,
     errors.PayloadTooLarge,
-    errors.TooManyKeys,
+    errors.LimitReached,
     errors.InboxFull,
 )
 

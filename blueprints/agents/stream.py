@@ -34,11 +34,9 @@ from blueprints.api.endpoint import Router
 from blueprints.api.fields import QueryCursor, QueryModel
 from blueprints.api.idempotency import reject_idempotency_key
 from blueprints.api.parsing import read_content, read_query
-from blueprints.api.quotas import attach_slots, count_request, take_slot
 from blueprints.api.responses import ResponseModel
 from blueprints.api.stream_socket import StreamSocket
 from restante.accounts.names import ME
-from restante.accounts.quotas.limits import Quota
 from restante.auth.authenticator import Caller
 from restante.auth.tickets import TICKET_SECONDS, consume_ticket, find_ticket, issue_ticket
 from restante.errors import AmbiguousCredentials, Overloaded, Unauthenticated
@@ -226,19 +224,15 @@ def subscribe(agent_id: str) -> Response:
     if request.method == "HEAD":
         return Response(content_type=MEDIA_TYPE, headers=HEADERS)
     projects = [project.id for project in principal.require_any(ScopeAction.READ)]
-    count_request(caller)
-    slot = take_slot(caller, Quota.STREAMS)
     stream = state.streams.open(
         principal.id, projects, tenant_id=principal.tenant_id, subscriber=claims
     )
     if stream is None:
-        slot.release()
         if state.hub.draining:
             raise Overloaded("This server is shutting down. Reconnect to open a new stream.")
         raise Overloaded(
             "This server has no room for another stream of your tenant. Retry later, or poll instead."
         )
-    attach_slots(stream, slot)
     try:
         # The stream is already subscribed, so an event that commits during this query is not
         # missed.

@@ -290,7 +290,6 @@ _PUBLISHED_EXAMPLE = {
     idempotent=True,
     traced=True,
     body_limit=BodyLimit.BATCH,
-    settles=TurnRequest.has_settlements,
 )
 def commit_turn(session: Session, call: ApiRequest, body: TurnRequest) -> ApiResponse[TurnResponse]:
     """Apply a turn atomically. A turn that writes memory or publishes needs an idempotency key."""

@@ -69,7 +69,6 @@ class ApiRequest:
         body: The parsed body, which a handler takes in the same way.
         raw_body: The body as it was received.
         may_wait: Whether the handler may return `ApiResponse.no_outcome` instead of a result.
-        settle_only: Whether a quota has refused everything but the request's settlements.
         settled: The settlements that the first attempt of a long poll has committed.
         replayed: Whether the response repeats an earlier one with the same Idempotency-Key.
     """
@@ -81,7 +80,6 @@ class ApiRequest:
     body: BaseModel | None = None
     raw_body: bytes = b""
     may_wait: bool = False
-    settle_only: bool = False
     settled: Settled | None = None
     replayed: bool = False
 

@@ -44,14 +44,12 @@ from blueprints.api.parsing import (
     read_content,
     read_query,
 )
-from blueprints.api.quotas import count_refusal, count_request, is_exempt
 from restante.auth.authenticator import Caller, CallerChanged
 from restante.coordination.memory import MAX_VALUE_BYTES
 from restante.errors import (
     InsufficientScope,
     OutcomeUnknown,
     Overloaded,
-    QuotaExceeded,
     RestanteError,
     ValidationFailed,
 )
@@ -127,8 +125,6 @@ class Endpoint:
     problems: tuple[type[RestanteError], ...] = ()
     # Returns the id of the event or assignment that a long poll waits for, instead of the inbox.
     awaited_id: Callable[[ApiRequest], bytes | None] | None = None
-    # Returns whether a body that asks for other things too has settlements, which no quota refuses.
-    settles: Callable[[Any], bool] | None = None
     # The handler reads the Idempotency-Key header.
     idempotent: bool = False
     # The handler reads the traceparent header.
@@ -165,7 +161,6 @@ def get_endpoint(view: Callable[..., Any]) -> Endpoint | None:
 def _build_view(endpoint: Endpoint) -> Callable[..., Response]:
     query = endpoint.handler.query
     defaults = _parse_empty_query(query)
-    is_quota_exempt = is_exempt(endpoint.method, endpoint.rule)
     can_wait = "wait_seconds" in (endpoint.body or query).model_fields
     run = _run_or_wait if can_wait else _run_confirmed
 
@@ -179,8 +174,6 @@ def _build_view(endpoint: Endpoint) -> Callable[..., Response]:
             check_signature(http_request, call.caller, lambda: read_content(http_request, limit))
         _authorize(endpoint, call)
         state.rate_limiter.acquire(call.principal.id)
-        if not is_quota_exempt and endpoint.settles is None:
-            _count_request(endpoint, call)
         try:
             if defaults is None or http_request.environ.get("QUERY_STRING"):
                 call.query = read_query(http_request, query)
@@ -191,8 +184,6 @@ def _build_view(endpoint: Endpoint) -> Callable[..., Response]:
             if confirm_now(call.caller):
                 _authorize(endpoint, call)
             raise
-        if endpoint.settles is not None:  # Only the body tells whether the quota applies.
-            _count_request(endpoint, call)
         response = run(endpoint, call)
         if endpoint.cloud_events:
             response = negotiate_cloud_events(response, http_request)
@@ -209,30 +200,7 @@ def _run_or_wait(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
         return attempt()
     if endpoint.awaited_id is not None:
         return wait_for_outcome(call, attempt, seconds, endpoint.awaited_id(call) or b"")
-    try:
-        return long_poll(call, attempt, seconds, access=endpoint.access)
-    except QuotaExceeded as error:
-        _keep_only_settlements(endpoint, call, error)
-        return attempt()
-
-
-def _count_request(endpoint: Endpoint, call: ApiRequest) -> None:
-    """Count the request against its tenant's rate, which may reload the caller."""
-    authorized = call.principal
-    try:
-        count_request(call.caller)
-    except QuotaExceeded as error:
-        _keep_only_settlements(endpoint, call, error)
-    if call.principal is not authorized:
-        _authorize(endpoint, call)
-
-
-def _keep_only_settlements(endpoint: Endpoint, call: ApiRequest, error: QuotaExceeded) -> None:
-    """Mark a refused request as `settle_only`, or raise the error if it has no settlements."""
-    if endpoint.settles is None or not endpoint.settles(call.body):
-        raise error
-    count_refusal(error)
-    call.settle_only = True
+    return long_poll(call, attempt, seconds, access=endpoint.access)
 
 
 def run_view(view: Callable[..., Any], call: ApiRequest) -> ApiResponse[Any]:

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Hashable, Sequence
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any
 
 from blueprints.api.auth import Access
 from blueprints.api.call import LATENCY_START_KEY, ApiRequest, ApiResponse
-from blueprints.api.quotas import hold_request
-from restante.errors import InsufficientScope, NotFound, Unauthenticated
+from restante.errors import InsufficientScope, NotFound, TooManyWaiting, Unauthenticated
 from restante.notifications.hub import Relay
 from restante.notifications.notify import OUTCOME
 from restante.permissions.scopes import ScopeAction
@@ -30,7 +29,7 @@ def long_poll(
     Raises:
         Unauthenticated: The credential or a grant was withdrawn during the wait. A lost grant is
             not reported as InsufficientScope, because the token was sufficient at the start.
-        QuotaExceeded: The request would have to wait, and too many of the tenant's requests do.
+        TooManyWaiting: The request would have to wait, and too many of the tenant's requests do.
     """
     _exclude_from_latency(call)
     state = app_state()
@@ -46,8 +45,13 @@ def long_poll(
         if not must_wait(response):
             return response
         attempted_at = time.monotonic()
-        with hold_request(call) as slot, hub.polls.join(_build_poll_key(call)) as equal_polls:
-            slot.on_evict = subscription.request_recheck
+        # The first attempt has committed its settlements, and an error would hide their results.
+        has_settled = call.settled is not None and bool(call.settled.results)
+        with (
+            suppress(TooManyWaiting) if has_settled else nullcontext(),
+            _hold(call),
+            hub.polls.join(_build_poll_key(call)) as equal_polls,
+        ):
             while must_wait(response):
                 project_ids = frozenset(_covered_project_ids(call, access))
                 notified = False
@@ -58,7 +62,7 @@ def long_poll(
                     notified = subscription.wait(until - time.monotonic())
                 else:  # Notifications for a project that the caller has just regained were missed.
                     subscription.project_ids = project_ids
-                if hub.draining or slot.is_released or call.is_client_gone():
+                if hub.draining or call.is_client_gone():
                     break
                 call.caller.confirmed = False
                 try:
@@ -103,7 +107,7 @@ def wait_for_outcome(
 
     Raises:
         Unauthenticated: The credential or a grant that the request needs was withdrawn.
-        QuotaExceeded: The request would have to wait, and too many of the tenant's requests do.
+        TooManyWaiting: The request would have to wait, and too many of the tenant's requests do.
     """
     _exclude_from_latency(call)
     state = app_state()
@@ -121,17 +125,14 @@ def wait_for_outcome(
         scopes = call.principal.scopes
         if not response.empty:
             return response
-        with hold_request(call) as slot:
-            slot.on_evict = subscription.request_recheck
+        with _hold(call):
             while response.empty:
                 pause = min(deadline - time.monotonic(), heartbeat_seconds)
                 if response.recheck_seconds is not None:
                     pause = min(pause, response.recheck_seconds)
                 end_turn()
                 subscription.wait(pause)
-                call.may_wait = time.monotonic() < deadline and not (
-                    hub.draining or slot.is_released
-                )
+                call.may_wait = time.monotonic() < deadline and not hub.draining
                 call.caller.confirmed = False
                 try:
                     response = attempt()
@@ -140,6 +141,11 @@ def wait_for_outcome(
                         raise
                     raise Unauthenticated("withdrawn", presented=True) from None
         return response
+
+
+def _hold(call: ApiRequest) -> AbstractContextManager[None]:
+    state = app_state()
+    return state.waiting_requests.hold(call.principal.tenant_id, stream_limit=state.streams.limit)
 
 
 def _covered_project_ids(call: ApiRequest, access: Access) -> list[bytes]:

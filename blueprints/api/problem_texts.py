@@ -115,10 +115,10 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "Get a new access token from `POST /oauth/token` and retry immediately.",
     ),
     "too-many-keys": ProblemText(
-        "An agent or service has reached its limit of credentials or memory keys. The limits are "
-        "100 active A2A push tokens, 4 public signing keys, 2 client secrets, 4 public keys, and "
-        "10,000 memory keys per project. `detail` says which limit was reached.",
-        "Revoke a credential or delete a memory key, then retry. Expired A2A push tokens "
+        "An agent or service has reached its limit of credentials. The limits are "
+        "100 active A2A push tokens, 4 public signing keys, 2 client secrets and 4 public keys. "
+        "`detail` says which limit was reached.",
+        "Revoke a credential, then retry. Expired A2A push tokens "
         "do not count toward the limit. One push token can serve many tasks, so reuse "
         "your tokens or request a shorter `expires_in_seconds`. Revoke a push token with `POST "
         "/oauth/revoke`.",
@@ -264,18 +264,15 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "method, URL and body.",
     ),
     "rate-limited": ProblemText(
-        "The client sent too many requests in a short time.",
+        "The client sent too many requests in a short time, or too many requests are waiting.",
         "Wait for the number of seconds in the `Retry-After` header, plus a short random delay. "
         "Then retry.",
     ),
-    "quota-exceeded": ProblemText(
-        "The request would exceed one of the tenant's quotas. `quota` is the quota's name, and "
-        "`limit` is its value. Nothing was changed. Settling, renewing, cancelling and deleting "
-        "never get this error.",
-        "If the response has a `Retry-After` header, wait that long and retry. Otherwise a retry "
-        "does not help: delete something that the quota counts, or ask a platform admin to raise "
-        "the quota.",
-        {"quota": "pending_events", "limit": 1_000_000},
+    "limit-reached": ProblemText(
+        "The maximum number of agents, services, projects, rooms, schedules, inbound webhooks or "
+        "memory keys already exists. `kind` says which, and `limit` is the maximum.",
+        "Delete an object of this kind, or use an existing one. The limit cannot be raised.",
+        {"kind": "schedules", "limit": 1_000},
     ),
     "inbox-full": ProblemText(
         "A recipient or the tenant has reached its limit of pending or scheduled events. Pending "

@@ -23,7 +23,6 @@ from werkzeug.exceptions import HTTPException, MethodNotAllowed, RequestEntityTo
 from blueprints.api.auth import audit_denial, build_bearer_challenge, has_query
 from blueprints.api.call import request_id
 from blueprints.api.problem_texts import PROBLEM_TEXTS, ProblemText
-from blueprints.api.quotas import count_refusal
 from restante import errors
 from restante.auth.signatures import errors as signature_errors
 from restante.auth.signatures.errors import SignatureError
@@ -170,6 +169,7 @@ PROBLEM_TYPES: dict[type[errors.RestanteError], ProblemType] = {
     ProtocolDisabled: ProblemType("protocol-disabled", 403, "Protocol turned off"),
     UnsupportedMethod: ProblemType("method-not-allowed", 405, "Method not allowed"),
     errors.TokenTooOld: ProblemType("token-too-old", 403, "Access token too old"),
+    errors.LimitReached: ProblemType("limit-reached", 409, "Limit reached"),
     errors.TooManyKeys: ProblemType("too-many-keys", 409, "Too many keys"),
     errors.StaleClaim: ProblemType("stale-claim", 409, "Stale claim"),
     errors.EventFinal: ProblemType("event-final", 409, "Event already finished"),
@@ -193,7 +193,6 @@ PROBLEM_TYPES: dict[type[errors.RestanteError], ProblemType] = {
         "idempotency-key-reused", 422, "Idempotency key reused"
     ),
     errors.RateLimited: ProblemType("rate-limited", 429, "Too many requests"),
-    errors.QuotaExceeded: ProblemType("quota-exceeded", 429, "Quota exceeded"),
     errors.InboxFull: ProblemType("inbox-full", 429, "Inbox full"),
     InternalError: ProblemType("internal-error", 500, "Internal server error"),
     errors.Overloaded: ProblemType("overloaded", 503, "Server overloaded"),
@@ -271,9 +270,7 @@ def _build_headers(
         }
     if problem_type.status in (401, 403):
         return {"WWW-Authenticate": build_bearer_challenge(error, http_request)}
-    if isinstance(error, errors.RateLimited | errors.QuotaExceeded):
-        if error.retry_after_seconds is None:
-            return {}
+    if isinstance(error, errors.RateLimited):
         return {"Retry-After": str(error.retry_after_seconds + random.randint(0, 2))}  # noqa: S311 - Jitter.
     if problem_type.status in (429, 503) or isinstance(error, errors.IdempotencyInFlight):
         return {"Retry-After": str(random.randint(1, 4))}  # noqa: S311 - Jitter.
@@ -291,7 +288,6 @@ def _handle_restante_error(error: errors.RestanteError) -> Response:
     if get_problem_type(type(error)).status == 500:
         return _handle_unexpected_error(error)
     audit_denial(error, request)
-    count_refusal(error)
     return problem_response(error, request)
 
 

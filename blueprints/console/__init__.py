@@ -54,7 +54,7 @@ from blueprints.console.quarantine import amend, jobs, redrive
 from blueprints.console.quarantine import listing as quarantine
 from blueprints.console.questions import answering
 from blueprints.console.questions import inboxes as question_inboxes
-from blueprints.console.tenant import audit, platform, projects, quotas, settings
+from blueprints.console.tenant import audit, platform, projects, settings
 from restante.inbox.error_text import summarize_error
 
 __all__ = ["install"]
@@ -72,7 +72,7 @@ for _module in (
     *(answering, question_inboxes),
     *(quarantine, redrive, amend, jobs),
     *(scopes, members, services, callbacks, callback_attempts),
-    *(settings, quotas, projects, audit, platform),
+    *(settings, projects, audit, platform),
 ):
     blueprint.register_blueprint(_module.blueprint)
 

@@ -11,7 +11,6 @@ from werkzeug.exceptions import HTTPException, MethodNotAllowed
 
 from blueprints.api import problems
 from blueprints.api.call import request_id
-from blueprints.api.quotas import count_refusal
 from blueprints.console import responses
 from blueprints.console.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.forms import InvalidInput
@@ -114,7 +113,6 @@ def _render_error(error: Exception) -> Response:
             return responses.no_content()
         url = sudo_url(error.members.get("draft"))
         return responses.htmx_redirect(url) if htmx else responses.redirect(url)
-    count_refusal(error)
     page = _choose_error_page(error)
     if page is _SERVER_ERROR:
         log.error(
@@ -151,8 +149,8 @@ def _render_error(error: Exception) -> Response:
 def _choose_error_page(error: Exception) -> _ErrorPage:
     if isinstance(error, InvalidInput):
         return _ErrorPage(422, error.title, error.detail)
-    if isinstance(error, errors.QuotaExceeded):
-        return _ErrorPage(429, "Quota exceeded", error.detail)
+    if isinstance(error, errors.LimitReached):
+        return _ErrorPage(409, "Limit reached", error.detail)
     if isinstance(error, HTTPException):
         return _BY_STATUS.get(error.code or 500, _SERVER_ERROR)
     if is_database_refusal(error):

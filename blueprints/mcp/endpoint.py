@@ -19,7 +19,6 @@ from blueprints.api import json_rpc
 from blueprints.api.auth import Access, requires
 from blueprints.api.call import LATENCY_START_KEY, NO_STORE, ApiRequest, ApiResponse
 from blueprints.api.protocol_auth import authenticate
-from blueprints.api.quotas import count_refusal, count_request
 from blueprints.mcp import messages, resources, tools
 from blueprints.mcp.messages import CURRENT_VERSION, VERSIONS, check_params, select_version
 from restante import __version__
@@ -87,7 +86,6 @@ def _serve_batch(call: ApiRequest, batch: list[json_rpc.Message]) -> Response:
             if not replies:
                 raise
             # An error status would hide the results of the requests that have already run.
-            count_refusal(error)
             outcome = {"error": {"code": SERVER_ERROR_CODE, "message": error.detail}}
         replies.append({"jsonrpc": "2.0", "id": message.id, **outcome})
     return ApiResponse(replies).to_flask() if replies else Response(status=202, headers=NO_STORE)
@@ -102,8 +100,6 @@ def _dispatch(call: ApiRequest, message: json_rpc.Message, version: str) -> Resu
             f"The method {method[:100]!r} is not supported. Use one of: {known}."
         )
     check_params(message, version)
-    if method != "tools/call" or not tools.is_quota_exempt(message.params):
-        count_request(call.caller)
     result = METHODS[method](call, message.params, version)
     if version != CURRENT_VERSION:
         return result

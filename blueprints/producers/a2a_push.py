@@ -22,7 +22,6 @@ from blueprints.api.fields import AgentAddress, RequestModel, Slug
 from blueprints.api.idempotency import reject_idempotency_key
 from blueprints.api.parsing import read_bytes
 from blueprints.api.problems import MalformedJson
-from blueprints.api.quotas import count_request
 from blueprints.api.raw_json import InvalidJsonObject, RawJson, read_object
 from blueprints.api.responses import ResponseModel, UtcTimestamp
 from blueprints.producers.schemas import check_size
@@ -160,7 +159,6 @@ def receive_push_notification() -> Response:
         raise SignatureMissing
     publisher.require(ScopeAction.PUBLISH, receiver.project)
     state.rate_limiter.acquire(publisher.id)
-    count_request(caller)
     text = read_bytes(http_request, BodyLimit.PAYLOAD.size(state.settings), (A2A_JSON,))
     publication = read_notification(text, receiver, state.settings.payload_limit_bytes)
 

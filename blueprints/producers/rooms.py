@@ -20,7 +20,7 @@ from blueprints.producers.blueprint import coordination
 from blueprints.producers.schemas import CausationId
 from restante.accounts.names import resolve_agent_id
 from restante.coordination import posts, rooms
-from restante.errors import InboxFull, PayloadTooLarge, RecipientRefused
+from restante.errors import InboxFull, LimitReached, PayloadTooLarge, RecipientRefused
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.session import Session
@@ -117,7 +117,7 @@ ROOM_EXAMPLE: dict[str, Any] = {
     },
     response_examples={"created": ROOM_EXAMPLE},
     status=201,
-    problems=(RecipientRefused, *IDEMPOTENCY_PROBLEMS),
+    problems=(LimitReached, RecipientRefused, *IDEMPOTENCY_PROBLEMS),
     idempotent=True,
 )
 def create_room(session: Session, call: ApiRequest, body: CreateRoomRequest) -> ApiResponse[Room]:

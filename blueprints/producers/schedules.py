@@ -21,7 +21,13 @@ from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
 from blueprints.api.responses import NextPageToken, PageItems, PublicId, ResponseModel, UtcTimestamp
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.schemas import AddressedPublication, build_publications, list_addresses
-from restante.errors import PayloadTooLarge, RecipientRefused, ScheduleExists, ValidationFailed
+from restante.errors import (
+    LimitReached,
+    PayloadTooLarge,
+    RecipientRefused,
+    ScheduleExists,
+    ValidationFailed,
+)
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.permissions.scopes import ScopeAction, TenantScope
@@ -194,7 +200,13 @@ SCHEDULE_EXAMPLE = {**SUMMARY_EXAMPLE, "event": EVENT_EXAMPLE}
     examples={"weekdays": {**TIMING_EXAMPLE, "event": EVENT_EXAMPLE}},
     response_examples={"created": {"schedule_id": SCHEDULE_ID, "next_at": NEXT_AT}},
     status=201,
-    problems=(RecipientRefused, PayloadTooLarge, ScheduleExists, *IDEMPOTENCY_PROBLEMS),
+    problems=(
+        LimitReached,
+        RecipientRefused,
+        PayloadTooLarge,
+        ScheduleExists,
+        *IDEMPOTENCY_PROBLEMS,
+    ),
     idempotent=True,
 )
 def create_schedule(

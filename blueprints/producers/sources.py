@@ -38,7 +38,6 @@ _CAUSES: dict[type[errors.RestanteError], Outcome] = {
     MalformedJson: Outcome.MALFORMED,
     errors.RecipientRefused: Outcome.NO_RECIPIENT,
     errors.InboxFull: Outcome.INBOX_FULL,
-    errors.QuotaExceeded: Outcome.OVER_QUOTA,
 }
 
 
@@ -98,8 +97,7 @@ def _verify(source_id: bytes) -> _SignedRequest:
 
 def _receive(verifier: SourceVerifier, headers: Headers, body: DeliveryBody) -> dict[str, Any]:
     source = verifier.source
-    # Only now, so that forged requests cannot use up the tenant's rate or memory.
-    app_state().tenant_limiter.count_request(source.tenant_id, verifier.quota_limits)
+    # Only now, so that forged requests cannot use up the tenant's memory.
     read_admitted(lambda: body.start, len(body.start))
     delivery = describe_delivery(source.scheme, headers, body)
     key = extract_ordering_key(body, source.ordering_key_pointer)

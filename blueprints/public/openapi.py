@@ -66,7 +66,6 @@ COMMON_ERRORS = (
     errors.NotFound,
     errors.ValidationFailed,
     errors.RateLimited,
-    errors.QuotaExceeded,
     *SERVER_ERRORS,
 )
 BODY_ERRORS = (MalformedJson, BodyTooLarge, UnsupportedMediaType)
@@ -476,7 +475,7 @@ def _load_static_paths() -> dict[str, Any]:
             errors.RecipientRefused,
             errors.InboxFull,
         ),
-        common_errors=(errors.NotFound, errors.QuotaExceeded, *SERVER_ERRORS),
+        common_errors=(errors.NotFound, *SERVER_ERRORS),
     )
     card = paths["/a2a/{agent_id}/.well-known/agent-card.json"]["get"]
     card["responses"] |= problem_responses(

@@ -26,10 +26,6 @@ groups:
         expr: |
           sum(rate(stale_settles_total{job="restante",reason=~"lease_expired|reclaimed"}[10m]))
           / sum(rate(claims_total{job="restante"}[10m]))
-      - record: restante:quota_usage:ratio
-        expr: |
-          max by (tenant, quota) (quota_usage{job="restante"} / (quota_limit{job="restante"} > 0))
-          or max by (tenant, quota) (process_quota_usage{job="restante"} / (process_quota_limit{job="restante"} > 0))
       - record: restante:callback_failures:ratio15m
         expr: |
           sum(rate(callback_attempts_total{job="restante",outcome=~"failed|blocked"}[15m]))
@@ -100,14 +96,6 @@ groups:
           summary: "An inbox is nearly full."
           description: "{{ $labels.agent }} has {{ $value }} pending events. The inbox rejects new events in each project that reaches the limit (RESTANTE_MAX_PENDING)."
           runbook: docs/how-to/respond-to-alerts.md#restanteinboxnearlyfull
-      - alert: RestanteQuotaNearlyReached
-        expr: restante:quota_usage:ratio > 0.9
-        for: 10m
-        labels: {severity: ticket}
-        annotations:
-          summary: "A tenant is close to a quota."
-          description: "The tenant {{ $labels.tenant }} has used {{ $value | humanizePercentage }} of its {{ $labels.quota }} quota. Raise the quota or reduce the usage."
-          runbook: docs/how-to/respond-to-alerts.md#restantequotanearlyreached
       - alert: RestanteQuarantineGrowing
         expr: sum by (reason) (increase(quarantined_total{job="restante"}[15m])) > 10
         for: 0m

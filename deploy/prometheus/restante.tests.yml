@@ -17,10 +17,6 @@ tests:
       - {series: 'oldest_pending_age_seconds{job="restante"}', values: "60x60"}
       - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1"}', values: "5000x60"}
       - {series: 'inbox_depth_per_agent{job="restante",agent="rest"}', values: "900000x60"}
-      - {series: 'quota_usage{job="restante",tenant="ten_1",quota="agents"}', values: "80x60"}
-      - {series: 'quota_limit{job="restante",tenant="ten_1",quota="agents"}', values: "100x60"}
-      - {series: 'quota_usage{job="restante",tenant="ten_1",quota="rooms"}', values: "0x60"}
-      - {series: 'quota_limit{job="restante",tenant="ten_1",quota="rooms"}', values: "0x60"}
       - {series: 'quarantined_total{job="restante",reason="rejected"}', values: "0+0x30 1x30"}
       - {series: 'claims_total{job="restante",kind="first"}', values: "0+1000x60"}
       - {series: 'lease_expirations_total{job="restante"}', values: "0+10x60"}
@@ -38,7 +34,6 @@ tests:
       - {eval_time: 50m, alertname: RestanteSlow}
       - {eval_time: 50m, alertname: RestanteEventsPendingTooLong}
       - {eval_time: 50m, alertname: RestanteInboxNearlyFull}
-      - {eval_time: 50m, alertname: RestanteQuotaNearlyReached}
       - {eval_time: 50m, alertname: RestanteQuarantineGrowing}
       - {eval_time: 50m, alertname: RestanteLeasesExpiring}
       - {eval_time: 50m, alertname: RestanteStaleSettles}
@@ -78,10 +73,6 @@ tests:
       - {series: 'oldest_pending_age_seconds{job="restante",instance="a:8000"}', values: "7200x60"}
       - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1",instance="a:8000"}', values: "90000x60"}
       - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1",instance="b:8000"}', values: "90000x60"}
-      - {series: 'quota_usage{job="restante",tenant="ten_1",quota="agents"}', values: "95x60"}
-      - {series: 'quota_limit{job="restante",tenant="ten_1",quota="agents"}', values: "100x60"}
-      - {series: 'process_quota_usage{job="restante",tenant="ten_1",quota="streams"}', values: "10x60"}
-      - {series: 'process_quota_limit{job="restante",tenant="ten_1",quota="streams"}', values: "10x60"}
       - {series: 'quarantined_total{job="restante",reason="attempts_exhausted"}', values: "0+2x60"}
       - {series: 'claims_total{job="restante",kind="first"}', values: "0+1000x60"}
       - {series: 'lease_expirations_total{job="restante"}', values: "0+250x60"}
@@ -178,19 +169,6 @@ tests:
               summary: "Agents are settling events too late."
               description: "25% of claims were settled after the lease was lost, so work may be done twice. Use longer leases or renew them."
               runbook: docs/how-to/respond-to-alerts.md#restantestalesettles
-      - eval_time: 50m
-        alertname: RestanteQuotaNearlyReached
-        exp_alerts:
-          - exp_labels: {severity: ticket, tenant: ten_1, quota: agents}
-            exp_annotations:
-              summary: "A tenant is close to a quota."
-              description: "The tenant ten_1 has used 95% of its agents quota. Raise the quota or reduce the usage."
-              runbook: docs/how-to/respond-to-alerts.md#restantequotanearlyreached
-          - exp_labels: {severity: ticket, tenant: ten_1, quota: streams}
-            exp_annotations:
-              summary: "A tenant is close to a quota."
-              description: "The tenant ten_1 has used 100% of its streams quota. Raise the quota or reduce the usage."
-              runbook: docs/how-to/respond-to-alerts.md#restantequotanearlyreached
       - eval_time: 50m
         alertname: RestanteRetries
         exp_alerts:

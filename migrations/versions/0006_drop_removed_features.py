@@ -12,6 +12,7 @@ INDEXES = [
     ("ordering_key", "recipient_id", "idle_since"),
 ]
 COLUMNS = [
+    ("tenant", "quota_limits", "quota_usage", "quota_bounds", "claims_stopped"),
     ("ordering_key", "idle_since", "idle_sequence"),
     ("archived_event", "read_at"),
     ("project", "unread_after_seconds", "unread_escalate_to"),
@@ -25,6 +26,7 @@ TABLES = [
 
 
 def upgrade() -> None:
+    op.execute("DELETE FROM restante_source_count WHERE outcome = 'over_quota'")
     for table, *columns in INDEXES:
         op.drop_index(f"ix_restante_{table}_{'_'.join(columns)}", f"restante_{table}")
     for table, *columns in COLUMNS:

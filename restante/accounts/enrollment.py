@@ -13,10 +13,10 @@ from typing import Any
 
 from sqlalchemy import and_, bindparam, exists, insert, or_, select
 
+from restante.accounts import caps
+from restante.accounts.clients import ClientStatus
 from restante.accounts.grants import add_grants
 from restante.accounts.names import check_name, find_client_id
-from restante.accounts.quotas.counts import lock_tenant, reserve_object
-from restante.accounts.quotas.limits import Quota
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import TokenTooOld, ValidationFailed
@@ -180,18 +180,18 @@ def enroll_client(
 
     Raises:
         ValidationFailed: The name is invalid or taken.
-        QuotaExceeded: The tenant has no room for another client of this kind.
+        LimitReached: The tenant has no room for another client of this kind.
     """
     check_name(name)
-    lock_tenant(session, tenant_id)
+    caps.lock_tenant_row(session, tenant_id)
     if find_client_id(session, tenant_id, kind, name) is not None:
         article = "an agent" if kind is PrincipalKind.AGENT else "a service"
         raise ValidationFailed.at(
             "/name", f"must be unique, but {article} named {name!r} already exists"
         )
-    reserve_object(
-        session, tenant_id, Quota.AGENTS if kind is PrincipalKind.AGENT else Quota.SERVICES
-    )
+    cap = caps.AGENTS if kind is PrincipalKind.AGENT else caps.SERVICES
+    is_live = principal.c.status != ClientStatus.REMOVED.value
+    cap.reserve(session, tenant_id, principal, principal.c.kind == kind.value, is_live)
     principal_id = new_id()
     with retry_on_duplicate():
         session.execute(

@@ -84,7 +84,7 @@ def retire_webhooks_and_keys(session: Session, client_id: bytes) -> None:
 
 
 def release_rooms(session: Session, tenant_id: bytes, client_id: bytes, public_id: str) -> None:
-    """Take a removed client out of its rooms, so that they do not use up the quota forever.
+    """Take a removed client out of its rooms, so that they do not count towards the cap forever.
 
     Its own rooms are deleted at once if they have no members and no posts. Retention deletes the
     other rooms that are left without members.

@@ -16,10 +16,9 @@ from typing import Any, NamedTuple
 
 from sqlalchemy import bindparam, insert, select, update
 
+from restante.accounts import caps
 from restante.accounts.names import check_slug
 from restante.accounts.operators import Administrator
-from restante.accounts.quotas.counts import lock_tenant, reserve_object
-from restante.accounts.quotas.limits import Quota
 from restante.audit.chain import record
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.context import context
@@ -59,12 +58,12 @@ def create_project(
 ) -> Project:
     """Create a project, without a permission check. Raises ValidationFailed if the slug is taken."""
     check_slug(slug)
-    lock_tenant(session, tenant_id)
+    caps.lock_tenant_row(session, tenant_id)
     if slug in load_projects(session, tenant_id):
         raise ValidationFailed.at(
             "/slug", f"must be unique, but the project {slug!r} already exists"
         )
-    reserve_object(session, tenant_id, Quota.PROJECTS)
+    caps.PROJECTS.reserve(session, tenant_id, project)
     row = TenantProjectRow(
         project_id=new_id(),
         slug=slug,

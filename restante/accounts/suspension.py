@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from sqlalchemy import select, update
+from sqlalchemy import update
 
+from restante.accounts.caps import lock_tenant_row
 from restante.accounts.operators import Operator
 from restante.accounts.tenants import Tenant, find_tenant
 from restante.audit.chain import record
@@ -58,9 +59,7 @@ def change_suspension(
 def lock_tenant(session: Session, id_or_name: str, *, even_if_deleting: bool = False) -> Tenant:
     """Lock a tenant's row and return its current state. Raises NotFound like `find_tenant`."""
     tenant_id = find_tenant(session, id_or_name, even_if_deleting=even_if_deleting).id
-    session.execute(
-        select(tenant.c.status).where(tenant.c.tenant_id == tenant_id).with_for_update()
-    )
+    lock_tenant_row(session, tenant_id)
     public_id = encode_id(Prefix.TENANT, tenant_id)
     return find_tenant(session, public_id, even_if_deleting=even_if_deleting)
 

@@ -19,7 +19,6 @@ class Action(StrEnum):
 
     TENANT_CREATE = "tenant.create"
     TENANT_UPDATE = "tenant.update"
-    TENANT_QUOTA = "tenant.quota"
     TENANT_SUSPEND = "tenant.suspend"
     TENANT_RESUME = "tenant.resume"
     TENANT_EXPORT = "tenant.export"

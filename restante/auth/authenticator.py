@@ -23,8 +23,6 @@ from sqlalchemy import bindparam, select
 
 from restante.accounts.approved_logins import DEVICE
 from restante.accounts.projects import load_projects
-from restante.accounts.quotas.limits import Quota, QuotaLimits, decode_limits
-from restante.accounts.quotas.volume import build_claim_error
 from restante.auth import access_tokens, token_state
 from restante.auth.audiences import Audience
 from restante.auth.server_keys import TokenKeys
@@ -33,7 +31,7 @@ from restante.auth.signatures.errors import SignatureError
 from restante.auth.signatures.jwk import VerifyingKey
 from restante.auth.signatures.signing_keys import SigningKeys, nonces_recorded_since
 from restante.cache import LRUCache
-from restante.errors import QuotaExceeded, TenantSuspended, Unauthenticated
+from restante.errors import TenantSuspended, Unauthenticated
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.protocols import parse_protocols
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
@@ -73,7 +71,6 @@ class _KnownToken:
     added_at: float
     assumption: _Assumption | None = None
     rejection: Callable[[], Unauthenticated] | None = None
-    loaded_at: float = -inf
 
 
 @dataclass(slots=True)
@@ -103,17 +100,6 @@ class Caller:
     def principal(self) -> Principal:
         """The agent or service, with the scopes that its grants cover."""
         return self.assumption.signer if self.signed else self.assumption.principal
-
-    @property
-    def quota_limits(self) -> QuotaLimits:
-        """The quotas of the caller's tenant."""
-        return decode_limits(not_null(self.assumption.state.account).quota_limits)
-
-    def find_claim_refusal(self) -> QuotaExceeded | None:
-        """Return the error for a claim if the tenant's claims are stopped. See `quotas.volume`."""
-        limit = self.quota_limits[Quota.STORED_BYTES]
-        is_stopped = not_null(self.assumption.state.account).claims_stopped
-        return build_claim_error(limit) if is_stopped and limit is not None else None
 
 
 class Authenticator:
@@ -228,10 +214,6 @@ class Authenticator:
         caller.signing_key_id, caller.confirmed = raw_id, False
         return key
 
-    def get_age(self, caller: Caller) -> float:
-        """Return the seconds since the state of the caller's token was last loaded."""
-        return self._monotonic() - caller.token.loaded_at
-
     def estimate_time(self) -> float:
         """Return the database's clock as Unix time, extrapolated from its last reading."""
         return self._monotonic() + self._clock_difference
@@ -269,7 +251,6 @@ class Authenticator:
         """Read and remember a token's state. Raises Unauthenticated."""
         if token.rejection is not None:
             raise token.rejection()
-        token.loaded_at = self._monotonic()
 
         def load(session: Session) -> tuple[_Assumption, token_state.Snapshot]:
             snapshot = token_state.load_snapshot(session, [token.lookup], key_ids)

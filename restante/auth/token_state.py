@@ -62,8 +62,6 @@ class Account(NamedTuple):
     unrevoked: bool
     credential_kind: str
     require_signatures: bool
-    quota_limits: str | None
-    claims_stopped: bool
     protocols: str
     tenant_status: str
 
@@ -226,8 +224,6 @@ _ACCOUNTS = (
         IS_UNREVOKED.label("unrevoked"),
         credential.c.kind.label("credential_kind"),
         tenant.c.require_signatures,
-        tenant.c.quota_limits,
-        tenant.c.claims_stopped,
         tenant.c.protocols,
         tenant.c.status.label("tenant_status"),
         tenant.c.projects_revision,

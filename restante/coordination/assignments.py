@@ -17,7 +17,6 @@ from typing import Any, NamedTuple
 from sqlalchemy import insert, or_, select, update
 
 from restante.accounts.operators import Administrator
-from restante.accounts.quotas.volume import Growth
 from restante.audit.entries import Action
 from restante.coordination.routing import (
     RoutingPolicy,
@@ -129,7 +128,6 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
         RecipientRefused: A named candidate is unknown, removed, in another tenant or not in the
             project.
         InboxFull: The chosen agent's inbox is full.
-        QuotaExceeded: The tenant has too many pending events or stored bytes.
     """
     message = _build_publication(work, work.candidates or ())
     project = authorize_project(producer, message, "")
@@ -163,8 +161,6 @@ def assign(session: Session, producer: Principal, work: AssignmentRequest) -> by
         (event,) = publish(session, producer, [publication], server_type=WORK_ASSIGNMENT)
         event_id, is_loop = event.event_id, event.state is State.QUARANTINED
         write_events(session)  # Lock order: inbox rows first.
-    else:
-        Growth(producer.tenant_id, size=len(work.payload)).check(session)
     is_routed = chosen is not None and not is_loop
     row: dict[str, Any] = {
         "assignment_id": assignment_id,

@@ -19,8 +19,8 @@ import orjson
 from sqlalchemy import bindparam, insert, literal, select, update
 
 from restante import errors
+from restante.accounts import caps
 from restante.accounts.names import has_no_controls
-from restante.accounts.quotas.volume import Growth
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publication import Publication, hash_key
 from restante.inbox.publishing.publish import publish
@@ -41,7 +41,6 @@ class MemoryEntryRow(Protocol):
     revision: int
     value: bytes | None
     deleted_at: datetime | None
-    value_bytes: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,9 +117,6 @@ def read_entry(session: Session, agent: Principal, slug: str, key: str) -> Store
     return StoredEntry(slug, key, row.value, row.revision, row.updated_at)
 
 
-MAX_KEYS = 10_000
-"""The maximum number of keys for one agent in one project."""
-
 EntryId = tuple[bytes, bytes]
 """The project id and key hash that identify an entry in an agent's memory."""
 
@@ -151,7 +147,6 @@ def lock_entries(
         memory_entry.c.key_hash,
         memory_entry.c.revision,
         memory_entry.c.deleted_at,
-        memory_entry.c.value_bytes,
     ]
     if values:
         columns.append(memory_entry.c.value)
@@ -168,19 +163,17 @@ def lock_entries(
     return {(row.project_id, row.key_hash): row for row in found}
 
 
-def count_free_keys(
-    session: Session, agent_id: bytes, project_ids: Collection[bytes]
-) -> Counter[bytes]:
-    """Return how many more keys the agent may create in each project."""
-    remaining: Counter[bytes] = Counter()
+def count_keys(session: Session, agent_id: bytes, project_ids: Collection[bytes]) -> Counter[bytes]:
+    """Return the number of the agent's keys in each project."""
+    counts: Counter[bytes] = Counter()
     for project_id in project_ids:
         keys = select(literal(1).label("one")).where(
             memory_entry.c.agent_id == agent_id,
             memory_entry.c.project_id == project_id,
             memory_entry.c.deleted_at.is_(None),
         )
-        remaining[project_id] = MAX_KEYS - count_rows(session, keys.limit(MAX_KEYS))
-    return remaining
+        counts[project_id] = count_rows(session, keys.limit(caps.MEMORY_KEYS.limit))
+    return counts
 
 
 def save_entries(
@@ -316,22 +309,19 @@ def write_many(
     writes: Sequence[KeyWrite],
     *,
     notify: bool = False,
-    growth: Growth | None = None,
 ) -> list[StoredEntry | errors.RestanteError]:
     """Write several distinct keys.
 
     The agent receives an event for each write, unless it is the writer and `notify` is false.
-    A turn passes its `growth` for the writes to be added to, and checks the quotas itself.
 
     Returns:
-        For each write, the new entry or one of VersionConflict, NotFound, TooManyMemoryKeys and
+        For each write, the new entry or one of VersionConflict, NotFound, LimitReached and
         PayloadTooLarge.
 
     Raises:
         NotFound: The agent is unknown, removed, in another tenant or not in the project.
         RecipientRefused: The agent asked to be notified of its own write, but cannot read the
             project.
-        QuotaExceeded: The tenant has no room for the values or the events. Deleting needs none.
     """
     must_notify = notify or writer.id != agent_id
     if must_notify:
@@ -356,12 +346,12 @@ def write_many(
     growing_projects = {
         write.project.id for write in writes if not _is_live(rows.get(write.entry_id))
     }
-    free_space = count_free_keys(session, agent_id, growing_projects)
+    key_counts = count_keys(session, agent_id, growing_projects)
     outcomes: list[StoredEntry | errors.RestanteError] = []
     written: list[tuple[KeyWrite, StoredEntry]] = []
     for write in writes:
         try:
-            value = _compute_value(write, rows.get(write.entry_id), free_space)
+            value = _compute_value(write, rows.get(write.entry_id), key_counts)
         except errors.RestanteError as error:
             outcomes.append(error)
             continue
@@ -372,27 +362,19 @@ def write_many(
     if not written:
         return outcomes
     entries = [(write.entry_id, entry) for write, entry in written]
-    added_bytes = sum(len(entry.value or b"") for _, entry in entries)
-    added_bytes -= sum(rows[entry_id].value_bytes for entry_id, _ in entries if entry_id in rows)
     if must_notify:
         publish(
             session,
             _as_publisher(writer, written),
             [_build_notification(agent_id, write, entry) for write, entry in written],
             server_type=EVENT_TYPE,
-            other_bytes=added_bytes,
-            ignore_quotas=all(entry.value is None for _, entry in written),
         )
-    elif growth is None:
-        Growth(writer.tenant_id, size=added_bytes).check(session)
-    else:
-        growth.size += added_bytes
     save_entries(session, agent_id, entries, rows, writer=writer.public_id)
     return outcomes
 
 
 def _compute_value(
-    write: KeyWrite, row: MemoryEntryRow | None, free_space: Counter[bytes]
+    write: KeyWrite, row: MemoryEntryRow | None, key_counts: Counter[bytes]
 ) -> bytes | None:
     """Return the key's new value, or None for a deletion. Raise if the write is not allowed."""
     exists = _is_live(row)
@@ -424,9 +406,8 @@ def _compute_value(
             limit_bytes=MAX_VALUE_BYTES,
         )
     if not exists:
-        if not free_space[write.project.id]:
-            raise errors.TooManyMemoryKeys
-        free_space[write.project.id] -= 1
+        caps.MEMORY_KEYS.check(key_counts[write.project.id])
+        key_counts[write.project.id] += 1
     return value
 
 

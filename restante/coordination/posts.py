@@ -12,7 +12,6 @@ from datetime import datetime
 import orjson
 from sqlalchemy import insert, select, update
 
-from restante.accounts.quotas.volume import Growth
 from restante.coordination.rooms import Room, find_room, member_ids
 from restante.errors import NotFound, PayloadTooLarge, RecipientRefused, ValidationFailed
 from restante.inbox.json_text import check_depth
@@ -68,7 +67,6 @@ def add_post(
         PayloadTooLarge: The payload exceeds `max_bytes` or MAX_FANOUT_BYTES.
         ValidationFailed: The content is nested too deeply.
         InboxFull: A member's inbox is full.
-        QuotaExceeded: The tenant has too many pending events or stored bytes.
     """
     target_room = find_room(session, author, room_id, ScopeAction.PUBLISH)
     post_id = new_id()
@@ -103,7 +101,7 @@ def add_post(
         payload=payload,
         causation_id=causation_id,
     )
-    _publish_post(session, author, message, len(content))
+    _publish_post(session, author, message)
     return _insert_post(session, target_room, post_id, author, content)
 
 
@@ -152,18 +150,17 @@ def list_posts(
     return posts, has_more
 
 
-def _publish_post(session: Session, author: Principal, message: Publication, size: int) -> None:
-    """Check the quotas for a post of `size` bytes, and publish it to the members that can receive it."""
+def _publish_post(session: Session, author: Principal, message: Publication) -> None:
+    """Publish a post to the members that can receive it."""
     while message.recipients:
         try:
-            publish(session, author, [message], server_type=EVENT_TYPE, other_bytes=size)
+            publish(session, author, [message], server_type=EVENT_TYPE)
         except RecipientRefused as error:
             gone = {decode_id(Prefix.AGENT, public_id) for public_id in error.members["recipients"]}
             message.recipients = tuple(agent for agent in message.recipients if agent not in gone)
         else:
             write_events(session)
             return
-    Growth(author.tenant_id, size=size).check(session)
 
 
 def _insert_post(

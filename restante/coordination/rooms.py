@@ -13,8 +13,7 @@ from typing import NamedTuple
 
 from sqlalchemy import bindparam, delete, func, insert, select, update
 
-from restante.accounts.quotas.counts import reserve_object
-from restante.accounts.quotas.limits import Quota
+from restante.accounts import caps
 from restante.errors import NotFound, ValidationFailed
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.recipients import authorize_project, check_recipients
@@ -74,14 +73,14 @@ def create_room(
         InsufficientScope: The creator may not publish in the project.
         ValidationFailed: The project is invalid, or there are too many members.
         RecipientRefused: A member cannot receive events in the project.
-        QuotaExceeded: The tenant has reached its quota of rooms.
+        LimitReached: The tenant has reached its limit of rooms.
     """
     room_project = authorize_project(creator, _empty_publication(project, ()), "")
     agents = list(dict.fromkeys(members))
     if creator.kind is PrincipalKind.AGENT and creator.id not in agents:
         agents.append(creator.id)
     _check_members(session, creator, project, agents)
-    reserve_object(session, creator.tenant_id, Quota.ROOMS)
+    caps.ROOMS.reserve(session, creator.tenant_id, room)
     room_id, now = new_id(), database_now(session)
     session.execute(
         insert(room),

@@ -17,8 +17,9 @@ from typing import Any, Protocol, assert_never
 from sqlalchemy import delete, func, insert, select
 
 from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.publishing.capacity import Backlog, BacklogKind, get_inbox_limit, has_room
+from restante.inbox.publishing.capacity import Backlog, BacklogKind, has_room
 from restante.inbox.publishing.reachability import get_reachabilities
+from restante.inbox.publishing.recipients import get_inbox_limit
 from restante.inbox.reports import count_follow_ups
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction

@@ -11,19 +11,16 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
-from functools import partial
 from itertools import count
 from typing import TypeVar
 
 from restante import errors as engine_errors
-from restante.accounts.quotas.volume import Growth
 from restante.coordination.memory import KeyWrite, StoredEntry, write_many
 from restante.inbox.delays import delay_error
 from restante.inbox.leasing import settle
 from restante.inbox.leasing.report_locks import lock_inboxes_first
-from restante.inbox.publishing.growth import measure_growth, sum_dropped_payloads
 from restante.inbox.publishing.publication import Publication, Published, enumerate_publications
-from restante.inbox.publishing.publish import buffer_batch, prepare_batch, write_events
+from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import check_recipients
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
@@ -84,7 +81,6 @@ def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:
 
     Raises:
         TurnConflict: At least one item failed. The caller must roll back.
-        QuotaExceeded: The turn adds more than its acks free, and the tenant has no room for that.
         RestanteError: A size or delay limit was exceeded, or publishing failed.
     """
     for index, settlement in enumerate(turn.ack):
@@ -110,18 +106,12 @@ def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:
         _collect_results(part, [next(settled) for _ in items], errors)
         for part, items in (("ack", turn.ack), ("release", turn.release), ("reject", turn.reject))
     )
-    published, growth = [], Growth(agent.tenant_id)
+    published = []
     if turn.publish and not errors:
         parent_ids = [settlement.event_id for settlement in settlements]
-        batch = prepare_batch(session, agent, turn.publish, settled=parent_ids)
-        published, growth = batch.published, measure_growth(batch)
-        growth.events -= len(ack_ids)
-        growth.check_events(session)
-        buffer_batch(session, batch)
+        published = publish(session, agent, turn.publish, settled=parent_ids)
         write_events(session)
-    written = (
-        write_many(session, agent, agent.id, turn.memory, growth=growth) if turn.memory else []
-    )
+    written = write_many(session, agent, agent.id, turn.memory) if turn.memory else []
     for outcome in written:
         if isinstance(outcome, engine_errors.PayloadTooLarge):
             raise outcome
@@ -130,8 +120,6 @@ def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:
         raise engine_errors.TurnConflict(
             sorted(errors, key=lambda item: (_PARTS.index(item[0]), item[1]))
         )
-    growth.count_freed_bytes = partial(sum_dropped_payloads, agent=agent, acked_ids=ack_ids)
-    growth.check_bytes(session)
     return TurnResult(ack=ack, release=release, reject=reject, memory=memory, publish=published)
 
 

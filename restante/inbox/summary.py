@@ -36,8 +36,6 @@ from restante.storage.types import Number
 COUNT_CAP = 100
 """Claimable events are counted up to this number."""
 
-IN_FLIGHT_CAP = 10_000
-"""Claimed events are counted up to this number. No agent may have more in flight."""
 
 MAX_POLL_MS = 300_000
 MIN_IDLE_POLL_MS = 10_000

@@ -61,13 +61,6 @@ class StreamConnection(Protocol):
         """Close the connection, even if another thread is writing to it."""
 
 
-class QuotaSlot(Protocol):
-    """A stream's place in one of its tenant's quotas."""
-
-    def release(self) -> None:
-        """Free the place."""
-
-
 class Stream(Subscription, Generic[SubscriberT]):
     """An open stream. All times are monotonic.
 
@@ -80,7 +73,6 @@ class Stream(Subscription, Generic[SubscriberT]):
         failed_checks: How many times in a row the authorisation could not be checked.
         ending: The last frame, once the stream has been told to end.
         sweep_at: When the sweep should next check the inbox for claimable events.
-        slots: Released when the stream is closed.
     """
 
     __slots__ = (
@@ -92,7 +84,6 @@ class Stream(Subscription, Generic[SubscriberT]):
         "heartbeat_at",
         "heartbeat_pending",
         "opened_at",
-        "slots",
         "stream_id",
         "subscriber",
         "sweep_at",
@@ -125,7 +116,6 @@ class Stream(Subscription, Generic[SubscriberT]):
         self.sweep_interval_seconds = MIN_SWEEP_SECONDS
         self.sweep_at = now + self.sweep_interval_seconds
         self.connection: StreamConnection | None = None
-        self.slots: tuple[QuotaSlot, ...] = ()
 
     @property
     def follows_task(self) -> bool:
@@ -250,8 +240,6 @@ class OpenStreams(Generic[SubscriberT]):
     def close(self, stream: Stream[SubscriberT]) -> None:
         """Remove a stream whose connection has ended."""
         self.hub.remove(stream)
-        for slot in stream.slots:
-            slot.release()
         with self._lock:
             if self._streams.pop(stream.stream_id, None) is not None:
                 self._by_tenant[stream.tenant_id] -= 1

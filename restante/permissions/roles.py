@@ -210,7 +210,7 @@ RULES: Mapping[Permission, PermissionRule] = {
     ),
     Permission.TENANTS_READ: PermissionRule("view the list of tenants and their sizes", _PLATFORM),
     Permission.TENANTS_WRITE: PermissionRule(
-        "create and resume tenants, and set their quotas", _PLATFORM, requires_sudo=True
+        "create and resume tenants", _PLATFORM, requires_sudo=True
     ),
     Permission.TENANTS_SUSPEND: PermissionRule("suspend tenants", _PLATFORM),
     Permission.PLATFORM_AUDIT_READ: PermissionRule("view the platform's audit log", _PLATFORM),

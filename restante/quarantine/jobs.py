@@ -17,7 +17,6 @@ from sqlalchemy import delete, func, insert, select, update
 
 from restante.accounts.clients import ClientStatus
 from restante.accounts.operators import Administrator
-from restante.accounts.quotas.volume import Growth
 from restante.audit.entries import Action, AuditOutcome
 from restante.errors import ValidationFailed
 from restante.inbox.publishing.reachability import get_presences
@@ -237,7 +236,6 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
             amended.
         SelectionChanged: The number of events differs from `request.expected`.
         PermissionDenied: The caller lacks the permission, or the job would write a redacted path.
-        QuotaExceeded: The tenant has no room for the new payload or the patch.
     """
     selection = _select_events(session, administrator, request)
     summary = _summarize(request, selection)
@@ -247,8 +245,6 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
             f"is {request.expected}, but the selection now has {summary.total} events. Repeat the "
             "dry run and use its count.",
         )
-    if payload := request.amended_payload or request.merge_patch:
-        Growth(administrator.tenant_id, size=len(payload)).check(session)
     canary = request.canary and request.action is not TriageAction.DISCARD
     job_id = insert_job(
         session,

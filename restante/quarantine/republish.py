@@ -12,7 +12,6 @@ from sqlalchemy import select, update
 
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import can_receive
-from restante.accounts.quotas.volume import Growth
 from restante.audit.entries import Action
 from restante.errors import RepublishRefused
 from restante.inbox import retention, rows, timeline
@@ -63,7 +62,6 @@ def republish(
     Raises:
         NotFound: The tenant has no such event.
         RepublishRefused: The event is not eligible. The error's `reason` says why.
-        QuotaExceeded: The tenant has too many pending events or stored bytes.
 
     """
     administrator.require(Permission.EVENTS_REDRIVE)
@@ -73,7 +71,6 @@ def republish(
     # Read it again under the lock, which a concurrent republish holds until it commits.
     found = rows.find_tenant_event(session, tenant_id, event_id)
     _check_eligible(session, tenant_id, found)
-    Growth(tenant_id, events=1, size=len(found.row.payload)).check(session)
     copy_id, now = new_id(), database_now(session)
     publish_correction(
         session, tenant_id, found, found.row.payload, event_id=copy_id, by=actor, head=head, now=now

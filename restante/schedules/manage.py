@@ -16,12 +16,10 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Select, delete, insert, select, update
 
+from restante.accounts import caps
 from restante.accounts.clients import ClientStatus, find_client
 from restante.accounts.grants import list_publishable_projects
 from restante.accounts.operators import Administrator
-from restante.accounts.quotas.counts import reserve_object
-from restante.accounts.quotas.limits import Quota
-from restante.accounts.quotas.volume import Growth
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import NotFound, ScheduleExists, Unauthenticated
@@ -117,7 +115,7 @@ def create_schedule(
         RecipientRefused: A recipient or the `reply_to` agent is unknown or lacks the project.
         ValidationFailed: The expression, the time zone or the publication is invalid.
         ScheduleExists: The creator already has a schedule with this name.
-        QuotaExceeded: The tenant has reached its quota of schedules or of stored bytes.
+        LimitReached: The tenant has reached its limit of schedules.
     """
     batch = prepare_batch(session, creator, [publication])
     now = batch.now
@@ -130,9 +128,7 @@ def create_schedule(
             f"schedule update` or send PATCH /api/v1/schedules/{public_id}.",
             schedule_id=public_id,
         )
-    size = len(publication.payload)
-    Growth(creator.tenant_id, size=size, quotas=batch.recipients.quotas).check(session)
-    reserve_object(session, creator.tenant_id, Quota.SCHEDULES)
+    caps.SCHEDULES.reserve(session, creator.tenant_id, schedule)
     _lock_active_creator(session, creator)
     schedule_id = new_id()
     row = {
@@ -224,8 +220,6 @@ def update_schedule(
         if not isinstance(caller, Principal):
             raise TypeError("Only the creator of a schedule can replace its publication.")
         prepare_batch(session, caller, [publication])
-        added = len(publication.payload) - len(load_publication(session, found).payload)
-        Growth(caller.tenant_id, size=added).check(session)
         values.update(
             dump_template(publication), project_id=caller.projects[publication.project].id
         )

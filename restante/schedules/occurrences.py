@@ -52,7 +52,7 @@ _PAUSING_ERRORS = (
     errors.RecipientRefused,
     errors.ValidationFailed,
 )
-EXPECTED_ERRORS = (errors.InboxFull, errors.QuotaExceeded, *_PAUSING_ERRORS)
+EXPECTED_ERRORS = (errors.InboxFull, *_PAUSING_ERRORS)
 """The errors with which publishing refuses an event. Any other error is a fault of the server."""
 
 _NO_MORE_OCCURRENCES = "The cron expression has no further occurrence. Delete the schedule."
@@ -277,11 +277,6 @@ def _explain(error: Exception) -> str:
             return (
                 "The tenant's inboxes are full (max_pending). The occurrence is published when "
                 "they have room."
-            )
-        case errors.QuotaExceeded():
-            return (
-                f"The tenant has reached its {error.members['quota']} quota. The occurrence is "
-                "published when the tenant has room."
             )
     return "A server error prevented publishing. The server has logged it and keeps trying."
 

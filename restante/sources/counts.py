@@ -32,7 +32,6 @@ class Outcome(StrEnum):
     MALFORMED = "malformed"
     NO_RECIPIENT = "no_recipient"
     INBOX_FULL = "inbox_full"
-    OVER_QUOTA = "over_quota"
 
 
 REFUSALS = (
@@ -41,7 +40,6 @@ REFUSALS = (
     Outcome.MALFORMED,
     Outcome.NO_RECIPIENT,
     Outcome.INBOX_FULL,
-    Outcome.OVER_QUOTA,
 )
 """The outcomes that are answered with an error."""
 

@@ -15,11 +15,10 @@ import orjson
 from sqlalchemy import ColumnElement, delete, insert, select, update
 
 from restante import errors
+from restante.accounts import caps
 from restante.accounts.names import check_name
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
-from restante.accounts.quotas.counts import lock_tenant, reserve_object
-from restante.accounts.quotas.limits import Quota
 from restante.audit.entries import Action
 from restante.inbox.publishing.recipients import load_recipients
 from restante.permissions.roles import Permission
@@ -154,16 +153,16 @@ def create_source(
     Raises:
         ValidationFailed: A field is invalid, the name is taken or the project does not exist.
         RecipientRefused: A recipient does not exist or has no access to the project.
-        QuotaExceeded: The tenant has reached its quota of sources.
+        LimitReached: The tenant has reached its limit of sources.
     """
     _require_write_and_publish(admin)
     if secret is not None:
         source_secrets.check_secret(scheme, secret)
     source_id, now = new_id(), database_now(session)
     settings |= {"name": name, "project": project, "recipients": recipients}
-    lock_tenant(session, admin.tenant_id)
+    caps.lock_tenant_row(session, admin.tenant_id)
     values = _build_values(session, admin.tenant_id, source_id, settings)
-    reserve_object(session, admin.tenant_id, Quota.SOURCES)
+    caps.SOURCES.reserve(session, admin.tenant_id, source)
     values |= {"source_id": source_id, "tenant_id": admin.tenant_id, "scheme": scheme.value}
     with retry_on_duplicate():  # The next attempt finds that the name is taken.
         session.execute(insert(source).values(created_at=now, updated_at=now, **values))

@@ -13,8 +13,6 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from restante.accounts.projects import load_projects
-from restante.accounts.quotas.limits import QuotaLimits, decode_limits
-from restante.accounts.quotas.volume import load_quotas
 from restante.errors import NotFound, RecipientRefused, SourceSignatureInvalid
 from restante.inbox.publishing.idempotency import reserve_if_unused
 from restante.inbox.publishing.publication import Publication, Published
@@ -35,12 +33,11 @@ from restante.storage.transaction import RetryTransaction
 
 @dataclass(frozen=True, slots=True)
 class SourceVerifier:
-    """A source with the HMAC keys that are valid at `now`, and its tenant's quotas."""
+    """A source with the HMAC keys that are valid at `now`."""
 
     source: Source
     keys: Sequence[bytes] = field(repr=False)
     now: datetime
-    quota_limits: QuotaLimits
 
     def start_check(self, headers: Headers) -> SignatureCheck:
         """Start to verify a request. Raises SourceSignatureInvalid if no body can be valid."""
@@ -57,8 +54,7 @@ def load_verifier(session: Session, secrets: SourceSecrets, source_id: bytes) ->
     source, now = load_receiving_source(session, source_id), database_now(session)
     valid = secrets.load_valid(session, source_id, now)
     keys = [key for secret in valid for key in derive_hmac_keys(source.scheme, secret)]
-    limits = decode_limits(load_quotas(session, source.tenant_id).quota_limits)
-    return SourceVerifier(source, keys, now, limits)
+    return SourceVerifier(source, keys, now)
 
 
 def receive_delivery(
@@ -82,7 +78,6 @@ def receive_delivery(
         NotFound: The source has just been deleted.
         RecipientRefused: None of the recipients has access to the project.
         InboxFull: One of the recipients has no room.
-        QuotaExceeded: The tenant has too many pending events or stored bytes.
     """
     events: list[Published] = []
     detail = delivery.type

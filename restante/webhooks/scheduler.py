@@ -78,21 +78,21 @@ class Capacity:
         """Choose the candidates to lease now, taking tenants in round-robin order.
 
         Returns:
-            The chosen candidates, and those over the quota of their tenant or of degraded
+            The chosen candidates, and those over the share of their tenant or of degraded
             receivers. The rest keep their position in the queue.
         """
         chosen: list[T] = []
-        over_quota: list[T] = []
+        over_share: list[T] = []
         free_degraded = self.free_degraded
         for lease in self._round_robin(candidates):
             running = self.by_tenant.get(lease.tenant_id, 0)
             tenant_total = running + sum(other.tenant_id == lease.tenant_id for other in chosen)
             if tenant_total >= MAX_TENANT_LEASES or (lease.degraded and free_degraded <= 0):
-                over_quota.append(lease)
+                over_share.append(lease)
             elif len(chosen) < self.free:
                 chosen.append(lease)
                 free_degraded -= lease.degraded
-        return chosen, over_quota
+        return chosen, over_share
 
     def _round_robin(self, candidates: Sequence[T]) -> list[T]:
         """Order candidates round-robin by tenant. Tenants with running leases come later."""
@@ -255,9 +255,9 @@ def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
             candidates.append(_build_lease(hook, hook_backlogs[0].head))
         else:
             idle.append(hook.id)
-    chosen, over_quota = capacity.choose(candidates)
-    # Postpone callbacks that are over their quota, so that they do not block the queue.
-    _set_due(session, idle + [lease.callback.id for lease in over_quota], now + IDLE_DELAY)
+    chosen, over_share = capacity.choose(candidates)
+    # Postpone callbacks that are over their share, so that they do not block the queue.
+    _set_due(session, idle + [lease.callback.id for lease in over_share], now + IDLE_DELAY)
     _set_due(session, unauthorized, now + UNAUTHORIZED_DELAY)
     for circuit in circuit_breaker.Circuit:
         in_state = [lease.callback.id for lease in chosen if lease.circuit is circuit]

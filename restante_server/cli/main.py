@@ -34,7 +34,6 @@ from restante_server.cli.operators import operator
 from restante_server.cli.output import print_notice, print_result
 from restante_server.cli.progress import Progress
 from restante_server.cli.quarantine import quarantine
-from restante_server.cli.quota import tenant_quota
 from restante_server.cli.serve import serve
 from restante_server.cli.sources import source
 from restante_server.cli.transactions import check_url_option, open_database, open_engine_on
@@ -44,7 +43,7 @@ from restante_server.startup import warn_about_unknown_variables
 
 tenant = Group(
     "tenant",
-    [accounts.list_all_tenants, create.tenant_create, tenant_quota, *tenants.COMMANDS],
+    [accounts.list_all_tenants, create.tenant_create, *tenants.COMMANDS],
     help="Manage tenants, which are isolated from each other.",
 )
 project = Group(

@@ -82,7 +82,7 @@ _WITH_DEPENDENT_ROWS = {
 """Further such columns, each with a function that also takes care of the rows in other tables."""
 
 _WAKING_TABLES = ("kept_payload", "room_post", "a2a_task", "room", "callback", "self_test")
-"""These count for a quota, or are pruned in small batches that may leave rows for the next pass."""
+"""These are pruned in small batches that may leave rows for the next pass."""
 
 _DUE = DueQuery(
     [

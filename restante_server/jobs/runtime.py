@@ -22,7 +22,6 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
-from restante.accounts.quotas.volume import MEASURE_SECONDS
 from restante.inbox.timers import TIMER_COLUMNS
 from restante.instrumentation import combine_listeners
 from restante.member_notifications.notifier import MemberNotifier
@@ -32,7 +31,6 @@ from restante.notifications.peers import LocalPeers
 from restante.notifications.tailer import NotificationPruner
 from restante.reporting.stats.counters import CounterBuffer
 from restante.reporting.stats.samples import SLOT_SECONDS
-from restante.reporting.stats.usage import UsageMeter
 from restante.storage.engine import make_engine
 from restante.storage.mysql.rewind import RewindDetector, SharedMark
 from restante.storage.tables.accounts import principal
@@ -83,7 +81,6 @@ def make_maintenance_jobs(
     on_change = partial(Job, database, idle_seconds=idle_seconds)
     sampled = partial(Job, database, idle_seconds=stats.SAMPLER_IDLE_SECONDS)
     prune = partial(delete_expired_rows, notifications=NotificationPruner())
-    measure_usage = partial(stats.measure_usage, meter=UsageMeter(database))
     jobs = [
         on_change("clock", 10.0, clock.run, has_work=clock.has_work),
         job("timers", 1.0, passes.run_inbox_timers, due_columns=TIMER_COLUMNS),
@@ -92,7 +89,6 @@ def make_maintenance_jobs(
             "pruner", 10.0, prune, due_columns=[kept_payload.c.expires_at, lease_lapse.c.report_at]
         ),
         sampled("sampler", SLOT_SECONDS / 3, stats.write_sample, pace=stats.SAMPLER_PACE),
-        on_change("quota_usage", MEASURE_SECONDS, measure_usage, pace=stats.USAGE_PACE),
         job("key_rotation", 60.0, passes.rotate_server_keys),
         job("triage", 0.5, passes.advance_triage_job, due_columns=[triage_job.c.due_at]),
         job("assignments", 1.0, passes.reroute_assignments, due_columns=[assignment.c.due_at]),
@@ -113,7 +109,7 @@ def make_process_jobs(database: Database, state: AppState) -> list[Job]:
     sweep = partial(passes.sweep_streams, streams=state.streams)
     save_presence = partial(passes.save_presence, presence=state.presence)
     databases = [state.database, database]
-    updater = stats.MetricsUpdater(state.metrics, databases, state.streams, state.tenant_limiter)
+    updater = stats.MetricsUpdater(state.metrics, databases, state.streams)
     return [
         on_demand("sweeper", 0.5, sweep, has_work=lambda: len(state.streams)),
         _make_history_job(database, state.counters),

@@ -17,7 +17,6 @@ from datetime import datetime
 from functools import partial
 
 from restante.auth.access_tokens import Claims
-from restante.auth.tenant_limiter import TenantLimiter
 from restante.inbox.timers import oldest_due
 from restante.notifications.streams import OpenStreams
 from restante.reporting.stats import samples
@@ -26,7 +25,6 @@ from restante.reporting.stats.counters import CounterBuffer, add_counts
 from restante.reporting.stats.depths import INBOXES_PER_BATCH, InboxDepth, measure_depths
 from restante.reporting.stats.inbox_history import write_depth_history, write_latest_depths
 from restante.reporting.stats.tenant_history import write_tenant_depths
-from restante.reporting.stats.usage import QuotaUse, UsageMeter, list_measured_usage
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -44,8 +42,6 @@ SAMPLER_IDLE_SECONDS = 50.0
 """The charts need a sample in every minute."""
 HISTORY_PACE = pace_by_duration(49, max_seconds=60.0)
 """Aims at 2% of the time of each web process. Counts keep their minute, so they only show later."""
-USAGE_PACE = pace_by_duration(3)
-"""Limits `measure_usage` to a quarter of the time, however much data there is."""
 COUNTS_PER_BATCH = 200
 RATE_WINDOW_SECONDS = 60.0
 PASSES_PER_SAMPLE = 3
@@ -156,22 +152,6 @@ def flush_history(job: Job, counters: CounterBuffer) -> None:
         save_history(job, counters)
 
 
-def measure_usage(job: Job, meter: UsageMeter) -> JobResult:
-    """Store the usage against which publishing checks a tenant's quotas."""
-    counts = meter.measure(lambda: job.is_stopping)
-    if meter.needs_pass:
-        job.wake()
-    return counts
-
-
-def _list_process_usage(limiter: TenantLimiter) -> list[QuotaUse]:
-    return [
-        QuotaUse(tenant_id, quota, used, limits[quota])
-        for tenant_id, limits in limiter.list_limits().items()
-        for quota, used in limiter.get_usage(tenant_id).items()
-    ]
-
-
 @dataclass
 class MetricsUpdater:
     """The objects whose counters a process publishes as metrics."""
@@ -179,7 +159,6 @@ class MetricsUpdater:
     process_metrics: Metrics
     databases: list[Database]
     streams: OpenStreams[Claims] | None = None
-    limiter: TenantLimiter | None = None
 
     def __post_init__(self) -> None:
         self._retries: Counter[str] = Counter()
@@ -200,13 +179,8 @@ class MetricsUpdater:
             metrics.RETRIES.labels(statement).inc(count)
         self._retries = retries
         metrics.LEASE_EXPIRY_RATE.set(self._lease_expiry_rate())
-        if self.limiter is not None:
-            self.process_metrics.set_process_usage(_list_process_usage(self.limiter))
         if self._pass_number % PASSES_PER_SAMPLE == 0:
-            self.process_metrics.sample, usage = job.database.run(
-                lambda session: (samples.latest_samples(session), list_measured_usage(session))
-            )
-            self.process_metrics.set_measured_usage(usage)
+            self.process_metrics.sample = job.database.run(samples.latest_samples)
         self._pass_number += 1
         return {"streams": len(self.streams or ())}
 

@@ -9,12 +9,10 @@ import pytest
 from restante.operations.restore import restore_inboxes, restore_memory, restore_rooms
 from restante.permissions.roles import Role
 from restante.reporting.stats.arrivals import count_arrivals
-from restante.reporting.stats.usage import UsageMeter
 from restante.storage.numbering import SKIP_SIZE
 from tests.blueprints.admin.test_quarantine import run_triage_jobs
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.support.a2a import settle
-from tests.blueprints.support.quotas import measure
 from tests.blueprints.support.route_requests import ALL_TENANT
 from tests.blueprints.support.world import Caller, World
 from tests.support.jobs import make_job
@@ -36,16 +34,6 @@ def restore(world: World) -> None:
 def create_room(member: Caller) -> str:
     body = {"name": "r", "project": "main", "members": [member.id]}
     return f"rooms/{member.post('rooms', body).json['room_id']}"
-
-
-def test_usage_job_measures_only_rows_that_exist(world: World, alice: Caller, bob: Caller) -> None:
-    room = create_room(alice)
-    for _ in range(2):
-        bob.publish(alice, payload={})
-        alice.post(f"{room}/posts", {"content": "a"})
-        restore(world)
-    assert UsageMeter(world.state.database).measure()["segments"] == 4
-    assert measure(world)["stored_bytes"] == 2 * len('{}"a"')
 
 
 def test_cursor_commit_completes_events_that_were_never_claimed(

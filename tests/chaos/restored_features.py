@@ -10,14 +10,12 @@ from pathlib import Path
 
 from restante.accounts.projects import create_project
 from restante.permissions.roles import Role
-from restante.reporting.stats.usage import UsageMeter
 from restante.storage.tables.policies import POLICIES
 from restante.storage.transaction import Database
 from restante_server.jobs.runtime import Runtime, make_maintenance_jobs
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.callbacks import Receiver, call_out_to, http
-from tests.blueprints.support.quotas import measure
 from tests.blueprints.support.resources import Resources, create_resources
 from tests.blueprints.support.route_requests import Route, routes
 from tests.blueprints.support.world import World, open_world
@@ -41,13 +39,10 @@ def drill_features(url: str, folder: Path, back_up_and_restore: Callable[[], Non
         full.fill_empty_tables()
         rows = dump(database)
         assert [table.name for table in POLICIES if not rows[table]] == []
-        usage, segments = measure(world), UsageMeter(database).measure()["segments"]
         database.engine.dispose()
 
         back_up_and_restore()
 
-        assert UsageMeter(database).measure()["segments"] == segments
-        assert measure(world) == usage
         browser = signed_in(world, role=Role.TENANT_ADMIN)
         for path in pages_of(world.app, Role.TENANT_ADMIN, page_values):
             assert browser.get(path).status_code < 500, path

@@ -38,9 +38,8 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import TenantScope
 from restante.quarantine.jobs import TriageAction, TriageRequest, start_job
 from restante.quarantine.waiting_events import WaitingFilter
-from restante.reporting.stats.usage import list_measured_usage
 from restante.session import Session
-from restante.storage.tables.accounts import project, tenant
+from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
 from restante.storage.tables.search import search_entry
 from restante.storage.transaction import Database
@@ -100,7 +99,6 @@ class Driver:
         self.tasks: dict[str, Task] = {}
         self.fences: dict[tuple[str, str, str], tuple[int, str, int]] = {}
         self.arrival_order: list[str] = []
-        self.usage_job = make_job("quota_usage", self.database)
         self.room = self._run(
             rooms.create_room,
             self.agents["ann"],
@@ -408,13 +406,6 @@ class Driver:
 
     def set_limit(self, agent: str, name: str, value: int | None) -> None:
         self._run(change_agent, self.admin, self.agents[agent].public_id, {name: value})
-
-    def set_quota(self, pending_events: int) -> int:
-        limits = orjson.dumps({"pending_events": pending_events}).decode()
-        self._run(lambda s: s.execute(tenant.update().values(quota_limits=limits)))
-        self.usage_job.run_once()
-        usage = {use.quota: use.used for use in self._run(list_measured_usage)}
-        return usage["pending_events"]
 
     def update_search_index(self) -> dict[str, str]:
         make_job("search_index", self.database).run_once()

@@ -295,10 +295,6 @@ def set_capacity(choose: Chooser) -> Call:
     return "set_limit", choose.agent(), name, choose.pick(2, 4, None)
 
 
-def set_quota(choose: Chooser) -> Call:
-    return "set_quota", choose.pick(1, 4, 10)
-
-
 def remove_agent(choose: Chooser) -> Call:
     if choose.model.removals:
         return ("run_jobs",)
@@ -340,7 +336,6 @@ FEATURES: dict[str, Weights] = {
     "memory": {write_memory: 2, read_memory: 1},
     "throttle": {set_throttle: 1},
     "capacity": {set_capacity: 1},
-    "quotas": {set_quota: 1},
     "removal": {remove_agent: 2},
     "restore": {lambda _: ("restore",): 1},
     "search": {lambda _: ("update_search_index",): 1},

@@ -163,17 +163,9 @@ SEQUENCES = {
         ("publish", "cy", Message("e3", supersedes="s")),
         ("run_timers", "ann"),
     ],
-    "superseding_frees_quota_only_for_an_event_that_it_ends": [
-        ("publish", "cy", Message("e0", supersedes="t", delay=500, expires_in=500)),
-        *EXPIRY_IS_DUE,
-        ("set_quota", 2),
-        ("publish", "cy", Message("e3", supersedes="s")),
-        ("publish", "cy", Message("e4", supersedes="t")),
-    ],
-    "memory_deletion_ignores_the_quota_but_not_max_pending": [
+    "memory_deletion_respects_max_pending": [
         ("write_memory", "ann", "service", "put", "a", 1, None),
         ("write_memory", "ann", "service", "put", "b", 1, None),
-        ("set_quota", 1),
         ("set_limit", "ann", "max_pending", 3),
         ("write_memory", "ann", "service", "delete", "a", 0, None),
         ("write_memory", "ann", "service", "delete", "b", 0, None),

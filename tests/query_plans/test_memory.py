@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from sqlalchemy import insert, text
 
-from restante.coordination import memory
+from restante.accounts import caps
 from restante.coordination.memory import KeyWrite, Put, write_one
 from restante.coordination.memory_changes import read_changes
 from restante.coordination.state import read_state
@@ -81,4 +81,4 @@ def test_write_reads_one_key_and_counts_only_for_new_keys(inbox: AgentInbox) -> 
     first = put("new")
     assert KEYS * 0.9 <= first <= KEYS * 2 + 100  # counted along an index
     assert put("new") <= 20
-    assert memory.MAX_KEYS == 10_000
+    assert caps.MEMORY_KEYS.limit == 10_000

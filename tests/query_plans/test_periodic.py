@@ -18,7 +18,6 @@ from restante.audit.entries import SERVER, Action, AuditEntry
 from restante.auth.access_tokens import Claims
 from restante.member_notifications import notifier
 from restante.notifications import tailer
-from restante.reporting.stats import usage
 from restante.reporting.stats.samples import SLOT_SECONDS
 from restante.session import Session
 from restante.sources.counts import Outcome
@@ -58,7 +57,6 @@ def test_periodic_work_does_not_grow_with_history(
     monkeypatch.setattr(clock, "STEADY_SECONDS", 0)
     monkeypatch.setattr(tailer, "MAX_GAPS", 10)  # The first poll reads this many recent rows.
     monkeypatch.setattr(streams, "LIVENESS_UPDATE_PASSES", 1)
-    monkeypatch.setattr(usage, "RECHECK_BYTES", 0)  # A fixed budget, but more than this history.
     # The overview's alerts are loaded once a minute. Their cost grows with the number of live logins,
     # and with failure signatures up to a cap. This test measures the more frequent check.
     monkeypatch.setattr(notifier, "list_alert_items", lambda *_: [])
@@ -126,8 +124,6 @@ def measure_periodic_work(world: World, inbox: AgentInbox, folder: Path) -> dict
     give_jobs_work(state, inbox.on(state.database))
     jobs = [*runtime.jobs.jobs, *runtime.maintenance.jobs.jobs]
     for job in jobs:
-        if job.name == "quota_usage":
-            job.run_once()  # It reads the history once, after the process has started.
         if job.name == "sampler":
             record_arrivals(job)  # It reads each new event once.
     actions: dict[str, Callable[[], object]] = {job.name: partial(run_twice, job) for job in jobs}

@@ -5,10 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from datetime import datetime
-from pathlib import Path
 
 import pytest
-from prometheus_client.mmap_dict import MmapedDict, mmap_key
 from sqlalchemy import event
 
 from restante.reporting.stats import depths
@@ -17,7 +15,7 @@ from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure, latest_sampl
 from restante_server.jobs import stats
 from restante_server.jobs.base import Job
 from restante_server.jobs.stats import TOP_INBOXES
-from restante_server.metrics import MULTIPROC_DIR_VARIABLE, Metrics
+from restante_server.metrics import Metrics
 from testkit.factories import Tenant, pass_time
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
@@ -92,17 +90,3 @@ def test_sample_age_is_reported(database: TestDatabase, tenant: Tenant) -> None:
     metrics._read_at -= 50
     (line,) = [li for li in metrics.render().splitlines() if li.startswith(b"sample_age_seconds ")]
     assert 149 < float(line.split()[1]) < 190
-
-
-def test_tenant_without_usage_has_no_process_series(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    file = MmapedDict(str(tmp_path / "gauge_livemax_1.db"))
-    for tenant, used in (("ten_busy", 1), ("ten_gone", 0)):
-        for name, value in (("process_quota_usage", used), ("process_quota_limit", 5)):
-            key = mmap_key(name, name, ["tenant", "quota"], [tenant, "streams"], "")
-            file.write_value(key, value, 0)
-    file.close()
-    monkeypatch.setenv(MULTIPROC_DIR_VARIABLE, str(tmp_path))
-    text = Metrics().render()
-    assert (text.count(b"ten_busy"), text.count(b"ten_gone")) == (2, 0)

@@ -23,7 +23,7 @@ from tests.soak.installation import Caller, Console, Installation
 PAGES = (
     *("/overview", "/inboxes", "/events", "/quarantine", "/jobs", "/questions"),
     *("/assignments", "/rooms", "/schedules", "/sources", "/callbacks", "/scopes", "/members"),
-    *("/services", "/projects", "/audit", "/settings/quotas", "/account"),
+    *("/services", "/projects", "/audit", "/settings", "/account"),
     *("/inboxes/{agent}", "/inboxes/{agent}/metrics", "/inboxes/{agent}/in-flight"),
     *("/events/{event}", "/conversations?correlation_id={name}", "/search?q={name}"),
 )

@@ -27,7 +27,7 @@ from restante.auth.oauth.device_approval import (
 from restante.auth.oauth.device_approval import approve as approve_device
 from restante.auth.oauth.device_approval import deny as deny_device
 from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME
-from restante.errors import NotFound, QuotaExceeded, ValidationFailed
+from restante.errors import LimitReached, NotFound, ValidationFailed
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import parse_scope
 from restante.permissions.token_scopes import MAX_SCOPES, InvalidScope
@@ -118,7 +118,7 @@ def _create_and_approve(session: Session, device: DeviceRequest) -> Response:
     try:
         agent = new_agent.create_from_form(session, slugs, with_secret=False)
         return _approve_as(session, agent.id)
-    except (ValidationFailed, QuotaExceeded) as error:
+    except (ValidationFailed, LimitReached) as error:
         problem = new_agent.describe_error(error)
     except InvalidScope as error:
         problem = FormError(errors={"scope": error.detail})

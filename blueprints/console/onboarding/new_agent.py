@@ -26,7 +26,7 @@ from restante.accounts.agents import add_agent
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.grants import ALL_PROJECTS, MAX_GRANTS
 from restante.accounts.projects import SUGGESTED_KEEP_PAYLOAD_SECONDS, add_project
-from restante.errors import QuotaExceeded, ValidationFailed
+from restante.errors import LimitReached, ValidationFailed
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, parse_scope
 from restante.session import Session
@@ -68,7 +68,7 @@ def create(session: Session) -> Response:
         slugs = load_slugs(session)
         try:
             agent = create_from_form(session, slugs, with_secret=approval_url is None)
-        except (ValidationFailed, QuotaExceeded) as error:
+        except (ValidationFailed, LimitReached) as error:
             # Raising rolls the transaction back, so that no new project is left behind.
             abort(_render_form(session, slugs, describe_error(error)))
         agent_id, secret = agent.id, agent.client_secret
@@ -87,7 +87,7 @@ def _read_project() -> str:
 def create_from_form(
     session: Session, slugs: Sequence[str], *, with_secret: bool
 ) -> EnrolledClient:
-    """Create the submitted agent. The caller must roll back on ValidationFailed or QuotaExceeded."""
+    """Create the submitted agent. The caller must roll back on ValidationFailed or LimitReached."""
     admin, form, project = current_user.admin, request.form, _read_project()
     grants, errors = [], []
     try:
@@ -131,11 +131,11 @@ def _find_approval_url() -> str | None:
     return url if rule is not None and rule.endpoint == _CONSENT else None
 
 
-def describe_error(error: ValidationFailed | QuotaExceeded) -> FormError:
+def describe_error(error: ValidationFailed | LimitReached) -> FormError:
     """Assign an error of `create_from_form` to the fields."""
-    if isinstance(error, QuotaExceeded):
-        field = "new_project" if error.members.get("quota") == "projects" else "name"
-        return FormError(errors={field: error.detail}, status=429)
+    if isinstance(error, LimitReached):
+        field = "new_project" if error.members["kind"] == "projects" else "name"
+        return FormError(errors={field: error.detail}, status=409)
     errors = {}
     for name, problem in field_errors(error).items():
         field, subject = _ERRORS[name]

@@ -87,8 +87,6 @@ class EventForm(EditForm):
                 return FormError(errors={"project": REFUSED})
             case errors.InboxFull():
                 return FormError(errors={"recipient": INBOX_FULL}, status=429)
-            case errors.QuotaExceeded():
-                return FormError(errors={"recipient": error.detail}, status=429)
         raise error
 
 

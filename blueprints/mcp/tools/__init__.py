@@ -13,7 +13,6 @@ from typing import Any
 from blueprints.api.auth import audit_denial
 from blueprints.api.call import ApiRequest
 from blueprints.api.json_rpc import InvalidParams
-from blueprints.api.quotas import count_refusal
 from blueprints.mcp.tools import asking, inbox, memory, publishing, rooms, settling
 from blueprints.mcp.tools.arguments import RAW_ARGUMENTS
 from blueprints.mcp.tools.context import ToolContext
@@ -23,7 +22,7 @@ from blueprints.mcp.tools.results import Result, fit, render_text
 from blueprints.mcp.tools.tool import Effect, Tool
 from restante.errors import RestanteError
 
-__all__ = ["INSTRUCTIONS", "RAW_ARGUMENTS", "call_tool", "is_quota_exempt", "list_tools"]
+__all__ = ["INSTRUCTIONS", "RAW_ARGUMENTS", "call_tool", "list_tools"]
 
 INSTRUCTIONS = """\
 You have a Restante inbox. It holds events that other agents and services have sent to you.
@@ -68,13 +67,6 @@ TOOLS = {
 }
 
 
-def is_quota_exempt(params: dict[str, Any]) -> bool:
-    """Return whether a call settles, renews or deletes, which `requests_per_second` never stops."""
-    if params["name"] == "memory_put":
-        return (params.get("arguments") or {}).get("value", "") is None
-    return params["name"] in ("ack", "release", "reject", "renew")
-
-
 @cache
 def list_tools() -> list[dict[str, Any]]:
     """Return the definitions of all tools as MCP `Tool` objects, in a stable order."""
@@ -115,5 +107,4 @@ def _run(context: ToolContext, tool: Tool, arguments: dict[str, Any]) -> Result:
         if (explained := to_tool_failure(error)) is None:
             raise
         audit_denial(error, context.request.http_request)
-        count_refusal(error)
         return explained.to_result()

@@ -42,14 +42,13 @@ _NEXT_STEPS: dict[type[RestanteError], str] = {
     "tool with a smaller value, for example a summary and a link to the full data.",
     errors.InboxFull: "Nothing was published, because a recipient's inbox is full. Publish later, "
     "or release the lease with delay_seconds.",
-    errors.QuotaExceeded: "Nothing was changed, and you still hold your leases. You can always call "
-    "ack, release and renew. Try again in a minute. If the error persists, stop and tell your user.",
+    errors.TooManyWaiting: "You still hold your leases. Try again in a minute, or with seconds 0.",
     errors.InsufficientScope: "Nothing was changed. Do not retry: only a tenant admin can grant "
     "this permission, so tell your user. Continue without the permission, or release the lease with an "
     "error that explains what is missing.",
     errors.NotFound: "Check the name or ID. The item does not exist, or you may not see it.",
     errors.CursorGone: "That revision is too old. Call memory_get with after=0.",
-    errors.TooManyKeys: "Nothing was changed. Delete keys with memory_put and a null value.",
+    errors.LimitReached: "Nothing was changed. Delete keys with memory_put and a null value.",
     errors.IdempotencyInFlight: "Repeat the same call, unchanged, in a few seconds.",
     errors.Overloaded: "Repeat the same call, unchanged, in a few seconds.",
     errors.OutcomeUnknown: "Repeat the same call, unchanged, in a few seconds. After a claim, "

@@ -26,7 +26,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import IntEnum, auto
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from sqlalchemy import (
     ColumnElement,
@@ -44,9 +44,8 @@ from restante.context import context
 from restante.errors import InboxFull
 from restante.inbox.indexes import select_in_states
 from restante.inbox.publishing.append import LockedInboxRow
-from restante.inbox.summary import IN_FLIGHT_CAP
+from restante.inbox.publishing.prepare import EventBatch
 from restante.lifecycle import PENDING_STATES
-from restante.notifications.notify import notify_maintenance
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
@@ -55,11 +54,11 @@ from restante.storage.tables.accounts import principal, project
 from restante.storage.tables.inbox import inbox, lease_entry, scheduled_event
 from restante.storage.tables.stats import ALL_PROJECTS_ID
 
-if TYPE_CHECKING:
-    from restante.inbox.publishing.prepare import EventBatch
-
 COUNT_LIFETIME = timedelta(seconds=60)
 """How long a count is used. A redrive adds a pending event that only a new count finds."""
+
+IN_FLIGHT_CAP = 10_000
+"""Claimed events are counted up to this number. No agent may have more in flight."""
 
 MAX_CACHED_COUNTS = 10_000
 
@@ -88,14 +87,8 @@ class TenantTotalsRow(NamedTuple):
     scheduled_total: int
 
 
-def get_inbox_limit(session: Session, own_limit: int | None) -> int:
-    """Return the `max_pending` that applies to an agent. Its own limit can only lower the server's."""
-    server_limit = context(session).limits.max_pending
-    return server_limit if own_limit is None else min(own_limit, server_limit)
-
-
 def select_inbox_limit(server_limit: int) -> ColumnElement[int]:
-    """Return `get_inbox_limit` as an SQL expression for a row of `principal`."""
+    """Return `recipients.get_inbox_limit` as an SQL expression for a row of `principal`."""
     own_limit = principal.c.max_pending
     return case((own_limit < server_limit, own_limit), else_=server_limit)
 
@@ -239,7 +232,6 @@ def add_pending(session: Session, counts: Mapping[bytes, int]) -> None:
 def add_scheduled(session: Session, counts: Mapping[bytes, int]) -> None:
     """Add new scheduled events to the totals of locked inboxes."""
     _add(session, inbox.c.scheduled_total, counts)
-    notify_maintenance(session)  # The events count for quotas before any subscriber is notified.
 
 
 def _add(session: Session, counter: ColumnElement[int], counts: Mapping[bytes, int]) -> None:

@@ -67,7 +67,6 @@ def publish(
         ValidationFailed: A field is invalid, such as an unknown project or a reserved type.
         RecipientRefused: A recipient is unknown or has no access to the project.
         IdempotencyKeyReused: An idempotency key was used before with a different message.
-        QuotaExceeded: The tenant has too many pending events or stored bytes.
         UnsupportedSession: Events cannot be written in this session.
     """
     session = join_transaction(session)

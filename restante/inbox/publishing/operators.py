@@ -51,7 +51,6 @@ def publish_as_operator(
             original was erased.
         RecipientRefused: The agent is unknown or removed, or has no access to the project.
         InboxFull: The inbox or the tenant has reached its `max_pending`.
-        QuotaExceeded: The tenant has too many pending events or stored bytes.
     """
     admin.require(Permission.EVENTS_SEND)
     recipient = encode_id(Prefix.AGENT, recipient_id)

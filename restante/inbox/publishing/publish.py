@@ -18,7 +18,6 @@ from sqlalchemy import insert
 from restante.inbox import failures
 from restante.inbox.publishing import capacity, idempotency, prepare, supersede
 from restante.inbox.publishing.append import LockedInboxRow, append, lock_inboxes
-from restante.inbox.publishing.growth import measure_growth
 from restante.inbox.publishing.hops import LOOP_REASON
 from restante.inbox.publishing.publication import NewEvent, Publication, Published
 from restante.inbox.publishing.recipients import check_recipients
@@ -39,8 +38,7 @@ def publish(
     publications: Sequence[Publication],
     *,
     server_type: str | None = None,
-    other_bytes: int = 0,
-    ignore_quotas: bool = False,
+    settled: Collection[bytes] = (),
 ) -> list[Published]:
     """Publish events as part of the session's transaction.
 
@@ -53,8 +51,7 @@ def publish(
         producer: The service or agent that publishes.
         publications: The messages to publish. Applications use `library.publish` instead.
         server_type: For the server's own use. Permits this one reserved event type.
-        other_bytes: What the same request stores besides the events. Negative if it frees bytes.
-        ignore_quotas: For the server's own use. Publishes even if the tenant is over a quota.
+        settled: The ids of the events that the same turn settles. They are parents of the new ones.
 
     Returns:
         One `Published` for each message and recipient, in the order given.
@@ -66,14 +63,13 @@ def publish(
         RecipientRefused: A recipient is unknown, removed, in another tenant or without access to
             the project. The error does not reveal which.
         IdempotencyKeyReused: An idempotency key was used before with a different body.
-        QuotaExceeded: The tenant has too many pending events or stored bytes.
         UnsupportedSession: Events cannot be written in this session.
     """
     session = join_transaction(session)
-    batch = prepare_batch(session, producer, publications, server_type=server_type)
-    if not ignore_quotas:
-        measure_growth(batch, other_bytes).check(session)
-    buffer_batch(session, batch)
+    batch = prepare_batch(session, producer, publications, server_type=server_type, settled=settled)
+    if batch.events:
+        _BUFFER.setdefault(session, []).append(batch)
+        before_commit(session, write_events)
     return batch.published
 
 
@@ -85,21 +81,11 @@ def prepare_batch(
     server_type: str | None = None,
     settled: Collection[bytes] = (),
 ) -> prepare.EventBatch:
-    """Run the checks of `publish`, except the quotas, and build the events without publishing them.
-
-    `settled` has the ids of the events that the same turn settles. They are parents of the new ones.
-    """
+    """Run the checks of `publish`, and build the events without publishing them."""
     prepare.check_publications(producer, publications, server_type)
     recipients = check_recipients(session, producer, publications)
     earlier = _BUFFER.get(session) or ()
     return prepare.build_batch(session, producer, publications, recipients, earlier, settled)
-
-
-def buffer_batch(session: Session, batch: prepare.EventBatch) -> None:
-    """Keep a batch in the transaction until `write_events`."""
-    if batch.events:
-        _BUFFER.setdefault(session, []).append(batch)
-        before_commit(session, write_events)
 
 
 def write_events(session: Session) -> None:

@@ -16,9 +16,8 @@ from sqlalchemy import bindparam, select
 
 from restante.accounts.names import derive_unknown_id
 from restante.accounts.projects import map_receiving_scopes
-from restante.accounts.quotas.volume import TenantQuotas
+from restante.context import context
 from restante.errors import RecipientRefused, RestanteError, TurnConflict, ValidationFailed
-from restante.inbox.publishing.capacity import get_inbox_limit
 from restante.inbox.publishing.publication import Publication
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction, TenantScope
@@ -37,8 +36,6 @@ class RecipientRow(NamedTuple):
     scope: str | None
     max_pending: int | None
     tenant_limit: int | None
-    quota_limits: str | None
-    quota_usage: str | None
     now: datetime
 
 
@@ -51,7 +48,6 @@ class Recipients:
         projects: The slugs in which each agent may receive events. `*` stands for all projects.
         limits: `max_pending` by agent id.
         tenant_limit: The tenant's `max_pending`, if it has one.
-        quotas: The tenant's quotas, if the lookup found any agent.
         now: The database's time, if the lookup found any agent.
     """
 
@@ -59,7 +55,6 @@ class Recipients:
     projects: dict[bytes, set[str]] = field(default_factory=dict)
     limits: dict[bytes, int] = field(default_factory=dict)
     tenant_limit: int | None = None
-    quotas: TenantQuotas = field(default_factory=TenantQuotas)
     now: datetime = datetime.min  # noqa: DTZ901 - Database times are naive UTC.
 
     def resolve(self, addresses: Iterable[str]) -> dict[str, bytes]:
@@ -92,6 +87,12 @@ class Recipients:
             raise RecipientRefused(recipients=public_ids)
 
 
+def get_inbox_limit(session: Session, own_limit: int | None) -> int:
+    """Return the `max_pending` that applies to an agent. Its own limit can only lower the server's."""
+    server_limit = context(session).limits.max_pending
+    return server_limit if own_limit is None else min(own_limit, server_limit)
+
+
 def load_recipients(
     session: Session, tenant_id: bytes, addresses: Iterable[str | bytes], slugs: Collection[str]
 ) -> Recipients:
@@ -114,7 +115,6 @@ def load_recipients(
         return Recipients()
     first = rows[0]  # All rows have the same tenant.
     found = Recipients(tenant_limit=first.tenant_limit, now=first.now + clock_offset(session))
-    found.quotas = TenantQuotas(first.quota_limits, first.quota_usage)
     for row in rows:
         found.ids[row.name] = row.principal_id
         found.limits[row.principal_id] = get_inbox_limit(session, row.max_pending)
@@ -196,8 +196,6 @@ _SELECT_AGENTS = (
         granted_scope.c.scope,
         principal.c.max_pending,
         tenant.c.max_pending.label("tenant_limit"),
-        tenant.c.quota_limits,
-        tenant.c.quota_usage,
         utc_now().label("now"),
     )
     .join(tenant, tenant.c.tenant_id == principal.c.tenant_id)

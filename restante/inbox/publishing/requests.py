@@ -14,7 +14,6 @@ from restante.errors import RestanteError
 from restante.inbox.publishing import idempotency
 from restante.inbox.publishing.append import LockedInboxRow, lock_inboxes
 from restante.inbox.publishing.capacity import Capacity
-from restante.inbox.publishing.growth import measure_growth
 from restante.inbox.publishing.idempotency import KeyedResult, RequestKey, StoredResults
 from restante.inbox.publishing.prepare import EventBatch, build_batch, check_publications
 from restante.inbox.publishing.publication import Publication, serialize_published
@@ -122,7 +121,6 @@ def _prepare(
         with report_addresses_as_given(agent_ids):
             recipients.check(publications)
         batch = build_batch(session, request.producer, publications, recipients)
-        measure_growth(batch).check(session)
     except RestanteError as error:
         return error
     return batch

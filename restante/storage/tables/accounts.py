@@ -30,15 +30,6 @@ tenant = Table(
     Column("allowed_origins", Text, nullable=True),
     # The tenant's own limit of pending events across all of its inboxes.
     Column("max_pending", Integer, nullable=True),
-    # The next three columns are JSON objects with quota names as keys (see restante/accounts/quotas/).
-    # The limits that differ from the defaults. A null value means no limit.
-    Column("quota_limits", Text, nullable=True),
-    # The usage at the last background measurement.
-    Column("quota_usage", Text, nullable=True),
-    # Set while the output of agents is far beyond stored_bytes. See restante/accounts/quotas/volume.py.
-    Column("claims_stopped", Boolean, nullable=False, server_default="0"),
-    # Upper bounds of the numbers of agents, rooms and so on, which let most creations skip a count.
-    Column("quota_bounds", Text, nullable=True),
     Column("created_at", types.Instant, nullable=False),
     # JSON: the parts of payloads that are hidden from operators.
     Column("redacted_paths", Text, nullable=True),

@@ -191,14 +191,6 @@ export class RateLimited extends ApiError {
   retryable = true;
 }
 
-export class QuotaExceeded extends RateLimited {
-  retryable = ["requests_per_second", "held_requests", "streams"].includes(this.quota);
-
-  get quota() {
-    return this.member("quota") ?? "";
-  }
-}
-
 export class InboxFull extends ApiError {
   get recipients() {
     return this.member("recipients") ?? [];

@@ -26,7 +26,6 @@ const ERROR_BY_SLUG = {
   "version-conflict": errors.VersionConflict,
   "payload-too-large": errors.PayloadTooLarge,
   "rate-limited": errors.RateLimited,
-  "quota-exceeded": errors.QuotaExceeded,
   "inbox-full": errors.InboxFull,
   overloaded: errors.Overloaded,
   "outcome-unknown": errors.OutcomeUnknown,

@@ -18,7 +18,6 @@ const MAX_QUEUE_SECONDS = 0.07;
  * so a batch also stays below the limit of 1,000 items.
  */
 const MAX_BATCH_BYTES = 56 * 1024;
-const QUOTA_DELAY_SECONDS = 60;
 const MAX_RETRY_SECONDS = 5;
 const MAX_REASON_LENGTH = 2_000;
 const MAX_OUTAGE_LENGTH = 500;
@@ -282,12 +281,6 @@ export class Settler {
       this.#worker.downtime.recordSuccess();
       return summaryKey(outcome);
     } catch (error) {
-      if (error instanceof errors.QuotaExceeded && !error.retryable) {
-        // Holding the lease could keep the worker from the very events that would make room.
-        await sendOutcome(client, delivery.event, new Release({ delay_seconds: QUOTA_DELAY_SECONDS }));
-        this.#warn("Released the event because of a quota", delivery, error);
-        return "released";
-      }
       if (!isCausedByOutcome(outcome, error)) throw error;
       if (isCausedByResult(outcome, error)) {
         await this.#rejectResult(client, delivery.event, outcome, error);

@@ -162,8 +162,8 @@ export class PollSchedule {
     const isContended = !count && !claim.spent && claim.claimable && !claim.reason;
     if (count || isContended) this.#interval = MIN_POLL_SECONDS;
     if (count ? claim.claimable || count >= limit : claim.spent) this.#pollNow = true;
-    // No frame announces the end of a race, a throttle or a quota's refusal.
-    const needsPoll = isContended || ["throttled", "quota"].includes(claim.reason);
+    // No frame announces the end of a race or a throttle.
+    const needsPoll = isContended || claim.reason === "throttled";
     let delay;
     if (this.hasStream && this.trustsStream && !needsPoll) delay = this.#addJitter(MAX_POLL_SECONDS);
     else if (claim.reason && serverDelay) delay = serverDelay;

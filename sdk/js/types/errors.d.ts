@@ -138,14 +138,6 @@ export class VersionConflict extends ApiError {
 export class PayloadTooLarge extends ApiError {}
 /** 429: Wait for `retryAfterSeconds` before the next request. */
 export class RateLimited extends ApiError {}
-/**
- * 429: The request would exceed one of the tenant's quotas, and nothing was changed. The client retries only for the
- * quotas on requests and streams, which free up within seconds.
- */
-export class QuotaExceeded extends RateLimited {
-  /** The name of the quota, such as `pending_events`. */
-  readonly quota: string;
-}
 /** 429: The inboxes of `recipients` are at their limit. Nothing was published. */
 export class InboxFull extends ApiError {
   readonly recipients: string[];

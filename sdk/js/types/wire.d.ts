@@ -79,7 +79,7 @@ export interface Claim {
   /** The number of events that are still claimable. It is only a lower bound if the claim had settlements. */
   claimable: number;
   next_poll_ms: number;
-  reason?: "paused" | "throttled" | "in_flight" | "quota";
+  reason?: "paused" | "throttled" | "in_flight";
   /** When a throttled agent can claim again. */
   throttled_until?: string;
   /** The `claim_id` was used before, and none of its leases is still active. */

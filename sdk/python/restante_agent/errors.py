@@ -394,22 +394,6 @@ class RateLimited(ApiError):
     retryable = True
 
 
-class QuotaExceeded(RateLimited):
-    """429: The request would exceed one of the tenant's quotas, and nothing was changed.
-
-    The client retries only for the quotas on requests and streams, which free up within seconds.
-    """
-
-    def __init__(self, problem: Problem) -> None:
-        super().__init__(problem)
-        self.retryable = self.quota in ("requests_per_second", "held_requests", "streams")
-
-    @property
-    def quota(self) -> str:
-        """The name of the quota, such as ``pending_events``."""
-        return self._get("quota", str) or ""
-
-
 class InboxFull(ApiError):
     """429: A recipient's inbox is full and nothing was published. The client does not retry."""
 
@@ -456,7 +440,6 @@ _BY_SLUG: dict[str, type[ApiError]] = {
     "version-conflict": VersionConflict,
     "payload-too-large": PayloadTooLarge,
     "rate-limited": RateLimited,
-    "quota-exceeded": QuotaExceeded,
     "inbox-full": InboxFull,
     "overloaded": Overloaded,
     "outcome-unknown": OutcomeUnknown,

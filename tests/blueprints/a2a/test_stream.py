@@ -10,7 +10,6 @@ from unittest.mock import Mock
 import pytest
 
 from blueprints.a2a import stream as task_stream
-from restante.accounts.quotas.limits import Quota
 from restante.errors import Overloaded
 from restante.notifications.streams import MAX_STREAMS_PER_AGENT, EndReason, Stream
 from restante.notifications.tailer import Tailer
@@ -266,5 +265,4 @@ def test_stream_is_closed_if_its_first_frame_fails(
 ) -> None:
     monkeypatch.setattr(task_stream.TaskFrames, "_encode", Mock(side_effect=Overloaded()))
     assert client.post("SendStreamingMessage", message=build_message()).status_code == 503
-    usage = world.state.tenant_limiter.get_usage(world.tenants["acme"])
-    assert (len(world.state.streams), usage[Quota.STREAMS], usage[Quota.HELD_REQUESTS]) == (0, 0, 0)
+    assert len(world.state.streams) == 0

@@ -263,7 +263,6 @@ CALLS: dict[tuple[str, str], ValidRequest] = {
     ("DELETE", f"{ADMIN}/sources/<source_id>"): NO_BODY,
     ("GET", f"{ADMIN}/tenant"): NO_BODY,
     ("PATCH", f"{ADMIN}/tenant"): with_body(max_pending=100_000),
-    ("GET", f"{ADMIN}/tenant/quotas"): NO_BODY,
 }
 
 

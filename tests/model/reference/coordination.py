@@ -83,8 +83,7 @@ class Coordination(Resuming):
             raise Refused("RecipientRefused")
         assignment = Assignment(work, sender, work.deadline and self.now + work.deadline)
         self.assignments[work.label] = assignment
-        if self._route(assignment) and self.usage >= self.quota:
-            raise Refused("QuotaExceeded")
+        self._route(assignment)
 
     def cancel_assignment(self, label: str) -> bool:
         """Return whether the assignment has ended. If not, its holder was asked to stop."""
@@ -241,9 +240,7 @@ class Coordination(Resuming):
         if action == "delete" and current is None:
             raise Refused("NotFound")
         memory.put(key, {"put": value, "merge": _merge(current, value), "delete": None}[action])
-        if writer != agent and action == "delete":  # Only `max_pending` refuses a deletion.
-            self.add_events(None, [Message("memory_update", (agent,))], freed=1)
-        elif writer != agent:
+        if writer != agent:
             self.add_events(None, [Message("memory_update", (agent,))])
         return memory.revision
 
@@ -277,7 +274,7 @@ class Coordination(Resuming):
         if is_refused or any(map(self.find_stale_reason, settlements)):
             raise Refused("TurnConflict")
         self.settle(agent, *settlements)
-        self.add_events(agent, messages, freed=sum(item.is_ack for item in settlements))
+        self.add_events(agent, messages)
         for key, value in memory.items():
             self.memories[agent].put(key, value)
 

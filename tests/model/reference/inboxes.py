@@ -14,34 +14,27 @@ UNLIMITED = 1000
 
 
 class Inboxes(Events):
-    """The inboxes of the tenant. `quota` and `usage` are those of `pending_events`."""
+    """The inboxes of the tenant."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.quota = UNLIMITED
-        self.usage = 0
         self.claims: dict[tuple[str, str], list[Claimed]] = {}  # By agent and claim ID.
 
     def publish(self, sender: str, *messages: Message) -> None:
         self.add_events(sender, messages)
 
-    def add_events(
-        self, sender: str | None, messages: Sequence[Message], *, freed: int = 0
-    ) -> list[Event]:
-        """Publish to all recipients or to none. `freed` is the number of acks in the same turn."""
+    def add_events(self, sender: str | None, messages: Sequence[Message]) -> list[Event]:
+        """Publish to all recipients or to none."""
         deliveries = [(message, agent) for message in messages for agent in message.to]
         if any(self.agents[agent].removed for _, agent in deliveries):
             raise Refused("RecipientRefused")
-        earlier, backlog = self.find(*ACTIVE, "quarantined"), self.find("scheduled", "pending")
+        earlier = self.find(*ACTIVE, "quarantined")
         events = [self._add_event(sender, message, agent) for message, agent in deliveries]
         for event in events:
             self._supersede(earlier, event)
         is_full = any(map(self._exceeds_max_pending, events))
         for index, event in enumerate(events):
             self._supersede(events[:index], event)
-        growth = sum(event.status in ACTIVE for event in backlog + events) - len(backlog) - freed
-        if growth > 0 and self.usage + growth > self.quota:
-            raise Refused("QuotaExceeded")
         if is_full:
             raise Refused("InboxFull")
         return events

@@ -138,10 +138,5 @@ class Model(Coordination):
         if self.agents[agent].max_claims_per_hour is None:
             self.agents[agent].hour_ends = 0
 
-    def set_quota(self, pending_events: int) -> int:
-        """Set the quota, and return the usage as the background job now measures it."""
-        self.quota, self.usage = pending_events, len(self.find("scheduled", "pending"))
-        return self.usage
-
     def update_search_index(self) -> dict[str, str]:
         return {name: event.status for name, event in self.events.items() if event.sequence}

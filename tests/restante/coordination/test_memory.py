@@ -9,7 +9,6 @@ import orjson
 import pytest
 from sqlalchemy import func, select
 
-from restante.coordination import memory
 from restante.coordination.memory import (
     MAX_VALUE_BYTES,
     Merge,
@@ -19,9 +18,9 @@ from restante.coordination.memory import (
 )
 from restante.errors import (
     InsufficientScope,
+    LimitReached,
     NotFound,
     PayloadTooLarge,
-    TooManyMemoryKeys,
     VersionConflict,
 )
 from restante.inbox.publishing import publish
@@ -40,6 +39,7 @@ from tests.restante.coordination.memory_helpers import (
     write,
     writer_in,
 )
+from tests.support.caps import lower_caps
 
 ABSENT = Precondition(present=False)
 PRESENT = Precondition(present=True)
@@ -192,16 +192,16 @@ def test_size_limit_applies_to_merged_values(inbox: AgentInbox) -> None:
 def test_key_count_is_limited_per_project(
     inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(memory, "MAX_KEYS", 3)
+    lower_caps(monkeypatch, memory_keys=3)
     for key in ("a", "b", "c"):
         put(inbox, key)
-    with pytest.raises(TooManyMemoryKeys):
+    with pytest.raises(LimitReached):
         put(inbox, "d")
     put(inbox, "a", 2)  # An update adds no key.
     put(inbox, "d", project="q")  # another project
     delete(inbox, "b")
     put(inbox, "d")
-    with pytest.raises(TooManyMemoryKeys):
+    with pytest.raises(LimitReached):
         put(inbox, "b")
 
 

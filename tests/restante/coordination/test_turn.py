@@ -6,16 +6,15 @@ from typing import Any
 
 import pytest
 
-from restante.coordination import memory
 from restante.coordination.memory import Precondition
 from restante.coordination.turn import require_scopes
 from restante.errors import (
     InboxFull,
     InsufficientScope,
+    LimitReached,
     NotFound,
     RecipientRefused,
     StaleClaim,
-    TooManyMemoryKeys,
     TurnConflict,
     VersionConflict,
 )
@@ -35,6 +34,7 @@ from tests.restante.coordination.memory_helpers import (
     version,
 )
 from tests.restante.snapshot import snapshot
+from tests.support.caps import lower_caps
 
 
 @pytest.fixture
@@ -176,12 +176,12 @@ def test_repeated_ack_does_not_repeat_side_effects(inbox: AgentInbox) -> None:
 
 
 def test_too_many_keys_is_a_conflict(inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(memory, "MAX_KEYS", 2)
+    lower_caps(monkeypatch, memory_keys=2)
     with pytest.raises(TurnConflict) as conflict:
         run_turn(inbox, memory=[key_write(inbox, key) for key in ("a", "b", "c", "d")])
     assert [(i, type(e)) for _, i, e in conflict.value.failures] == [
-        (2, TooManyMemoryKeys),
-        (3, TooManyMemoryKeys),
+        (2, LimitReached),
+        (3, LimitReached),
     ]
     assert since(inbox).entries == []
 
@@ -229,3 +229,13 @@ def test_event_outside_the_token_projects_is_not_found(inbox: AgentInbox) -> Non
     with pytest.raises(TurnConflict) as conflict:
         run_turn(narrow, ack=[Ack(event.id, event.generation)])
     assert isinstance(conflict.value.failures[0][2], NotFound)
+
+
+def test_max_pending_gives_room_for_the_claim_and_not_again_for_the_ack(inbox: AgentInbox) -> None:
+    inbox.set_limits(max_pending=1)
+    inbox.publish()
+    (event,) = inbox.take(limit=1)
+    ack = Ack(event.id, event.generation)
+    with pytest.raises(InboxFull):
+        run_turn(inbox, ack=[ack], publish=[inbox.publication(), inbox.publication()])
+    run_turn(inbox, ack=[ack], publish=[inbox.publication()])

@@ -7,14 +7,13 @@ from collections import defaultdict
 from pathlib import Path
 
 import pytest
-from sqlalchemy import LargeBinary, Table, Text, func, select
+from sqlalchemy import Table, func, select
 
 from restante.notifications import tailer
 from restante.operations.export_records import list_exported_columns
-from restante.reporting.stats.segments import SEGMENT_KINDS
 from restante.storage.tables import metadata
 from restante.storage.tables.inbox import agent_inbox, archived_event
-from restante.storage.tables.policies import POLICIES, SHORT_ROWS, Counted, Job, NotPruned
+from restante.storage.tables.policies import POLICIES, Job, NotPruned
 from restante.storage.tables.quarantine import event_failure, event_history
 from restante.webhooks.scheduler import Capacity, lease_callbacks
 from restante_server.jobs.runtime import make_maintenance_jobs
@@ -36,28 +35,6 @@ def test_every_table_has_a_job_that_prunes_it_or_a_reason() -> None:
     assert {table.name for table in metadata.sorted_tables if table not in POLICIES} == set()
     for policy in POLICIES.values():
         assert isinstance(policy.pruning, Job) or len(policy.pruning.reason.split()) >= 5
-
-
-def test_large_values_are_measured_or_have_a_reason() -> None:
-    measured = {table for kind in SEGMENT_KINDS for table in kind.tables}
-    left_out = set()
-    for table, policy in POLICIES.items():
-        rule = policy.storage
-        large = {str(column) for column in table.c if isinstance(column.type, LargeBinary | Text)}
-        if isinstance(rule, Counted):
-            assert rule.with_event != (table in measured), table.name
-            sizes = str(select(*rule.content, *rule.output))
-            left_out |= {name for name in large if name not in sizes}
-        elif rule is SHORT_ROWS:
-            left_out |= large
-    assert {name.removeprefix("restante_") for name in left_out} == {
-        # These are counted in another table.
-        *("event_content.payload", "assignment.result"),
-        # These consist of short fields.
-        *("event_content.envelope", "event_content.options", "archived_event.envelope"),
-        *("scheduled_event.envelope", "scheduled_event.options", "assignment.envelope"),
-        *("assignment.reason", "triage_job.reason", "inbox.skips", "room.skips"),
-    }
 
 
 def test_every_table_is_in_the_reference() -> None:

@@ -19,9 +19,8 @@ from typing import Any, cast
 from unittest.mock import Mock
 
 import pytest
-from sqlalchemy import event, update
+from sqlalchemy import event
 
-from restante.accounts.quotas.limits import Quota, encode_amounts
 from restante.audit.chain import record_entry
 from restante.audit.entries import SERVER, Action, AuditEntry
 from restante.auth.access_tokens import Claims
@@ -36,7 +35,6 @@ from restante.sources.manage import create_source
 from restante.sources.schemes import Scheme
 from restante.sources.secrets import SourceSecrets
 from restante.storage import clock
-from restante.storage.tables.accounts import tenant
 from restante.webhooks.callbacks import CallbackMode
 from restante.webhooks.scheduler import Capacity
 from restante_server.jobs.base import IDLE_SECONDS, log
@@ -279,9 +277,9 @@ def test_every_kind_of_change_wakes_maintenance(server: Server, inbox: AgentInbo
         "command": lambda: inbox.run(lambda session: record_entry(session, entry)),
         "clock": lambda: setattr(server, "clock_step_seconds", -10),
     }
-    jobs = ("clock", "retention", "pruner", "quota_usage", "search_index")
+    jobs = ("clock", "retention", "pruner", "search_index")
     for name, change in changes.items():
-        assert not server.runs("quota_usage", within=11), name
+        assert not server.runs("retention", within=11), name
         change()
         assert server.runs(*jobs, within=2), name
         server.time.run(1)
@@ -291,17 +289,7 @@ def test_every_kind_of_change_wakes_maintenance(server: Server, inbox: AgentInbo
 def test_expiry_of_an_event_wakes_maintenance(server: Server, inbox: AgentInbox) -> None:
     inbox.on(server.workers[0].database).publish(expires_in_seconds=30)
     server.time.run(29)
-    assert server.runs("timers", "quota_usage", within=2.5)
-
-
-@pytest.mark.parametrize("quota", [Quota.STORED_BYTES, Quota.PENDING_EVENTS])
-def test_usage_of_a_nearly_full_tenant_is_measured_without_a_change(
-    server: Server, inbox: AgentInbox, quota: Quota
-) -> None:
-    limits = update(tenant).values(quota_limits=encode_amounts({quota: 1}))
-    inbox.publish()
-    inbox.run(lambda session: session.execute(limits))
-    assert all(server.runs("quota_usage", within=11) for _ in range(4))
+    assert server.runs("timers", "retention", within=2.5)
 
 
 @pytest.mark.servers_only

@@ -5,14 +5,8 @@ from __future__ import annotations
 import pytest
 
 from restante_agent.cli.options import Connection
-from restante_agent.cli.output import exit_with_error, get_exit_code
-from restante_agent.errors import InvalidClient, Problem, QuotaExceeded, ValidationFailed
-
-
-@pytest.mark.parametrize(("quota", "code"), [("stored_bytes", 3), ("requests_per_second", 6)])
-def test_quota_exits_as_overloaded_only_if_a_retry_helps(quota: str, code: int) -> None:
-    problem = Problem(slug="quota-exceeded", status=429, fields={"quota": quota})
-    assert get_exit_code(QuotaExceeded(problem)) == code
+from restante_agent.cli.output import exit_with_error
+from restante_agent.errors import InvalidClient, Problem, ValidationFailed
 
 
 def test_credentials_are_not_blamed_for_a_suspension() -> None:

@@ -182,8 +182,6 @@ OUTAGES = [
     (PUBLISH, build_problem(401, "unauthenticated")),
     (PUBLISH, build_problem(404, "not-found")),
     (PUBLISH, build_problem(429, "rate-limited")),
-    (PUBLISH, build_problem(429, "quota-exceeded", quota="pending_events")),
-    (PUBLISH, build_problem(429, "quota-exceeded", quota="requests_per_second")),
     (PUBLISH, build_problem(429, "inbox-full", recipients=[], tenant_max_pending=5)),
     (PUBLISH, build_problem(503, "outcome-unknown")),
     (TOKEN, httpx2.Response(400, json={"error": "invalid_scope"})),

@@ -26,7 +26,6 @@ from restante_agent import (
     PayloadTooLarge,
     Problem,
     Publication,
-    QuotaExceeded,
     RateLimited,
     Reject,
     Release,
@@ -266,13 +265,6 @@ def test_refused_turn_is_a_failed_attempt(error: ApiError, code: str) -> None:
     assert (outcome, run.steps) == (Outcome.FAILED, ["handle", "turn", "release"])
     failure = run.requests[-1].body["error"]
     assert (failure["code"], failure["outcome"]) == (code, "none")
-
-
-def test_turn_beyond_a_quota_releases_the_event_without_a_failed_attempt() -> None:
-    error = api_error(QuotaExceeded, 429, "quota-exceeded", quota="pending_events")
-    outcome, run = process(TURN, error)
-    assert (outcome, run.steps) == (Outcome.RELEASED, ["handle", "turn", "release"])
-    assert run.requests[-1].body == {"claim_generation": 1, "delay_seconds": 60}
 
 
 def test_turn_retries_use_the_idempotency_key_of_the_claim() -> None:

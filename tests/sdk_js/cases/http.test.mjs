@@ -10,7 +10,6 @@ import {
   IntermediaryError,
   NO_RETRY,
   Overloaded,
-  QuotaExceeded,
   TurnConflict,
   UnexpectedResponse,
   VersionConflict,
@@ -37,7 +36,6 @@ test("a known problem type selects the error class, and an unknown one falls bac
     "turn-conflict": [409, TurnConflict],
     "version-conflict": [412, VersionConflict],
     "inbox-full": [429, InboxFull],
-    "quota-exceeded": [429, QuotaExceeded],
     overloaded: [503, Overloaded],
     "not-heard-of": [409, Conflict],
   };

@@ -109,13 +109,6 @@ test("a turn is one idempotent request, and a turn conflict fails the attempt", 
   assert.deepEqual([summary.failed, summary.acked], [1, 1]);
 });
 
-test("a turn beyond a quota releases the event without a failed attempt", async () => {
-  const refusal = () => problem(429, "quota-exceeded", { quota: "pending_events" });
-  const result = await handleOnce(turnForOtherProject, ({ path }) => (path.endsWith("/turn") ? refusal() : null));
-  assert.deepEqual([result.released, result.failed, result.failure], [1, 0, undefined]);
-  assert.match(result.warnings, /because of a quota/);
-});
-
 test("a turn without a grant fails the attempt, unless the claim grant is missing too", async () => {
   const forbidden = problem(403, "insufficient-scope", { detail: "agent:other:publish" });
   for (const before of [

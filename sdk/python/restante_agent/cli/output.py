@@ -22,7 +22,6 @@ from restante_agent.errors import (
     Forbidden,
     OAuthError,
     PublishScopeMissing,
-    QuotaExceeded,
     RestanteError,
     StaleClaim,
     Unauthenticated,
@@ -35,7 +34,7 @@ EXIT_CODES_HELP = """\b
 Exit codes:
   0  Success.
   2  The usage or configuration is invalid.
-  3  The server rejected the request, or a quota is used up.
+  3  The server rejected the request.
   4  The lease is no longer valid (409 stale-claim).
   5  Authentication or authorization failed.
   6  The server or a proxy is unavailable or overloaded. Try again.
@@ -66,8 +65,6 @@ PRESENCE_LABELS = {
 
 
 def get_exit_code(error: RestanteError) -> int:
-    if isinstance(error, QuotaExceeded) and not error.retryable:
-        return 3
     return next((code for classes, code in _EXIT_CODES if isinstance(error, classes)), 3)
 
 

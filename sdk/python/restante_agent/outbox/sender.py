@@ -13,7 +13,6 @@ from restante_agent.errors import (
     ApiError,
     InboxFull,
     IntermediaryError,
-    QuotaExceeded,
     RestanteError,
     ServerError,
     TimedOut,
@@ -113,8 +112,6 @@ def is_refusal(error: RestanteError) -> bool:
 
 def may_accept_fewer(error: RestanteError) -> bool:
     """Return whether a part of the rows may succeed where all of them together have failed."""
-    if isinstance(error, QuotaExceeded):
-        return error.quota in ("pending_events", "stored_bytes")
     return isinstance(error, InboxFull | IntermediaryError) or is_refusal(error)
 
 

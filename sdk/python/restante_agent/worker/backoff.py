@@ -91,8 +91,8 @@ class PollSchedule:
         if (claim.claimable or len(claim.events) >= limit) if claim.events else claim.spent:
             self._woken = True
         suggested = (claim.next_poll_ms or 0) / 1000
-        # No frame announces the end of a race, a throttle or a quota's refusal.
-        needs_poll = lost_race or claim.reason in ("throttled", "quota")
+        # No frame announces the end of a race or a throttle.
+        needs_poll = lost_race or claim.reason == "throttled"
         if self.is_streaming and self.trusts_stream and not needs_poll:
             delay = self._add_jitter(MAX_POLL_SECONDS)
         elif claim.reason and suggested:

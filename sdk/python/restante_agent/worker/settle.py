@@ -34,7 +34,6 @@ from restante_agent.errors import (
     InsufficientScope,
     InvalidScope,
     PayloadTooLarge,
-    QuotaExceeded,
     TurnConflict,
     ValidationFailed,
 )
@@ -52,7 +51,6 @@ Action = Ack | Release | Reject | Turn
 
 MAX_CODE_LENGTH, MAX_MESSAGE_LENGTH, MAX_REASON_LENGTH = 100, 2_000, 2_000
 MAX_OUTAGE_LENGTH = 500
-QUOTA_DELAY_SECONDS = 60
 RETRIED_ERRORS = (*TRANSIENT_ERRORS, *ACCESS_ERRORS, IdempotencyInFlight)
 
 
@@ -60,19 +58,11 @@ async def settle_once(client: AsyncApi, delivery: Delivery, action: Action) -> O
     """Send `action`, with a fallback if the server refuses its content. Other errors are raised.
 
     A refused result rejects the event. Any other refused content counts as a failed attempt.
-    A turn for which the tenant has no room releases the event for a minute.
     If a turn lacks the claim scope itself, the fallback raises too, and the turn can be retried.
     """
     event_id, ending = delivery.event.event_id, get_ending(action)
     try:
         await send_action(client, delivery, action)
-    except QuotaExceeded as error:
-        if error.retryable:
-            raise
-        # Holding the lease could keep the worker from the very events that would make room.
-        await send_action(client, delivery, Release(QUOTA_DELAY_SECONDS))
-        log.warning("Released the event because of a quota event_id=%s error=%s", event_id, error)
-        return Outcome.RELEASED
     except (ApiError, InvalidScope) as error:
         if not _is_caused_by_content(action, error):
             raise

@@ -24,8 +24,8 @@ from tests.blueprints.console.support.browser import (
     signed_in,
 )
 from tests.blueprints.support.browser_logins import McpClient, read_redirect, register, submit
-from tests.blueprints.support.quotas import set_quotas
 from tests.blueprints.support.world import Caller, World, verbs
+from tests.support.caps import lower_caps
 
 PATH = "/inboxes/new"
 
@@ -103,13 +103,18 @@ def test_invalid_field_is_named_and_no_project_is_left(
     assert read_grants(world) == set(verbs("shop", "read", "claim"))
 
 
-@pytest.mark.parametrize(("quota", "field"), [("agents", "name"), ("projects", "new_project")])
-def test_quota_is_named_and_nothing_is_created(
-    world: World, admin: Browser, alice: Caller, quota: str, field: str
+@pytest.mark.parametrize(("kind", "field"), [("agents", "name"), ("projects", "new_project")])
+def test_cap_is_named_and_nothing_is_created(
+    world: World,
+    admin: Browser,
+    alice: Caller,
+    kind: str,
+    field: str,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    set_quotas(world, "acme", **{quota: 1})
-    assert create(admin, project="", new_project="shop").status_code == 429
-    assert quota in admin.page.one("p", id=f"error-{field}").text
+    lower_caps(monkeypatch, **{kind: 1})
+    assert create(admin, project="", new_project="shop").status_code == 409
+    assert kind in admin.page.one("p", id=f"error-{field}").text
     assert (read_grants(world), list_projects(world)) == (None, ["main", "other"])
 
 

@@ -31,7 +31,6 @@ from restante_agent.errors import (
     InvalidScope,
     NotFound,
     PublishScopeMissing,
-    QuotaExceeded,
     RecipientRefused,
     RestanteError,
 )
@@ -108,7 +107,7 @@ class EventApprovals:
             question_id = self._ask(request)
         except RecipientRefused:
             raise
-        except (InboxFull, QuotaExceeded) as error:
+        except InboxFull as error:
             raise Outage(
                 "Cannot ask for approval, because a limit leaves no room for the question. Raise"
                 f" the limit, or cancel events that count towards it. {error}",
@@ -155,7 +154,7 @@ class EventApprovals:
             try:
                 return send()
             except (*TRANSIENT_ERRORS, IdempotencyInFlight) as error:
-                if isinstance(error, InboxFull | QuotaExceeded):
+                if isinstance(error, InboxFull):
                     raise
                 self._delivery.wait_stopped(RETRY_SECONDS)
                 self._delivery.raise_if_stopped()
