@@ -91,8 +91,6 @@ class NoisyTenant:
             "arguments": {"to": others[:1], "type": "n", "payload": dense},
         }
         message = {"messageId": "m", "role": "ROLE_USER", "parts": [{"data": dense}]}
-        cloud_event = {"specversion": "1.0", "id": "1", "source": "noise", "type": "n"}
-        cloud_event |= {"restanteproject": PROJECT, "restanterecipients": others[0], "data": dense}
         delivery = orjson.dumps(dense)
         signature = hmac.new(SOURCE_SECRET.encode(), delivery, "sha256").hexdigest()
         github = {"X-Hub-Signature-256": f"sha256={signature}", "X-GitHub-Event": "push"}
@@ -127,7 +125,6 @@ class NoisyTenant:
                     {"message": message, "configuration": {"returnImmediately": True}},
                 ),
             ),
-            "cloud_event": (publish, {"Content-Type": "application/cloudevents+json"}, cloud_event),
             "source": (
                 f"POST /in/{self._source_id}",
                 github | {"X-GitHub-Delivery": "1"},

@@ -22,12 +22,11 @@ from blueprints.api import fields, schemas
 from blueprints.api.auth import own_agent
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest, ApiResponse, Settled
-from blueprints.api.cloud_events import prefers_cloud_events
 from blueprints.api.endpoint import Router
 from blueprints.api.parsing import traceparent
 from blueprints.api.responses import NextPageToken, ResponseModel, UtcTimestamp
 from blueprints.api.schemas import ClaimedEvent
-from restante.errors import CursorGone, ValidationFailed
+from restante.errors import CursorGone
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.claim_id import list_live_claims
 from restante.inbox.leasing.resume import resume_claim
@@ -239,7 +238,6 @@ class ReleaseClaimsResponse(ResponseModel):
     },
     problems=(CursorGone,),
     traced=True,
-    cloud_events=True,
     body_limit=BodyLimit.BATCH,
     grouped=True,
 )
@@ -250,12 +248,6 @@ def claim_events(call: ApiRequest, body: ClaimRequest) -> ApiResponse[ClaimRespo
     settlements. A response with a `reason` or a spent `claim_id` is sent at once.
     """
     items = body.settlements()
-    if items and prefers_cloud_events(call.http_request):
-        raise ValidationFailed.at(
-            "Accept",
-            "asks for CloudEvents, but that format cannot carry the results of settlements. Send "
-            "Accept: application/json, or settle the events in a separate request.",
-        )
     options = ClaimOptions(
         projects=resolve_projects(call.principal, ScopeAction.CLAIM, body.projects),
         limit=body.limit,
@@ -341,7 +333,6 @@ def _subtract_wait(results: list[dict[str, Any]], seconds: float) -> list[dict[s
     description="Returns the events that the agent currently holds, with their payloads. Use it "
     "to resume work after a restart.",
     response_examples={"basic": {"events": [schemas.CLAIMED_EVENT], "next_page_token": None}},
-    cloud_events=True,
 )
 def list_claims(
     session: Session, call: ApiRequest, query: ClaimListQuery

@@ -199,7 +199,6 @@ class InboxStats(ResponseModel):
     },
     problems=(CursorGone,),
     supports_etag=True,
-    cloud_events=True,
 )
 def read_inbox(session: Session, call: ApiRequest, query: InboxQuery) -> ApiResponse[InboxPage]:
     """Return a page of events after a cursor, or 304 if the page matches `If-None-Match`."""
@@ -313,7 +312,6 @@ def get_inbox_stats(
             ],
         }
     },
-    cloud_events=True,
 )
 def get_event(session: Session, call: ApiRequest, event_id: str) -> ApiResponse[EventDetail]:
     """Return one event with its result and timeline."""

@@ -123,7 +123,6 @@ class ApiResponse(Generic[Model]):
     status: int = 200
     headers: Mapping[str, str] = field(default_factory=lambda: NO_STORE)
     empty: bool = False
-    media_type: str = JSON
     recheck_seconds: float | None = None
 
     @classmethod
@@ -134,9 +133,7 @@ class ApiResponse(Generic[Model]):
     def to_flask(self) -> Response:
         """Build the Flask response."""
         content = self.content if type(self.content) is bytes else dumps(self.content)
-        return Response(
-            content, self.status, [("Content-Type", self.media_type), *self.headers.items()]
-        )
+        return Response(content, self.status, [("Content-Type", JSON), *self.headers.items()])
 
 
 @dataclass(frozen=True, slots=True)

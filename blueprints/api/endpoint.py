@@ -8,7 +8,7 @@ Whatever can be computed when the route is registered is computed then, not per 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from time import perf_counter
@@ -30,7 +30,6 @@ from blueprints.api.auth import (
 )
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import LATENCY_START_KEY, ApiRequest, ApiResponse
-from blueprints.api.cloud_events import BodyParser, negotiate_cloud_events
 from blueprints.api.fields import EmptyRequest
 from blueprints.api.handler import Handler
 from blueprints.api.long_polling import long_poll, wait_for_outcome
@@ -38,7 +37,6 @@ from blueprints.api.named_project import peek_project
 from blueprints.api.parsing import (
     check_unused_body,
     has_no_body,
-    media_type,
     read_body,
     read_bytes,
     read_content,
@@ -115,10 +113,6 @@ class Endpoint:
     other_statuses: dict[int, tuple[str, ...]] = field(default_factory=dict)
     body_limit: BodyLimit = BodyLimit.SMALL
     examples: dict[str, Any] = field(default_factory=dict)
-    # Parsers for request bodies that are not application/json, by media type.
-    body_parsers: Mapping[str, BodyParser] = field(default_factory=dict)
-    # Return CloudEvents if the Accept header prefers them.
-    cloud_events: bool = False
     # Treat a missing body as {}. If the handler takes no `body`, only {} is accepted.
     body_optional: bool = False
     # The errors to document, besides those of every endpoint, body and page token.
@@ -184,10 +178,7 @@ def _build_view(endpoint: Endpoint) -> Callable[..., Response]:
             if confirm_now(call.caller):
                 _authorize(endpoint, call)
             raise
-        response = run(endpoint, call)
-        if endpoint.cloud_events:
-            response = negotiate_cloud_events(response, http_request)
-        return response.to_flask()
+        return run(endpoint, call).to_flask()
 
     return view
 
@@ -273,7 +264,7 @@ def _run_handler(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
 
 def _load_body(endpoint: Endpoint, call: ApiRequest) -> None:
     """Read and validate the body, and store it in `call.raw_body` and `call.body`."""
-    http_request, body, parsers = call.http_request, endpoint.body, endpoint.body_parsers
+    http_request, body = call.http_request, endpoint.body
     if body is None:
         if not has_no_body(http_request):
             check_unused_body(http_request, endpoint.body_limit.size(app_state().settings))
@@ -282,11 +273,6 @@ def _load_body(endpoint: Endpoint, call: ApiRequest) -> None:
         call.body = body()
         return
     settings = app_state().settings
-    parser = parsers.get(media_type(http_request)) if parsers else None
-    if parser is not None:  # These media types carry one event, even on a batch route.
-        call.raw_body = read_bytes(http_request, BodyLimit.PAYLOAD.size(settings), parsers)
-        call.body = parser.parse(call.raw_body)
-        return
     call.raw_body = read_bytes(http_request, endpoint.body_limit.size(settings))
     max_raw_bytes = None
     if endpoint.body_limit is BodyLimit.BATCH:

@@ -39,9 +39,7 @@ ALLOWED_HEADERS = (
 MCP_HEADERS = f"{ALLOWED_HEADERS}, MCP-Protocol-Version, Mcp-Method, Mcp-Name, Mcp-Session-Id"
 EXPOSED_HEADERS = (
     "ETag, X-Request-Id, Retry-After, WWW-Authenticate, Accept-Signature, Restante-Version, "
-    "Idempotency-Replayed, Restante-Next-Cursor, Restante-Has-More, Restante-Claimable, "
-    "Restante-Epoch, Restante-Next-Poll-Ms, Restante-Claim-Id, Restante-Reason, Restante-Spent, "
-    "Restante-Next-Page-Token"
+    "Idempotency-Replayed"
 )
 PREFLIGHT_SECONDS = 600
 """How long a browser may cache a preflight. Read access is still decided for each response."""

@@ -6,11 +6,11 @@ import orjson
 
 from blueprints.api.body_limits import SMALL_BODY_BYTES
 from blueprints.api.call import ApiRequest
-from blueprints.api.parsing import media_type, read_bytes
+from blueprints.api.parsing import read_bytes
 from restante.errors import RestanteError
 from restante.permissions.scopes import SLUG
 
-_PROJECT_FIELDS = ("project", "projects", "restanteproject")
+_PROJECT_FIELDS = ("project", "projects")
 
 
 def peek_project(call: ApiRequest) -> str | None:
@@ -25,9 +25,7 @@ def peek_project(call: ApiRequest) -> str | None:
     if slug is not None or not request.content_length:
         return slug
     try:
-        body = orjson.loads(
-            call.raw_body or read_bytes(request, SMALL_BODY_BYTES, (media_type(request),))
-        )
+        body = orjson.loads(call.raw_body or read_bytes(request, SMALL_BODY_BYTES))
     except (RestanteError, orjson.JSONDecodeError):
         return None
     nested = body.get("events", body.get("event")) if isinstance(body, dict) else None

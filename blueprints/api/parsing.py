@@ -226,7 +226,12 @@ def read_body(text: bytes, model: type[BaseModel], *, largest_raw: int | None = 
     choose: Callable[[dict[str, Any]], type[BaseModel]] | None = getattr(model, "variant", None)
     if choose is not None:
         model = choose(value)
-    return validate_object(value, model)
+    checkpoint()
+    try:
+        return model.__pydantic_validator__.validate_python(value)
+    except ValidationError as error:
+        checkpoint()
+        raise ValidationFailed(errors=_convert_errors(error, is_query=False)) from None
 
 
 def parse_json_object(
@@ -246,16 +251,6 @@ def parse_json_object(
             "payloads. Split it into smaller requests."
         )
         raise ValidationFailed.at("", detail) from None
-
-
-def validate_object(value: dict[str, Any], model: type[BaseModel]) -> Any:
-    """Validate a parsed object and return an instance of the model. Raises ValidationFailed."""
-    checkpoint()
-    try:
-        return model.__pydantic_validator__.validate_python(value)
-    except ValidationError as error:
-        checkpoint()
-        raise ValidationFailed(errors=_convert_errors(error, is_query=False)) from None
 
 
 def read_query(request: Request, model: type[M], *, repeatable: Container[str] = ()) -> M:

@@ -21,11 +21,6 @@ from blueprints.api.admission import record_write
 from blueprints.api.auth import PUBLISH_ACCESS, any_of
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.cloud_events import (
-    PublishCloudEventRequest,
-    PublishCloudEventToAgentRequest,
-    cloud_event_parsers,
-)
 from blueprints.api.endpoint import Router, grouped
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, get_request_key
 from blueprints.api.middleware import get_event_traceparent, record_published
@@ -35,7 +30,6 @@ from blueprints.api.schemas import LastError, LastProgress, Producer, Status, St
 from blueprints.producers.schemas import (
     MAX_EVENTS,
     MAX_TOTAL_BYTES,
-    AddressedPublication,
     AgentPublication,
     PublishBody,
     PublishToAgentBody,
@@ -72,9 +66,7 @@ PUBLISH_DESCRIPTION = (
     f"{MAX_EVENTS:,} events with {MAX_TOTAL_BYTES // 2**20} MiB of payloads, counting each "
     "recipient separately.\n\n"
     "Send an `Idempotency-Key` header so that a retry returns the original events instead of "
-    "creating duplicates.\n\n"
-    "You can also send a CloudEvent. The whole CloudEvent becomes the payload, and its `source` "
-    "and `id` form the idempotency key."
+    "creating duplicates."
 )
 MESSAGE_EXAMPLE: dict[str, Any] = {
     "project": "main",
@@ -364,9 +356,6 @@ READ_ACCESS = any_of(
             ]
         },
     },
-    body_parsers=cloud_event_parsers(
-        AddressedPublication, PublishCloudEventRequest, restanterecipients=schemas.AGENT_ID
-    ),
     response_examples={"basic": {"events": [PUBLISHED_EXAMPLE]}},
     status=201,
     problems=PUBLISH_ERRORS,
@@ -464,7 +453,6 @@ def cancel_event(
     summary="Publish events to one agent",
     description=f"Publishes one event or a batch to the agent in the URL. {PUBLISH_DESCRIPTION}",
     examples={"basic": MESSAGE_EXAMPLE, "batch": {"events": [MESSAGE_EXAMPLE]}},
-    body_parsers=cloud_event_parsers(AgentPublication, PublishCloudEventToAgentRequest),
     response_examples={"basic": {"events": [PUBLISHED_EXAMPLE]}},
     status=201,
     problems=PUBLISH_ERRORS,

@@ -18,13 +18,6 @@ from pydantic import BaseModel
 from pydantic.json_schema import JsonSchemaMode, models_json_schema
 
 from blueprints.api.auth import public, requires
-from blueprints.api.cloud_event_format import MEDIA_TYPE as CLOUD_EVENT_MEDIA_TYPE
-from blueprints.api.cloud_events import (
-    BATCH_MEDIA_TYPE,
-    RESPONSE_EXAMPLE,
-    CloudEvent,
-    CloudEventBatch,
-)
 from blueprints.api.endpoint import Endpoint, get_endpoint
 from blueprints.api.problems import (
     MEDIA_TYPE,
@@ -345,10 +338,9 @@ def list_endpoints(app: Flask) -> list[tuple[str, str, Endpoint]]:
 def _build_document(app: Flask) -> dict[str, Any]:
     entries = list_endpoints(app)
     models: list[tuple[type[BaseModel], JsonSchemaMode]] = [(Problem, "serialization")]
-    models += [(CloudEvent, "validation"), (CloudEventBatch, "validation")]
     for _, _, endpoint in entries:
-        bodies = (endpoint.body, *(parser.schema for parser in endpoint.body_parsers.values()))
-        models += [(body, "validation") for body in bodies if body is not None]
+        if endpoint.body is not None:
+            models.append((endpoint.body, "validation"))
         models.append((endpoint.handler.response, "serialization"))
     references, schemas = models_json_schema(
         list(dict.fromkeys(models)), ref_template=SCHEMA_REF_TEMPLATE
@@ -525,19 +517,9 @@ def _build_operation(
 
     if endpoint.body is not None:
         content = {"application/json": describe(endpoint.body, endpoint.examples)}
-        for media_type, parser in endpoint.body_parsers.items():
-            content[media_type] = describe(parser.schema, parser.examples)
         operation["requestBody"] = {"required": not endpoint.body_optional, "content": content}
     model = endpoint.handler.response
     operation["responses"] = build_responses(endpoint, describe(model, endpoint.response_examples))
-    if endpoint.cloud_events:
-        content = operation["responses"]["200"]["content"]
-        if "events" in model.model_fields:
-            content[BATCH_MEDIA_TYPE] = describe(
-                CloudEventBatch, {"CloudEvents": [RESPONSE_EXAMPLE]}
-            )
-        else:
-            content[CLOUD_EVENT_MEDIA_TYPE] = describe(CloudEvent, {"CloudEvent": RESPONSE_EXAMPLE})
     return operation
 
 

@@ -188,15 +188,6 @@ def call_mcp(site: Installation, name: str) -> None:
     call_tool("ack", lease=call_tool("claim")["structuredContent"]["leases"][0]["lease"])
 
 
-def use_cloud_events(site: Installation, name: str) -> None:
-    event = {"specversion": "1.0", "id": name, "source": f"/{name}", "type": "echo", "data": {}}
-    event |= {"restanteproject": "main", "restanterecipients": "sender"}
-    headers = site.admin.headers | {"Content-Type": "application/cloudevents+json"}
-    site.web.send("POST", "/api/v1/events", json=event, headers=headers)
-    headers = site.agents["sender"].headers | {"Accept": "application/cloudevents-batch+json"}
-    assert name in site.web.send("GET", "/api/v1/agents/me/inbox?limit=1000", headers=headers).text
-
-
 def relay_outbox(site: Installation, name: str) -> None:
     with closing(sqlite3.connect(site.outbox, timeout=30)) as connection, connection:
         for worker in WORKERS:
@@ -245,7 +236,6 @@ INTERVAL_SECONDS = {
     deliver_webhook: 75,
     call_a2a: 75,
     call_mcp: 60,
-    use_cloud_events: 60,
     relay_outbox: 60,
     drop_connections: 30,
 }

@@ -448,10 +448,9 @@ def test_erased_events_can_be_read_over_every_protocol(
     for lease in leases:
         results.append(call_tool(alice, "ack", lease=lease["lease"], result=MARKER))
         assert results[-1]["isError"]
-    cloud_events = {"Accept": "application/cloudevents-batch+json, application/cloudevents+json"}
     for response in (
-        *(caller.get("A/inbox", headers=cloud_events) for caller in (alice, bob)),
-        *(alice.get(f"A/inbox/{event['event_id']}", headers=cloud_events) for event in events),
+        *(caller.get("A/inbox") for caller in (alice, bob)),
+        *(alice.get(f"A/inbox/{event['event_id']}") for event in events),
         send(alice, "resources/read", {"uri": PENDING_URI}),
     ):
         assert (response.status_code, "error" in response.json) == (200, False), response.text

@@ -53,12 +53,3 @@ def test_token_is_valid_only_for_its_own_list(alice: Caller, bob: Caller) -> Non
     for caller, query in ((alice, ""), (alice, "consumer=two"), (bob, "consumer=one")):
         response = caller.get(f"A/inbox/claims?page_token={token}&{query}")
         assert response.json["type"] == "/problems/page-token-invalid"
-
-
-def test_cloud_events_batch_has_the_token_in_a_header(alice: Caller, bob: Caller) -> None:
-    bob.publish(alice)
-    (second,) = bob.publish(alice)
-    alice.claim()
-    accept = {"Accept": "application/cloudevents-batch+json"}
-    token = alice.get("A/inbox/claims?limit=1", headers=accept).headers["Restante-Next-Page-Token"]
-    assert pages(alice, f"page_token={token}") == [[second["event_id"]]]

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-import orjson
 import pytest
 
-from tests.blueprints.api.test_cloud_events import BATCH, SINGLE
 from tests.blueprints.support.world import Caller, World
 
 STEP = {"step": 3, "payload": [1]}
@@ -55,13 +53,3 @@ def test_next_claim_carries_the_progress(
         world.pass_time(61)
     (again,) = alice.claim()
     assert (again["claim_generation"], again["progress"]) == (2, STEP)
-
-
-def test_cloud_event_carries_the_progress_as_json_text(alice: Caller, event_id: str) -> None:
-    text = '{\n\t"n": 1180591620717411303424, "note": "a\x85b"}'
-    body = f'{{"claim_generation": 1, "progress": {text}}}'.encode()
-    alice.post(f"A/inbox/{event_id}/renew", data=body, content_type="application/json")
-    (held,) = orjson.loads(alice.get("A/inbox/claims", headers={"Accept": BATCH}).data)
-    single = orjson.loads(alice.get(f"A/inbox/{event_id}", headers={"Accept": SINGLE}).data)
-    expected = '{  "n": 1180591620717411303424, "note": "a\\u0085b"}'
-    assert held["restanteprogress"] == single["restanteprogress"] == expected

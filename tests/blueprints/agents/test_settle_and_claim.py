@@ -124,12 +124,10 @@ def test_cursor_gone_includes_the_results(alice: Caller, bob: Caller) -> None:
 
 def test_invalid_request_settles_nothing(alice: Caller, bob: Caller) -> None:
     (item,) = hold(alice, bob, 1)
-    cloud_events = {"Accept": "application/cloudevents-batch+json"}
     responses = [
         alice.post(CLAIM, {"ack": [item], "release": [item]}),
         alice.post(CLAIM, {"ack": [item], "limit": 0}),
-        alice.post(CLAIM, {"ack": [item]}, headers=cloud_events),
         alice.post(CLAIM, {"ack": [item], "projects": ["other"]}),
     ]
-    assert [response.status_code for response in responses] == [422, 422, 422, 403]
+    assert [response.status_code for response in responses] == [422, 422, 403]
     assert status_of(alice, item) == "claimed"

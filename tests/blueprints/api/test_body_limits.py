@@ -143,12 +143,6 @@ def test_signed_or_compressed_body_has_the_limit_of_its_route(alice: Caller) -> 
     assert compressed.status_code == 413
 
 
-def test_cloud_event_has_the_limit_of_one_payload(alice: Caller) -> None:
-    kind = "application/cloudevents+json"
-    response = alice.post("A/events", data=b"[" * (PAYLOAD + 1), content_type=kind)
-    assert response.json["limit_bytes"] == PAYLOAD
-
-
 def test_form_with_very_many_fields_is_413(world: World) -> None:
     form = {"Content-Type": FORM}
     response, _ = send(world, "POST", "/quarantine/amend", b"a&" * 400_000, chunked=False, **form)

@@ -71,10 +71,6 @@ def test_response_allows_only_origins_of_the_callers_tenant(
         assert {
             *("ETag", "X-Request-Id", "Retry-After", "WWW-Authenticate", "Accept-Signature"),
             *("Restante-Version", "Idempotency-Replayed"),
-            # headers of CloudEvents batches
-            *("Restante-Next-Cursor", "Restante-Has-More", "Restante-Claimable", "Restante-Epoch"),
-            *("Restante-Next-Poll-Ms", "Restante-Claim-Id", "Restante-Reason", "Restante-Spent"),
-            "Restante-Next-Page-Token",
         } == set(shown)
         assert "Access-Control-Allow-Credentials" not in response.headers
     for caller, origin in ((alice, THEIRS), (rival, OURS), (alice, UNLISTED)):

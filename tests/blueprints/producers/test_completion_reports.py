@@ -37,8 +37,7 @@ def test_report_has_the_exact_result_once(alice: Caller, bob: Caller, result: by
     for _ in range(2):
         response = alice.post(f"A/inbox/{event_id}/ack", data=body, content_type=JSON)
         assert response.status_code == 200, response.text
-    accept = {"Accept": "application/cloudevents-batch+json"}
-    assert result in bob.get("A/inbox", headers=accept).data
+    assert result in bob.get("A/inbox").data
     claimed = bob.post("A/inbox/claim", {})
     (report,) = claimed.json["events"]
     assert b'"result":%b}' % result in claimed.data

@@ -58,11 +58,6 @@ def test_publish_beyond_the_limit_is_quarantined(
     assert audited(world, by=admin)[0][::2] == ("project.update", "main: max_hops 1")
 
 
-def test_cloud_event_shows_the_hops(alice: Caller, causes: list[str]) -> None:
-    headers = {"Accept": "application/cloudevents+json"}
-    assert alice.get(f"A/inbox/{causes[1]}", headers=headers).json["restantehops"] == 1
-
-
 def test_room_post_counts_hops(
     admin: Caller, alice: Caller, bob: Caller, causes: list[str]
 ) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 import pytest
@@ -17,8 +16,6 @@ from tests.support.jobs import make_job
 
 pytestmark = pytest.mark.usefixtures("database")
 
-ONE = "application/cloudevents+json"
-CLOUD_EVENT = {"specversion": "1.0", "id": "1", "source": "/ci", "type": "t"}
 RESERVED = [
     "meeting_room_post",
     "delivery_report",
@@ -33,11 +30,6 @@ RESERVED = [
 
 def event(agent: Caller, **fields: Any) -> dict[str, Any]:
     return {"recipients": [agent.id], "project": "main", "type": "t", "payload": {}, **fields}
-
-
-def send_cloud_event(agent: Caller, **attributes: str) -> Any:
-    text = json.dumps({**CLOUD_EVENT, "restanteproject": "main", **attributes})
-    return agent.post("A/events", data=text, content_type=ONE)
 
 
 def assert_refused_on_every_route(world: World, agent: Caller, pointer: str, **fields: Any) -> None:
@@ -56,7 +48,6 @@ def assert_refused_on_every_route(world: World, agent: Caller, pointer: str, **f
 def test_server_types_are_refused_on_every_route(world: World, alice: Caller) -> None:
     receiver = alice.post("a2a/receivers", {"recipient": alice.id, "project": "main"}).json
     for name in RESERVED:
-        assert pointers(send_cloud_event(alice, type=name)) == ["/type"]
         push = world.client.post(
             "/api/v1/a2a/notifications",
             json={"task": {"id": "1"}, "type": name},
@@ -134,41 +125,3 @@ def test_corrects_accepts_an_event_of_the_same_transaction(world: World, alice: 
 
     first_id = world.state.database.run(publish_both)
     assert [e["corrects"] for e in alice.claim()] == [None, first_id]
-
-
-def test_cloud_event_cannot_use_a_source_that_the_server_generates(
-    alice: Caller, bob: Caller
-) -> None:
-    (victim,) = bob.publish(alice)
-    real = alice.get(f"A/inbox/{victim['event_id']}", headers={"Accept": ONE}).json
-    base = real["source"].removesuffix(bob.id)
-    for source in (real["source"], f"{base}restante"):
-        assert pointers(send_cloud_event(alice, source=source, id=real["id"])) == ["/source"]
-    assert send_cloud_event(alice, source=f"{base}shop/orders").status_code == 201
-
-
-def test_payload_that_imitates_a_generated_source_is_wrapped(alice: Caller, bob: Caller) -> None:
-    (victim,) = bob.publish(alice)
-    real = alice.get(f"A/inbox/{victim['event_id']}", headers={"Accept": ONE}).json
-    forged = json.dumps({**CLOUD_EVENT, "source": real["source"], "id": real["id"]})
-    # JSON parsers disagree about which of two equal names counts.
-    for payload in (forged, forged[:-1] + ',"source":"/ci"}'):
-        text = f'{{"project":"main","payload":{payload}}}'
-        (created,) = alice.post("A/events", data=text, content_type=JSON).json["events"]
-        read = alice.get(f"A/inbox/{created['event_id']}", headers={"Accept": ONE}).json
-        assert (read["id"], read["restantesender"]) == (created["event_id"], alice.id)
-        assert read["source"].endswith(alice.id)
-
-
-def test_equal_source_and_id_of_two_producers_differ_in_stamped_attributes(
-    alice: Caller, bob: Caller
-) -> None:
-    text = json.dumps({**CLOUD_EVENT, "restanteproject": "main", "restanterecipients": alice.id})
-    for producer in (alice, bob):
-        assert producer.post("events", data=text, content_type=ONE).status_code == 201
-    read = alice.get("A/inbox", headers={"Accept": "application/cloudevents-batch+json"}).json
-    assert [(e["source"], e["id"], e["restantesender"]) for e in read] == [
-        ("/ci", "1", alice.id),
-        ("/ci", "1", bob.id),
-    ]
-    assert pointers(send_cloud_event(alice, restantesender=bob.id)) == ["/restantesender"]

@@ -219,12 +219,6 @@ def test_every_occurrence_has_the_fields_of_the_publication(
             datetime.fromisoformat(event[at]) for at in ("expires_at", "created_at")
         )
         assert expires - created == timedelta(seconds=600)
-        cloud_event = bob.get(
-            f"A/inbox/{event['event_id']}", headers={"Accept": "application/cloudevents+json"}
-        ).json
-        assert [cloud_event["restanteschedule"], cloud_event["restanteoccurrence"]] == [
-            *origin.values()
-        ]
         bob.post(f"A/inbox/{event['event_id']}/ack", {"claim_generation": 1})
     types = [event["type"] for event in alice.get("A/inbox").json["events"]]
     assert types.count("delivery_report") == 2

@@ -31,8 +31,6 @@ const published = unwrap(
 const claimed = unwrap(
   await client.POST("/api/v1/agents/{agent_id}/inbox/claim", { params: { path: { agent_id } }, body: {} }),
 );
-// The response type includes the array of CloudEvents that an Accept header can request.
-if (!("events" in claimed)) throw new Error("The server returned CloudEvents.");
 const event = claimed.events.find(({ event_id }) => event_id === published.events[0].event_id);
 if (event?.payload?.order !== 7) throw new Error(`The claim returned ${JSON.stringify(claimed)}.`);
 

@@ -86,15 +86,19 @@ def test_key_lasts_as_long_as_an_idempotency_key(world: World) -> None:
 
 def test_payload_is_the_body_byte_for_byte(world: World, alice: Caller) -> None:
     assert create_sender(world).deliver(UNUSUAL, {"Content-Type": "text/plain"}) == "accepted"
-    as_cloud_events = {"Accept": "application/cloudevents-batch+json"}
-    for response in (
-        alice.get("A/inbox"),
-        alice.get("A/inbox", headers=as_cloud_events),
-        alice.post("A/inbox/claim", {}),
-    ):
+    for response in (alice.get("A/inbox"), alice.post("A/inbox/claim", {})):
         assert UNUSUAL.strip() in response.data
         assert json.loads(response.data)
     assert b'"payload":' + UNUSUAL in response.data
+
+
+def test_structured_cloud_event_becomes_the_payload(world: World, alice: Caller) -> None:
+    cloud_event = {"specversion": "1.0", "id": "1", "source": "/ci", "type": "built", "data": [1]}
+    sender = create_sender(world, "standard_webhooks")
+    headers = {"Content-Type": "application/cloudevents+json"}
+    assert sender.deliver(json.dumps(cloud_event).encode(), headers) == "accepted"
+    (event,) = alice.claim()
+    assert (event["type"], event["payload"]) == ("webhook.built", cloud_event)
 
 
 def test_events_keep_their_producer_after_the_source_is_gone(world: World, alice: Caller) -> None:
