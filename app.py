@@ -19,7 +19,7 @@ from blueprints.api.auth import is_public
 from blueprints.api.body_limits import SMALL_BODY_BYTES
 from blueprints.api.call import LATENCY_START_KEY, REQUEST_ID_HEADER, request_id
 from blueprints.mcp import endpoint as mcp
-from blueprints.producers import a2a_push, coordination, publish, sources
+from blueprints.producers import coordination, publish, sources
 from blueprints.public import health, home, manual, openapi, reference
 from blueprints.public import problems as problem_pages
 from blueprints.public.static_files import serve_static
@@ -34,7 +34,6 @@ BLUEPRINTS = (
     agents,
     publish.blueprint,
     sources.blueprint,
-    a2a_push.blueprint,
     coordination,
     admin,
     mcp.blueprint,

@@ -14,12 +14,18 @@ from blueprints.a2a.params import read_exactly
 from blueprints.api.json_rpc import Message
 from restante.a2a.errors import ExtendedCardNotConfigured, InvalidParams
 from restante.a2a.models import TaskState
-from restante.a2a.push import KINDS
 from restante.a2a.views import Json
 from restante.cooperation import cooperative
 from restante.inbox.json_text import parse_exactly
 
 VERSION = "0.3"
+_KINDS = {
+    "task": "task",
+    "message": "message",
+    "statusUpdate": "status-update",
+    "artifactUpdate": "artifact-update",
+}
+"""Maps the fields of a StreamResponse (A2A 1.0) to the equivalent `kind` in A2A 0.3."""
 METHODS = {
     "message/send": "SendMessage",
     "message/stream": "SendStreamingMessage",
@@ -84,8 +90,8 @@ def _upgrade_part(index: int, part: Any) -> Any:
 
 def downgrade_result(result: Json, *, is_final: bool) -> Json:
     """Return a task or an update in its 0.3 form. `is_final` says that its stream ends with it."""
-    name = next((name for name in KINDS if name in result), "task")
-    fields = {"kind": KINDS[name], **_downgrade(result.get(name, result))}
+    name = next((name for name in _KINDS if name in result), "task")
+    fields = {"kind": _KINDS[name], **_downgrade(result.get(name, result))}
     return fields | {"final": is_final} if name == "statusUpdate" else fields
 
 

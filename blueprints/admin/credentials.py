@@ -46,12 +46,10 @@ class ClientCredential(responses.ResponseModel):
     """An active credential of an agent or a service."""
 
     credential_id: responses.PublicId
-    type: Literal["client_secret", "public_jwk", "device", "a2a_push"] = Field(
-        validation_alias="kind"
-    )
+    type: Literal["client_secret", "public_jwk", "device"] = Field(validation_alias="kind")
     created_at: responses.UtcTimestamp
     expires_at: responses.UtcTimestamp | None = Field(
-        description="When a device login or an A2A push token expires. Null for other types."
+        description="When a device login expires. Null for other types."
     )
     host: str | None = Field(
         description="The host name that a device reported when it signed in, or the host that a "
@@ -60,8 +58,7 @@ class ClientCredential(responses.ResponseModel):
     public_jwk: dict[str, str] | None
     description: responses.OptionalText = Field(
         default=None,
-        description="The inbox and project that an A2A push token publishes to, or the MCP client "
-        "of a browser login. A browser login has the type `device`.",
+        description="The MCP or A2A client of a browser login, which has the type `device`.",
     )
 
 
@@ -113,8 +110,8 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
         name=f"list_{kind}_credentials",
         access=any_permission(Permission.AGENTS_READ),
         summary=f"List {noun}'s credentials",
-        description="Returns the active credentials, including device logins and A2A push "
-        "tokens. Secrets are never included.",
+        description="Returns the active credentials, including device logins. Secrets are never "
+        "included.",
         response_examples={
             "basic": {"credentials": [_SECRET_EXAMPLE, _KEY_EXAMPLE], "next_page_token": None}
         },
@@ -167,9 +164,8 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
         name=f"revoke_{kind}_credential",
         access=any_permission(Permission.CREDENTIALS_WRITE),
         summary=f"Revoke {noun}'s credential",
-        description="Revokes a credential, together with its access tokens, signing keys, "
-        "A2A push tokens and device login. The change takes effect immediately. You "
-        "can safely retry this request.",
+        description="Revokes a credential, together with its access tokens, signing keys and "
+        "device login. The change takes effect immediately. You can safely retry this request.",
         response_examples={
             "revoked": {"credential_id": schemas.KEY_ID, "revoked_at": schemas.LATER}
         },

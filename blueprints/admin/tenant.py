@@ -63,7 +63,7 @@ class UpdateTenantRequest(RequestModel):
     protocols: Annotated[list[_Protocol], Field(max_length=10)] | None = Field(
         default=None,
         description="The agent protocols to turn on. Without `mcp`, the tenant's requests to "
-        "`/mcp` or `/a2a` get 403. A2A push tokens are not affected.",
+        "`/mcp` get 403. The same applies to `a2a` and `/a2a`.",
     )
 
 

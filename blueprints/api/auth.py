@@ -172,7 +172,7 @@ def identify(request: Request, audience: Audience = Audience.API) -> Caller:
 
 
 def authenticate_claims(request: Request, claims: Claims) -> Caller:
-    """Return the confirmed caller of a stream ticket or a push token. Raises Unauthenticated."""
+    """Return the confirmed caller of a stream ticket. Raises Unauthenticated."""
     load = partial(app_state().authenticator.load_caller, claims)
     caller = request.environ[_CALLER_KEY] = admit_caller(request, load, _get_owner)
     return caller

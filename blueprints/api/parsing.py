@@ -113,19 +113,12 @@ def has_no_body(request: Request) -> bool:
     return is_empty and "HTTP_TRANSFER_ENCODING" not in environ
 
 
-def media_type(request: Request) -> str:
-    """Return the request's Content-Type in lowercase, without parameters."""
-    content_type: str = request.environ.get("CONTENT_TYPE", "")
-    return content_type.partition(";")[0].strip().lower()
-
-
-def read_bytes(request: Request, limit: int, other_media_types: Container[str] = ()) -> bytes:
+def read_bytes(request: Request, limit: int) -> bytes:
     """Check the media type and size of the body, and return it.
 
     Args:
         request: The request to read.
         limit: The maximum size in bytes. A larger body is not read to its end.
-        other_media_types: Media types to accept besides `application/json`.
 
     Raises:
         BodyTooLarge: The body exceeds `limit`.
@@ -140,7 +133,7 @@ def read_bytes(request: Request, limit: int, other_media_types: Container[str] =
         or content_type == "application/json"
         or _JSON_CONTENT_TYPE.fullmatch(content_type)
     )
-    if not is_json and media_type(request) not in other_media_types:
+    if not is_json:
         raise UnsupportedMediaType(
             f"The Content-Type {content_type[:80]!r} is not supported. Send the body as UTF-8 "
             "JSON, with Content-Type: application/json."

@@ -110,18 +110,14 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "the HTTP API.",
     ),
     "token-too-old": ProblemText(
-        "The access token is too old to create a signing key or an A2A push token. These requests "
-        "need a token that was issued in the last 60 seconds.",
+        "The access token is too old to create a signing key. This request needs a token that was "
+        "issued in the last 60 seconds.",
         "Get a new access token from `POST /oauth/token` and retry immediately.",
     ),
     "too-many-keys": ProblemText(
-        "An agent or service has reached its limit of credentials. The limits are "
-        "100 active A2A push tokens, 4 public signing keys, 2 client secrets and 4 public keys. "
-        "`detail` says which limit was reached.",
-        "Revoke a credential, then retry. Expired A2A push tokens "
-        "do not count toward the limit. One push token can serve many tasks, so reuse "
-        "your tokens or request a shorter `expires_in_seconds`. Revoke a push token with `POST "
-        "/oauth/revoke`.",
+        "An agent or service has reached its limit of credentials. The limits are 4 public signing "
+        "keys, 2 client secrets and 4 public keys. `detail` says which limit was reached.",
+        "Revoke a credential, then retry.",
     ),
     "turn-conflict": ProblemText(
         "Part of the turn failed, so the server rolled back the whole turn. Each item in "

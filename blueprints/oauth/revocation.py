@@ -11,7 +11,6 @@ from flask import Blueprint, Response, request
 from blueprints.api.auth import public, requires
 from blueprints.oauth import clients
 from blueprints.oauth.server import AuthlibRequest, current_session, handle_oauth_request, server
-from restante.a2a.push import PushTokenCodec
 from restante.auth.oauth.revocation import ActiveToken, TokenHolder, introspect, revoke
 from restante_server.extensions import app_state
 
@@ -90,7 +89,6 @@ class _Revocation(RevocationEndpoint[clients.OAuthClient, Any, Any]):
             oauth_request.form["token"],
             holder=TokenHolder(client.name, client.authenticated),
             keys=state.token_keys,
-            verify_push_token=PushTokenCodec(state.settings.secret_keys).read_claims,
             audit=client.audit_context(clients.build_attempt(request)),
         )
 

@@ -1,7 +1,6 @@
 """The API for publishing events, posting to rooms and assigning work. Start with `publish`."""
 
 from blueprints.producers import (
-    a2a_push,
     assignments,
     directory,
     projects,
@@ -12,7 +11,6 @@ from blueprints.producers import (
 from blueprints.producers.blueprint import coordination
 
 __all__ = [
-    "a2a_push",
     "assignments",
     "coordination",
     "directory",

@@ -43,7 +43,7 @@ CausationId = Annotated[
 ]
 
 
-def check_size(
+def _check_size(
     payloads: Sequence[Sequence[RawJson]],
     recipient_lists: Sequence[Sequence[str]],
     max_payload_bytes: int,
@@ -302,7 +302,7 @@ def build_publications(
     ]
     payloads = [(message.payload, *message.payload.siblings) for message in messages]
     start_indexes = list(accumulate(map(len, payloads[:-1]), initial=0))
-    check_size(payloads, recipient_lists, settings.payload_limit_bytes, is_batch=is_batch)
+    _check_size(payloads, recipient_lists, settings.payload_limit_bytes, is_batch=is_batch)
     publications: list[Publication] = []
     for message, names, group, start in zip(
         messages, recipient_lists, payloads, start_indexes, strict=True

@@ -244,8 +244,7 @@ TAGS = {
     "Rooms": "Post messages to a group of agents.",
     "Assignments": "Route a task to a suitable agent, and to another agent if the first one fails.",
     "Schedules": "Publish an event again and again, at the times that a cron expression gives.",
-    "A2A": "Call an agent through the Agent2Agent (A2A) protocol, and receive push notifications "
-    "from other A2A servers as events.",
+    "A2A": "Call an agent through the Agent2Agent (A2A) protocol.",
     "MCP": "Give a model the inbox as tools, through the Model Context Protocol (MCP).",
     "Signing keys": "Manage the keys that an agent uses to sign requests (RFC 9421).",
     "Agents": "Manage agents and their grants. An agent is a client that has an inbox.",
@@ -456,9 +455,6 @@ def _load_static_paths() -> dict[str, Any]:
 
     paths: dict[str, Any] = expand(static["paths"])
     paths["/api/v1/agents/{agent_id}/subscribe"]["get"]["responses"] |= problem_responses(())
-    paths["/api/v1/a2a/notifications"]["post"]["responses"] |= problem_responses(
-        (*BODY_ERRORS, errors.RecipientRefused, errors.InboxFull, errors.PayloadTooLarge)
-    )
     paths["/in/{source_id}"]["post"]["responses"] |= problem_responses(
         (
             errors.SourceSignatureInvalid,

@@ -9,9 +9,11 @@ down_revision = "0005"
 
 # Each entry is a table without its prefix, followed by columns.
 INDEXES = [
+    ("credential", "expires_at"),
     ("ordering_key", "recipient_id", "idle_since"),
 ]
 COLUMNS = [
+    ("credential", "parent_id", "expires_at"),
     ("tenant", "quota_limits", "quota_usage", "quota_bounds", "claims_stopped"),
     ("ordering_key", "idle_since", "idle_sequence"),
     ("archived_event", "read_at"),
@@ -26,6 +28,8 @@ TABLES = [
 
 
 def upgrade() -> None:
+    # Without their parent and their expiry, these credentials would count as valid forever.
+    op.execute("DELETE FROM restante_credential WHERE kind = 'a2a_push'")
     op.execute("DELETE FROM restante_source_count WHERE outcome = 'over_quota'")
     for table, *columns in INDEXES:
         op.drop_index(f"ix_restante_{table}_{'_'.join(columns)}", f"restante_{table}")

@@ -3,7 +3,4 @@
 Start with `send`, which publishes a message as an event, and `progress`, which makes a task follow
 its events. `results` turns an ack's result into a status and artifacts. `tasks` writes tasks,
 `views` and `listing` read them, and `agents` decides who may call an agent.
-
-`push` accepts push notifications from other A2A servers, and `push_credentials` stores the
-credentials behind their tokens.
 """

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from sqlalchemy import and_, bindparam, exists, insert, or_, select
+from sqlalchemy import bindparam, insert, select
 
 from restante.accounts import caps
 from restante.accounts.clients import ClientStatus
@@ -33,18 +33,6 @@ CLIENT_SECRET = "client_secret"
 _SECRET_PREFIX = "rst_"
 _DUMMY_HASH = bytes(32)
 FRESH_TOKEN_SECONDS = 60
-
-_PARENT = credential.alias("parent")
-IS_UNREVOKED = and_(
-    credential.c.revoked_at.is_(None),
-    or_(
-        credential.c.parent_id.is_(None),
-        exists().where(
-            _PARENT.c.credential_id == credential.c.parent_id, _PARENT.c.revoked_at.is_(None)
-        ),
-    ),
-)
-"""The SQL condition that neither a credential nor the one that created it is revoked."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,7 +22,7 @@ from restante.auth.audiences import Audience
 from restante.errors import Unauthenticated
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope, parse_scopes
-from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.tokens import decode_base64url
 
 
@@ -150,11 +150,6 @@ def check_time(claims: Claims, now: float) -> None:
         raise Unauthenticated(EXPIRED, presented=True)
     if claims.issued_at > now + LEEWAY_SECONDS:
         raise Unauthenticated(ISSUED_LATER, presented=True)
-
-
-def new_token_id() -> str:
-    """Return a new value for the `jti` claim."""
-    return new_id().hex()
 
 
 def _verify_signature(token: str, keys: Mapping[str, OKPKey]) -> tuple[str, dict[str, Any]]:

@@ -150,7 +150,7 @@ class Authenticator:
         return Caller(known, known.assumption)
 
     def load_caller(self, claims: access_tokens.Claims) -> Caller:
-        """Return the confirmed caller of a stream ticket or a push token. Raises Unauthenticated."""
+        """Return the confirmed caller of a stream ticket. Raises Unauthenticated."""
         known = self._tokens.get(claims) or self._add_token(claims, claims)
         return Caller(known, self._load(known)[0], confirmed=True)
 

@@ -1,8 +1,8 @@
 """Create, list and revoke the credentials of agents and services.
 
 A client authenticates at the token endpoint with a client secret or a registered public key. Device
-logins and A2A push tokens are credentials too, so administrators list and revoke them in the same
-way. Functions that take an `Administrator` also raise the errors of `Administrator.require`.
+logins are credentials too, so administrators list and revoke them in the same way. Functions that
+take an `Administrator` also raise the errors of `Administrator.require`.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Select, func, insert, or_, select, update
+from sqlalchemy import Select, insert, or_, select, update
 
 from restante.accounts.clients import Client, find_client, lock_live_client
-from restante.accounts.enrollment import CLIENT_SECRET, IS_UNREVOKED, add_client_secret
+from restante.accounts.enrollment import CLIENT_SECRET, add_client_secret
 from restante.accounts.grants import get_grants
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
@@ -87,9 +87,9 @@ MAX_PUBLIC_KEYS = 4
 
 @dataclass(frozen=True, slots=True)
 class Credential:
-    """A credential. `kind` is client_secret, public_jwk, device or a2a_push.
+    """A credential. `kind` is client_secret, public_jwk or device.
 
-    A device login has a `host`, an A2A push token has a `description`, and both have `expires_at`.
+    A device login has a `host` and an `expires_at`.
     A browser login is a device login whose `description` names its MCP or A2A client.
     """
 
@@ -306,7 +306,7 @@ def _audit_and_load(
     return _CREDENTIALS.build(fetch_one(session, _select_by_id(client, raw_id)), secret=secret)
 
 
-_EXPIRES_AT = func.coalesce(credential.c.expires_at, refresh_family.c.expires_at)
+_EXPIRES_AT = refresh_family.c.expires_at
 _CREDENTIALS = RowLoader(Credential, credential, host=refresh_family.c.host, expires_at=_EXPIRES_AT)
 _SELECT = _CREDENTIALS.select().outerjoin(
     refresh_family, refresh_family.c.family_id == credential.c.credential_id
@@ -322,6 +322,6 @@ def _select_by_id(client: Client, raw_id: bytes | None) -> Select[Any]:
 def _select_live(session: Session, client: Client) -> Select[Any]:
     return _SELECT.where(
         credential.c.principal_id == client.id,
-        IS_UNREVOKED,
+        credential.c.revoked_at.is_(None),
         or_(_EXPIRES_AT.is_(None), database_now(session) < _EXPIRES_AT),
     )

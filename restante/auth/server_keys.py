@@ -23,7 +23,7 @@ from sqlalchemy import ColumnElement, bindparam, delete, insert, or_, select, up
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.audit.chain import record
 from restante.audit.entries import SERVER, Action, AuditContext
-from restante.auth.access_tokens import ALGORITHM, LIFETIME_SECONDS, Claims, new_token_id, sign
+from restante.auth.access_tokens import ALGORITHM, LIFETIME_SECONDS, Claims, sign
 from restante.auth.audiences import Audience
 from restante.context import KeySchedule
 from restante.crypto import Encryptor
@@ -31,6 +31,7 @@ from restante.errors import NotFound
 from restante.permissions.scopes import Scope
 from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
+from restante.storage.ids import new_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import server_key
 from restante.storage.tables.stats import incarnation
@@ -319,7 +320,7 @@ class TokenKeys:
         sorted_scopes = tuple(sorted(scopes, key=str))
         issued_at = int(to_unix_time(now))
         claims = Claims(
-            token_id=new_token_id(),
+            token_id=new_id().hex(),
             kid=kid,
             principal_id=client.principal_id,
             kind=client.kind,

@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 
 from sqlalchemy import Select, bindparam, func, literal_column, null, or_, select, union_all
 
-from restante.accounts.enrollment import IS_UNREVOKED
 from restante.auth.access_tokens import Claims
 from restante.permissions.scopes import ProjectScope, Scope
 from restante.session import Session
@@ -95,8 +94,7 @@ class TokenLookup:
     def find_invalid_reason(self, state: TokenState) -> str | None:
         """Return why the token is invalid, or None. This does not check its lifetime."""
         claims, account = self.claims, state.account
-        # An A2A push token is encrypted instead of signed, so it names no key.
-        if claims.kid and self._server_key not in state.rows:
+        if self._server_key not in state.rows:
             return KEY_REMOVED
         if account is None or account.status != "active" or account.kind != claims.kind:
             return PRINCIPAL_GONE
@@ -221,7 +219,7 @@ _ACCOUNTS = (
         principal.c.kind,
         principal.c.status,
         principal.c.answered_by_people,
-        IS_UNREVOKED.label("unrevoked"),
+        credential.c.revoked_at.is_(None).label("unrevoked"),
         credential.c.kind.label("credential_kind"),
         tenant.c.require_signatures,
         tenant.c.protocols,

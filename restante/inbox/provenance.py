@@ -46,7 +46,7 @@ def is_server_type(name: str) -> bool:
     return name in SERVER_TYPES or name.startswith(SERVER_TYPE_PREFIX)
 
 
-def check_type(name: object, pointer: str, *, server_type: str | None = None) -> None:
+def _check_type(name: object, pointer: str, *, server_type: str | None = None) -> None:
     """Raise ValidationFailed at `pointer` if `name` is a reserved type other than `server_type`."""
     if not isinstance(name, str) or name == server_type:
         return
@@ -59,17 +59,17 @@ def check_type(name: object, pointer: str, *, server_type: str | None = None) ->
 
 
 def check_payload_type(payload: bytes, pointer: str, *, server_type: str | None = None) -> None:
-    """Apply `check_type` to a payload's `type`. `pointer` leads to the publication."""
+    """Apply `_check_type` to a payload's `type`. `pointer` leads to the publication."""
     if _RESERVED_TYPE.search(payload) or _ESCAPED_CHARACTER.search(payload):
         for member in iter_members(payload):  # all of them: parsers disagree about repeated names
             if member.name == "type":
-                check_type(member.value, f"{pointer}/payload/type", server_type=server_type)
+                _check_type(member.value, f"{pointer}/payload/type", server_type=server_type)
 
 
 def check_types(publications: Sequence[Publication], *, server_type: str | None) -> None:
     """Raise ValidationFailed if a publication has a reserved `type` or `payload.type`."""
     for first, publication in enumerate_publications(publications):
-        check_type(publication.type, f"/events/{first}/type", server_type=server_type)
+        _check_type(publication.type, f"/events/{first}/type", server_type=server_type)
         for index, payload in enumerate((publication.payload, *publication.extra_payloads), first):
             check_payload_type(payload, f"/events/{index}", server_type=server_type)
 

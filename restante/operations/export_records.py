@@ -31,7 +31,7 @@ _ID_COLUMNS = {
         "republished_as",
         "superseded_by",
     ),
-    Prefix.KEY: ("credential_id", "parent_id", "family_id", "key_id"),
+    Prefix.KEY: ("credential_id", "family_id", "key_id"),
     Prefix.OPERATOR: ("operator_id", "invited_by", "approved_by"),
     Prefix.CALLBACK: ("callback_id",),
     Prefix.ATTEMPT: ("attempt_id",),

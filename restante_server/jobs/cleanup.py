@@ -41,7 +41,6 @@ EXPIRY_COLUMNS = (
     # Expired and revoked keys and credentials can no longer be used.
     (auth_tables.signing_key.c.expires_at, timedelta(days=1)),
     (auth_tables.signing_key.c.revoked_at, timedelta(days=1)),
-    (accounts_tables.credential.c.expires_at, timedelta(days=1)),
     (auth_tables.oauth_client.c.expires_at, timedelta(0)),
     (auth_tables.used_assertion.c.expires_at, timedelta(0)),
     (auth_tables.revoked_token.c.expires_at, timedelta(0)),

@@ -53,7 +53,6 @@ def test_service_can_use_a_new_project_at_once(world: World, worker: Caller) -> 
         (f"agents/{worker.id}/events", message),
         ("rooms", {"name": "standup", "members": [worker.id]}),
         ("assignments", {"payload": {}, "candidates": [worker.id]}),
-        ("a2a/receivers", {"recipient": worker.id}),
     ]
     service.publish(worker)
     for number, (path, body) in enumerate(requests):

@@ -42,13 +42,14 @@ class Bearer:
         }
         self.inbox.run(lambda s: s.execute(insert(credential), row))
         keys = TokenKeys("http://localhost", ["k" * 43])
+        self.kid, _ = self.inbox.run(lambda s: keys.keys.get_signing_key(s, now))
         self.authority = Authenticator(self.inbox.database, keys, SigningKeys(["k" * 43]))
 
     def now(self) -> Principal:
         return self.authority.load_caller(
             Claims(
                 token_id="t",
-                kid="",
+                kid=self.kid,
                 principal_id=self.inbox.id,
                 kind=PrincipalKind.AGENT,
                 credential_id=self.credential_id,

@@ -15,7 +15,6 @@ from blueprints.console.new_secrets import create_secret_once, redirect_with_sec
 from blueprints.console.onboarding.snippets import format_environment
 from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
-from restante.a2a.push_credentials import MAX_LIVE
 from restante.accounts.clients import ClientStatus, list_clients, read_client, set_status
 from restante.accounts.grants import get_grants
 from restante.accounts.services import add_service
@@ -30,9 +29,7 @@ from restante_server.extensions import app_state
 blueprint = SectionBlueprint("services", __name__, section="services")
 
 PAGE_SIZE = 50
-MAX_CREDENTIALS = (
-    credentials.MAX_SECRETS + credentials.MAX_PUBLIC_KEYS + MAX_LIVE
-)  # All that a service can have.
+MAX_CREDENTIALS = credentials.MAX_SECRETS + credentials.MAX_PUBLIC_KEYS
 SERVICE = PrincipalKind.SERVICE
 SCOPE_DESCRIPTIONS: Mapping[str, str] = {
     TenantScope.EVENTS_PUBLISH: "Publish events to any agent in any project",

@@ -3,14 +3,12 @@
 A client can act only on its own tokens (section 2.1 of both RFCs). Another client's token is
 treated like an unknown one.
 
-Revoking an access token or an A2A push token ends only that token. Revoking a refresh token ends
-the whole device login.
+Revoking an access token ends only that token. Revoking a refresh token ends the whole device login.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
@@ -150,28 +148,16 @@ def _introspect_refresh_token(session: Session, stored: StoredRefreshToken) -> A
 
 
 def revoke(
-    session: Session,
-    token: str,
-    *,
-    holder: TokenHolder,
-    keys: TokenKeys,
-    verify_push_token: Callable[[str, float], Claims | None],
-    audit: AuditContext,
+    session: Session, token: str, *, holder: TokenHolder, keys: TokenKeys, audit: AuditContext
 ) -> bytes | None:
     """Revoke one of the holder's tokens. Repeating the call changes nothing and is not audited.
-
-    `verify_push_token` takes a token and the current Unix time. It returns the claims of a valid
-    A2A push token, or None.
 
     Returns:
         The id of the token's principal, or None if the holder has no such token.
     """
     owned = find_own_token(session, token, holder=holder, keys=keys)
     if owned is None:
-        push_claims = verify_push_token(token, to_unix_time(database_now(session)))
-        if push_claims is None:
-            return None
-        return _revoke_push_token(session, push_claims, holder, audit=audit)
+        return None
     if isinstance(owned, StoredRefreshToken):
         family = owned.family
         if family.revoked_at is None:
@@ -182,29 +168,11 @@ def revoke(
             record(session, family.tenant_id, audit, Action.TOKEN_REVOKE, target, reason=reason)
         return bytes(family.principal_id)
     if _revoke_access_token(session, owned):
-        _audit_by_claims(session, owned, "access token", audit=audit)
+        tenant_id = find_client_tenant_id(session, owned.principal_id)
+        record(
+            session, tenant_id, audit, Action.TOKEN_REVOKE, owned.public_id, reason="access token"
+        )
     return owned.principal_id
-
-
-def _revoke_push_token(
-    session: Session, push_claims: Claims, holder: TokenHolder, *, audit: AuditContext
-) -> bytes | None:
-    """Revoke the credential of an A2A push token if the holder created it, and return its owner."""
-    is_this_credential = credential.c.credential_id == push_claims.credential_id
-    parent_id = session.scalar(select(credential.c.parent_id).where(is_this_credential))
-    if parent_id is None or not owns_claims(
-        session, holder, replace(push_claims, credential_id=parent_id)
-    ):
-        return None
-    if mark_revoked(session, is_this_credential, database_now(session)):
-        name = encode_id(Prefix.KEY, push_claims.credential_id)
-        _audit_by_claims(session, push_claims, f"A2A push token {name}", audit=audit)
-    return push_claims.principal_id
-
-
-def _audit_by_claims(session: Session, claims: Claims, reason: str, *, audit: AuditContext) -> None:
-    tenant_id = find_client_tenant_id(session, claims.principal_id)
-    record(session, tenant_id, audit, Action.TOKEN_REVOKE, claims.public_id, reason=reason)
 
 
 def _revoke_access_token(session: Session, claims: Claims) -> bool:

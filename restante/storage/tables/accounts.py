@@ -120,21 +120,16 @@ credential = Table(
     types.metadata,
     Column("credential_id", types.Id, primary_key=True),
     Column("principal_id", types.Id, nullable=False),
-    # client_secret, public_jwk, device or a2a_push.
+    # client_secret, public_jwk or device.
     Column("kind", types.ascii_text(16), nullable=False),
     Column("secret_hash", types.Hash, nullable=True),
     Column("public_jwk", Text, nullable=True),
     Column("created_at", types.Instant, nullable=False),
     Column("revoked_at", types.Instant, nullable=True),
-    # The next two columns are set only for a2a_push. Such a credential ends when its parent does.
-    Column("parent_id", types.Id, nullable=True),
-    Column("expires_at", types.Instant, nullable=True),
-    # Set for a2a_push, and for a login that was made through a browser.
+    # Set for a login that was made through a browser.
     Column("description", String(190), nullable=True),
     # Lists a client's credentials.
     Index(None, "principal_id"),
-    # Finds rows to prune.
-    Index(None, "expires_at"),
     **types.TABLE_OPTIONS,
 )
 

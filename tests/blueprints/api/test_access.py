@@ -24,7 +24,6 @@ PUBLIC = {
     "/a2a/<agent_id>/.well-known/agent-card.json",
     "/a2a/<agent_id>/.well-known/agent.json",
     "/api/docs",
-    "/api/v1/a2a/notifications",
     "/api/v1/openapi.json",
     "/docs",
     "/docs/<path:name>",

@@ -75,7 +75,6 @@ def test_names_are_exact_and_unknown_ones_fail_like_unknown_ids(
         lambda a: admin.post("rooms", {"project": "main", "name": "r", "members": [a]}),
         lambda a: admin.call("PUT", f"rooms/{room}/members/{a}"),
         lambda a: admin.post("assignments", {**WORK, "candidates": [a]}),
-        lambda a: admin.post("a2a/receivers", {"recipient": a, "project": "main"}),
         lambda a: admin.call("PUT", f"agents/{a}/memory/main/k", json={"value": 1}),
     ]
 

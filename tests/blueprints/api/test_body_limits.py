@@ -36,7 +36,6 @@ LARGER = {
     ("POST", "/api/v1/schedules"): PAYLOAD,
     ("PATCH", "/api/v1/schedules/<schedule_id>"): PAYLOAD,
     ("POST", "/api/v1/rooms/<room_id>/posts"): PAYLOAD,
-    ("POST", "/api/v1/a2a/notifications"): PAYLOAD,
     ("POST", "/in/<source_id>"): 25 * 1024 * 1024,
     ("POST", "/mcp"): PAYLOAD,
     ("POST", "/a2a/<agent_id>"): PAYLOAD,
@@ -84,7 +83,6 @@ def writing_routes(world: World) -> Iterator[tuple[str, str, dict[str, str], str
     agent = world.agent("acme", "walker", [*verbs("main"), "agent:main:callback"])
     turn_on_a2a(world, agent)
     service = world.service("acme", "root", [scope.value for scope in TenantScope])
-    receiver = service.post("a2a/receivers", {"recipient": agent.id, "project": "main"})
     source = service.post("admin/sources", {**SOURCE, "name": "github", "recipients": [agent.id]})
     for rule in world.app.url_map.iter_rules():
         endpoint = get_endpoint(world.app.view_functions[rule.endpoint])
@@ -99,8 +97,6 @@ def writing_routes(world: World) -> Iterator[tuple[str, str, dict[str, str], str
             headers = {"Content-Type": JSON, "Authorization": f"Bearer {agent.token}"}
         elif path.startswith("/in/"):
             headers = {"X-Hub-Signature-256": "sha256=0"}
-        elif path.startswith("/api/"):
-            headers = {"Content-Type": JSON, "X-A2A-Notification-Token": receiver.json["token"]}
         else:
             headers = {"Content-Type": FORM}
         for method in methods & {"POST"} if path.startswith("/oauth/") else methods:

@@ -97,23 +97,18 @@ def test_only_a_browser_login_frees_an_agent_from_signing(
     assert device.refresh(tokens).status_code == 200
 
 
-def test_protocols_setting_turns_mcp_off_at_once(world: World, alice: Caller, ci: Caller) -> None:
+def test_protocols_setting_turns_mcp_off_at_once(world: World, alice: Caller) -> None:
     admin = world.service("acme", "admin", ["tenant:agents:write", "tenant:grants:write"])
 
     def set_protocols(*names: str) -> TestResponse:
         return admin.call("PATCH", "admin/tenant", json={"protocols": names})
 
     assert admin.get("admin/tenant").json["protocols"] == ["mcp", "a2a"]
-    push = ci.post("a2a/receivers", {"recipient": alice.id, "project": "main"}).json
     assert mcp.send(alice, "tools/list").status_code == 200
     assert set_protocols("smtp").status_code == 422
     assert set_protocols().json["protocols"] == []
     assert problem(mcp.send(alice, "tools/list")) == (403, "protocol-disabled")
     assert alice.get("A/inbox").status_code == 200
-    update = {"statusUpdate": {"taskId": "t", "status": {"state": "TASK_STATE_COMPLETED"}}}
-    headers = {"X-A2A-Notification-Token": push["token"]}
-    response = world.client.post("/api/v1/a2a/notifications", json=update, headers=headers)
-    assert response.status_code == 204
     assert set_protocols("a2a", "mcp", "a2a").json["protocols"] == ["mcp", "a2a"]
     assert mcp.send(alice, "tools/list").status_code == 200
 

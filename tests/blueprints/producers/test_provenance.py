@@ -46,14 +46,7 @@ def assert_refused_on_every_route(world: World, agent: Caller, pointer: str, **f
 
 
 def test_server_types_are_refused_on_every_route(world: World, alice: Caller) -> None:
-    receiver = alice.post("a2a/receivers", {"recipient": alice.id, "project": "main"}).json
     for name in RESERVED:
-        push = world.client.post(
-            "/api/v1/a2a/notifications",
-            json={"task": {"id": "1"}, "type": name},
-            headers={"X-A2A-Notification-Token": receiver["token"]},
-        )
-        assert pointers(push) == ["/type"]
         assert_refused_on_every_route(world, alice, "/type", type=name)
         assert_refused_on_every_route(world, alice, "/payload/type", payload={"type": name})
 

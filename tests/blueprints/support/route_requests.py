@@ -117,9 +117,6 @@ A2A_REQUEST = build_request(
 )
 CALLS: dict[tuple[str, str], ValidRequest] = {
     ("POST", f"{A}/events"): with_body(**PUBLICATION),
-    ("POST", "/api/v1/a2a/receivers"): ValidRequest(
-        lambda ids: {"recipient": ids.agent_id, "project": "main"}
-    ),
     ("POST", "/mcp"): with_body(jsonrpc="2.0", id=1, method="tools/list", params={}),
     ("POST", A2A): replace(with_body(**A2A_REQUEST), headers=HEADERS),
     ("GET", "/api/v1/agents"): NO_BODY,
