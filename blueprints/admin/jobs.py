@@ -14,7 +14,7 @@ from blueprints.api import schemas
 from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.idempotency import run_once
-from blueprints.api.responses import EventId, ResponseModel, UtcTimestamp
+from blueprints.api.responses import ResponseModel, UtcTimestamp
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
 from restante.session import Session
@@ -31,20 +31,6 @@ class JobActor(ResponseModel):
 
     kind: str
     id: str | None
-
-
-class MergePatchPreview(ResponseModel):
-    """The effect of a merge patch on a sample of the selected events."""
-
-    looked_at: int = Field(description="The number of events in the sample.")
-    fits: int = Field(description="The number of payloads that the patch would change.")
-    no_object: int = Field(description="The number of payloads that are not JSON objects.")
-    unchanged: int = Field(description="The number of payloads that the patch would not change.")
-    too_large: int = Field(description="The number of payloads that would exceed the size limit.")
-    first_event_id: EventId | None = Field(
-        description="The ID of the first event that the patch would change.",
-        validation_alias="first",
-    )
 
 
 class Job(ResponseModel):
@@ -68,11 +54,6 @@ class Job(ResponseModel):
         "events. The agent may no longer recognize them as duplicates, so redriving them "
         "requires `force`."
     )
-    assigned: int | None = Field(
-        description="The number of matched events that cannot be amended because they belong to "
-        "assignments. Redrive them unchanged, or create new assignments. Set only in a dry run "
-        "that amends events."
-    )
     removed: int | None = Field(
         description="The number of matched events whose agents were removed. These events can "
         "only be discarded, and the other counts omit them. Set only in a dry run of a redrive "
@@ -89,15 +70,8 @@ class Job(ResponseModel):
     done: int = Field(description="The number of events processed so far.")
     skipped: int = Field(
         description="The number of events that the job skipped. An event is skipped if it has "
-        "left quarantine, was superseded, requires `force`, belongs to a removed agent or could "
-        "not be patched. A `cancel` job skips events that are no longer pending or scheduled."
-    )
-    unpatched: int = Field(
-        description="The number of events that were skipped because the merge patch could not be "
-        "applied or changed nothing."
-    )
-    patch_fit: MergePatchPreview | None = Field(
-        description="The preview of the patch. Set only in a dry run with `merge_patch`."
+        "left quarantine, was superseded, requires `force` or belongs to a removed agent. "
+        "A `cancel` job skips events that are no longer pending or scheduled."
     )
     canary: bool = Field(
         description="Whether the job waits for one test event to complete before it continues."
@@ -122,14 +96,11 @@ JOB_EXAMPLE: dict[str, Any] = {
     "matched": 4783,
     "later_settled": 12,
     "beyond_dedup_horizon": 0,
-    "assigned": None,
     "removed": None,
     "capped": False,
     "total": 4771,
     "done": 1200,
     "skipped": 0,
-    "unpatched": 0,
-    "patch_fit": None,
     "canary": False,
     "canary_event_id": None,
     "stopped_because": None,
@@ -146,19 +117,6 @@ DRY_RUN_EXAMPLE = {
     "actor": None,
     "created_at": None,
 }
-PATCH_DRY_RUN_EXAMPLE = {
-    **DRY_RUN_EXAMPLE,
-    "action": "amend",
-    "assigned": 0,
-    "patch_fit": {
-        "looked_at": 100,
-        "fits": 97,
-        "no_object": 0,
-        "unchanged": 3,
-        "too_large": 0,
-        "first_event_id": schemas.EVENT_ID,
-    },
-}
 
 
 def describe_job(job: jobs.TriageJob) -> Job:
@@ -169,7 +127,6 @@ def describe_job(job: jobs.TriageJob) -> Job:
         agent_id=job.agent_public_id,
         state=job.state or "dry_run",
         reason=job.reason or None,
-        patch_fit=job.fit,
         stopped_because=job.stop_reason,
         actor=job.actor_kind and JobActor(kind=job.actor_kind, id=job.actor_id),
     )

@@ -1,12 +1,12 @@
 """Endpoints for quarantine (the dead-letter queue).
 
-Administrators list quarantined events, grouped by kind of failure, and then redrive, amend or
-discard them in bulk. Each bulk action runs as a job; see `blueprints.admin.jobs`.
+Administrators list quarantined events, grouped by kind of failure, and then redrive or discard
+them in bulk, or amend one. Each action runs as a job; see `blueprints.admin.jobs`.
 """
 
 from __future__ import annotations
 
-from typing import Annotated, Any, ClassVar
+from typing import Annotated, Any
 
 from orjson import Fragment
 from pydantic import BaseModel, Field, model_validator
@@ -19,14 +19,13 @@ from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS
-from blueprints.api.parsing import RAW_FIELDS, check_payload_size
+from blueprints.api.parsing import check_payload_size
 from blueprints.api.responses import EventId, NextPageToken, ResponseModel, UtcTimestamp
 from blueprints.api.schemas import Event, LastError
 from restante.accounts.names import resolve_agent_id
 from restante.errors import PayloadTooLarge, ValidationFailed
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
-from restante.quarantine.amend import find_duplicate_key
 from restante.quarantine.causes import FailureCause, list_groups
 from restante.quarantine.jobs import TriageAction, TriageRequest
 from restante.quarantine.listing import COUNT_CAP, list_quarantined
@@ -260,19 +259,10 @@ class DiscardRequest(TriageFields):
 class RedriveRequest(TriageFields):
     """The events to return to their inboxes, and the reason."""
 
-    raw_members: ClassVar[frozenset[str]] = RAW_FIELDS | {"merge_patch"}
-
     amend: Amendment | None = Field(
         None,
         description="Discards one event and publishes a copy with this payload. The copy's "
         "`corrects` field is the ID of the original. Requires exactly one ID in `event_ids`.",
-    )
-
-    merge_patch: fields.Payload | None = Field(
-        None,
-        description="A JSON Merge Patch (RFC 7396) for the payloads. Each event is discarded and "
-        "replaced by a patched copy, whose `corrects` field is the ID of the original. Events "
-        "that the patch cannot change are skipped. Cannot be combined with `amend`.",
     )
 
     canary: bool = Field(
@@ -288,10 +278,6 @@ class RedriveRequest(TriageFields):
             raise ValidationFailed.at(
                 "/amend", "applies to a single event. Provide exactly one ID in event_ids."
             )
-        if self.amend is not None and self.merge_patch is not None:
-            raise ValidationFailed.at(
-                "/merge_patch", "cannot be combined with amend. Provide only one of them."
-            )
         return self
 
 
@@ -299,11 +285,7 @@ TRIAGE_EXAMPLE: dict[str, Any] = {
     "filter": {"failure_signature": GROUP_EXAMPLE["failure_signature"]},
     "reason": jobs.JOB_EXAMPLE["reason"],
 }
-REDRIVE_JOB_EXAMPLES = {
-    "started": jobs.JOB_EXAMPLE,
-    "dry_run": jobs.DRY_RUN_EXAMPLE,
-    "merge_patch_dry_run": jobs.PATCH_DRY_RUN_EXAMPLE,
-}
+REDRIVE_JOB_EXAMPLES = {"started": jobs.JOB_EXAMPLE, "dry_run": jobs.DRY_RUN_EXAMPLE}
 _DISCARD_FIELDS = {"action": "discard", "reason": "These builds are obsolete.", "removed": None}
 DISCARD_JOB_EXAMPLES = {
     "started": {**jobs.JOB_EXAMPLE, **_DISCARD_FIELDS},
@@ -328,11 +310,10 @@ TRIAGE_PROBLEMS = (*IDEMPOTENCY_PROBLEMS, PayloadTooLarge)
             "reason": jobs.JOB_EXAMPLE["reason"],
             "amend": {"payload": {"type": "build.finished", "currency": "EUR"}},
         },
-        "merge_patch": {**TRIAGE_EXAMPLE, "merge_patch": {"currency": "EUR", "price": None}},
     },
     response_examples=REDRIVE_JOB_EXAMPLES,
     status=202,
-    other_statuses={200: (jobs.DRY_RUN_DESCRIPTION, "dry_run", "merge_patch_dry_run")},
+    other_statuses={200: (jobs.DRY_RUN_DESCRIPTION, "dry_run")},
     problems=TRIAGE_PROBLEMS,
     idempotent=True,
     body_limit=BodyLimit.BATCH,
@@ -340,19 +321,11 @@ TRIAGE_PROBLEMS = (*IDEMPOTENCY_PROBLEMS, PayloadTooLarge)
 def redrive_events(
     session: Session, call: ApiRequest, body: RedriveRequest
 ) -> ApiResponse[jobs.Job]:
-    """Start a job that returns events to their inboxes or publishes corrected copies."""
+    """Start a job that returns events to their inboxes or publishes a corrected copy."""
     action, options = TriageAction.REDRIVE, dict[str, Any](canary=body.canary)
     if body.amend is not None:
         payload = check_payload_size(body.amend.payload.text, "/amend/payload")
         action, options = TriageAction.AMEND, {"amended_payload": payload}
-    elif body.merge_patch is not None:
-        patch = check_payload_size(body.merge_patch.text, "/merge_patch")
-        action, options["merge_patch"] = TriageAction.PATCH, patch
-        if (name := find_duplicate_key(patch)) is not None:
-            raise ValidationFailed.at(
-                "/merge_patch",
-                f"has the field {name[:64]!r} twice in one object. Send each field once.",
-            )
     job_request = body.to_job_request(session, action, call.principal, **options)
     return jobs.start_or_preview_job(session, call, job_request, dry_run=body.dry_run)
 

@@ -17,7 +17,6 @@ from restante.session import Session
 DRAFT_FIELD = "draft"
 TRIAGE_FORMS = {
     "redrive": "console.redrive.confirm",
-    "amend": "console.amend.confirm_bulk",
     "discard": "console.redrive.confirm_discard",
 }
 """The endpoint of each triage action's form. The forms share their input."""
@@ -31,7 +30,7 @@ _SAVABLE_FIELDS = frozenset(
 """Fields that hold no secret. A form with any other field is not saved and must be typed again."""
 _TRIAGE_DRAFT = "/quarantine"
 """The `action` that marks a draft as triage input."""
-_TRIAGE_FIELDS = frozenset({"patch", "why", "way", "force"})
+_TRIAGE_FIELDS = frozenset({"why", "way", "force"})
 
 
 def save_form(

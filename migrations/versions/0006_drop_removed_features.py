@@ -15,6 +15,7 @@ INDEXES = [
 COLUMNS = [
     ("credential", "parent_id", "expires_at"),
     ("tenant", "quota_limits", "quota_usage", "quota_bounds", "claims_stopped"),
+    ("triage_job", "merge_patch", "unpatched"),
     ("ordering_key", "idle_since", "idle_sequence"),
     ("archived_event", "read_at"),
     ("project", "unread_after_seconds", "unread_escalate_to"),
@@ -27,10 +28,26 @@ TABLES = [
 ]
 
 
+def stop_patch_jobs() -> None:
+    """Stop the jobs that apply a merge patch. Without their items, nobody can continue them."""
+    op.execute(
+        "DELETE FROM restante_triage_item WHERE job_id IN "
+        "(SELECT job_id FROM restante_triage_job WHERE action = 'patch')"
+    )
+    op.execute(
+        "UPDATE restante_triage_job SET state = 'cancelled', finished_at = CURRENT_TIMESTAMP, "
+        "due_at = NULL, canary_until = NULL WHERE action = 'patch' AND state = 'running'"
+    )
+    op.execute(
+        "UPDATE restante_triage_job SET action = 'amend', needs_attention = 0 WHERE action = 'patch'"
+    )
+
+
 def upgrade() -> None:
     # Without their parent and their expiry, these credentials would count as valid forever.
     op.execute("DELETE FROM restante_credential WHERE kind = 'a2a_push'")
     op.execute("DELETE FROM restante_source_count WHERE outcome = 'over_quota'")
+    stop_patch_jobs()
     for table, *columns in INDEXES:
         op.drop_index(f"ix_restante_{table}_{'_'.join(columns)}", f"restante_{table}")
     for table, *columns in COLUMNS:

@@ -11,7 +11,6 @@ import re
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
 import orjson
 
@@ -50,7 +49,7 @@ def check_rules(rules: Sequence[str], *, pointer: str) -> tuple[str, ...]:
 
 
 def _list_hidden_paths(rules: Sequence[str], *, is_report: bool, is_truncated: bool) -> list[str]:
-    """Return the paths of a payload that an operator may neither read nor write.
+    """Return the paths of a payload that an operator may not read.
 
     Rules cannot describe the result in a delivery report, or the text of a truncated webhook body.
     Any rule therefore hides both.
@@ -157,31 +156,6 @@ class _Matcher:
                 [(rule, parts[1:]) for rule, parts in self._rules if parts[0] in (ANY, name)]
             )
         return self._steps[name]
-
-
-def find_patched_rule(patch: Any, rules: Sequence[str]) -> str | None:
-    """Return the first hidden path whose values a merge patch (RFC 7396) could change, or None.
-
-    The patch can write at, above or below the rule's path. An object that is merged into an array
-    replaces the whole array. A job applies its patch to events of any kind, so all kinds count.
-    """
-    if not rules:
-        return None
-    # Removing the flag of a truncated body would reveal its text.
-    paths = (*_list_hidden_paths(rules, is_report=True, is_truncated=True), "/truncated")
-    return next(
-        (path for path in paths if _patch_touches(patch, split_pointer(path), nested=False)), None
-    )
-
-
-def _patch_touches(patch: Any, parts: Sequence[str], *, nested: bool) -> bool:
-    if not parts or type(patch) is not dict:
-        return True
-    name, rest = parts[0], parts[1:]
-    if nested and (name == ANY or name.isdecimal()):
-        return True  # The value may be an array in some payloads.
-    children = patch.values() if name == ANY else [patch[name]] if name in patch else []
-    return any(_patch_touches(value, rest, nested=True) for value in children)
 
 
 def iter_token_paths(text: str) -> Iterator[tuple[str, tuple[str | int, ...]]]:

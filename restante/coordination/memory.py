@@ -21,13 +21,14 @@ from sqlalchemy import bindparam, insert, literal, select, update
 from restante import errors
 from restante.accounts import caps
 from restante.accounts.names import has_no_controls
+from restante.cooperation import cooperative
+from restante.inbox.json_text import parse_exactly
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publication import Publication, hash_key
 from restante.inbox.publishing.publish import publish
 from restante.inbox.publishing.recipients import check_recipients
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
-from restante.quarantine.amend import apply_merge_patch
 from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.loading import count_rows
@@ -457,3 +458,22 @@ def check_key(key: str, pointer: str) -> None:
             pointer,
             'must not have "." or ".." as a path segment, because a URL cannot address such a key',
         )
+
+
+def apply_merge_patch(target: bytes | None, patch: bytes) -> bytes:
+    """Apply a JSON Merge Patch (RFC 7396), without rounding numbers. None is a missing value."""
+    return orjson.dumps(
+        _merge(None if target is None else parse_exactly(target), parse_exactly(patch))
+    )
+
+
+def _merge(target: Any, patch: Any) -> Any:
+    if type(patch) is not dict:
+        return patch
+    result = dict(target) if type(target) is dict else {}
+    for name, value in cooperative(patch.items()):
+        if value is None:
+            result.pop(name, None)
+        else:
+            result[name] = _merge(result.get(name), value)
+    return result

@@ -21,7 +21,7 @@ from restante.audit.entries import Action, AuditOutcome
 from restante.errors import ValidationFailed
 from restante.inbox.publishing.reachability import get_presences
 from restante.permissions.roles import Permission
-from restante.quarantine.amend import CLEARED_PAYLOADS, PatchPreview, check_may_write, preview_patch
+from restante.quarantine.amend import check_may_amend
 from restante.quarantine.selection import (
     CHUNK_SIZE,
     FailureFilter,
@@ -33,7 +33,7 @@ from restante.quarantine.waiting_events import WaitingFilter, select_waiting
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.loading import RowLoader, converted, fetch_one
+from restante.storage.loading import RowLoader, fetch_one
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.audit import audit_entry
@@ -41,12 +41,11 @@ from restante.storage.tables.quarantine import triage_item, triage_job
 
 
 class TriageAction(StrEnum):
-    """The action that a job applies to each event. The API reports PATCH as `amend`."""
+    """The action that a job applies to each event."""
 
     REDRIVE = "redrive"
     DISCARD = "discard"
     AMEND = "amend"
-    PATCH = "patch"
     CANCEL = "cancel"
     ERASE = "erase"
 
@@ -62,7 +61,6 @@ class JobState(StrEnum):
 REQUIRED_PERMISSIONS = {
     TriageAction.REDRIVE: Permission.EVENTS_REDRIVE,
     TriageAction.AMEND: Permission.EVENTS_REDRIVE,
-    TriageAction.PATCH: Permission.EVENTS_REDRIVE,
     TriageAction.DISCARD: Permission.EVENTS_DISCARD,
     TriageAction.CANCEL: Permission.EVENTS_CANCEL,
     TriageAction.ERASE: Permission.DATA_ERASE,
@@ -71,7 +69,6 @@ QUARANTINE_ACTIONS = frozenset(TriageAction) - {TriageAction.CANCEL, TriageActio
 """The actions that work on quarantined events."""
 MAX_CANARY_INBOXES = 500
 """The number of inboxes among which a job looks for an online agent to get its canary."""
-_AMENDING_ACTIONS = frozenset({TriageAction.AMEND, TriageAction.PATCH})
 _AUDIT_ACTIONS = {
     TriageAction.REDRIVE: Action.EVENT_REDRIVE,
     TriageAction.AMEND: Action.EVENT_AMEND,
@@ -88,7 +85,6 @@ class TriageRequest:
         chosen: A filter, or event ids in the order given. None stands for a malformed id.
         stagger_seconds: The pause between events.
         amended_payload: The new payload, for AMEND.
-        merge_patch: A JSON object, for PATCH.
         expected: The total from a dry run. The job is rejected if the total has changed.
         canary: Process one event first, and the rest only after that event is completed.
     """
@@ -99,7 +95,6 @@ class TriageRequest:
     force: bool = False
     stagger_seconds: float = 0
     amended_payload: bytes | None = None
-    merge_patch: bytes | None = None
     expected: int | None = None
     canary: bool = False
 
@@ -109,9 +104,6 @@ class TriageJob:
     """A triage job, or the result of a dry run if `job_id` is None. Times are in UTC.
 
     Attributes:
-        unpatched: The number of skipped events that the patch did not apply to or change.
-        assigned: In a dry run, the events that cannot be amended because they belong to
-            assignments.
         removed: In a dry run, the events that cannot run because their agent was removed.
         canary_id: The event that was processed first.
         canary_sent_at: When the canary returned to its inbox.
@@ -123,7 +115,6 @@ class TriageJob:
         inboxes: In a dry run, pairs of agent id and event count, largest count first.
         outcomes: In a dry run, pairs of a `FailureOutcome` and its number of matching events.
         first_event_id: In a dry run, the event that would be processed first.
-        fit: In a dry run, the result of trying the patch on the first events.
     """
 
     job_id: bytes | None
@@ -137,8 +128,6 @@ class TriageJob:
     total: int
     done: int = 0
     skipped: int = 0
-    unpatched: int = 0
-    assigned: int | None = None
     removed: int | None = None
     actor_kind: str | None = None
     actor_id: str | None = None
@@ -157,7 +146,6 @@ class TriageJob:
     inboxes: tuple[tuple[str, int], ...] = ()
     outcomes: tuple[tuple[str, int], ...] = ()
     first_event_id: str | None = None
-    fit: PatchPreview | None = None
 
     @property
     def public_id(self) -> str | None:
@@ -196,11 +184,7 @@ class TriageJob:
         return None if self.canary_id is None else encode_id(Prefix.EVENT, self.canary_id)
 
 
-JOBS = RowLoader(
-    TriageJob,
-    triage_job,
-    action=converted(triage_job.c.action, lambda text: _public_action(TriageAction(text))),
-)
+JOBS = RowLoader(TriageJob, triage_job)
 
 
 class SelectionChanged(ValidationFailed):
@@ -212,10 +196,7 @@ def preview_job(
 ) -> TriageJob:
     """Return what the job would do now, without changing anything (a dry run)."""
     selection = _select_events(session, administrator, request)
-    event_ids, preview = _eligible_ids(request, selection), None
-    if request.merge_patch is not None:
-        preview = preview_patch(session, event_ids, request.merge_patch)
-        event_ids = [event_id for event_id in event_ids if event_id not in preview.left_out]
+    event_ids = _eligible_ids(request, selection)
     by_inbox = Counter(selection.recipients[event_id] for event_id in event_ids)
     return replace(
         _summarize(request, selection),
@@ -224,7 +205,6 @@ def preview_job(
         ),
         first_event_id=encode_id(Prefix.EVENT, event_ids[0]) if event_ids else None,
         outcomes=tuple(sorted(selection.outcomes.items(), reverse=True)),
-        fit=preview,
     )
 
 
@@ -235,7 +215,7 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
         ValidationFailed: A named event is not in the tenant's quarantine, or cannot be redriven or
             amended.
         SelectionChanged: The number of events differs from `request.expected`.
-        PermissionDenied: The caller lacks the permission, or the job would write a redacted path.
+        PermissionDenied: The caller lacks the permission, or amends a payload that is redacted.
     """
     selection = _select_events(session, administrator, request)
     summary = _summarize(request, selection)
@@ -245,7 +225,7 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
             f"is {request.expected}, but the selection now has {summary.total} events. Repeat the "
             "dry run and use its count.",
         )
-    canary = request.canary and request.action is not TriageAction.DISCARD
+    canary = request.canary and request.action is TriageAction.REDRIVE
     job_id = insert_job(
         session,
         administrator,
@@ -255,7 +235,6 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
         forced=request.force,
         stagger_ms=round(request.stagger_seconds * 1000),
         amended_payload=request.amended_payload,
-        merge_patch=request.merge_patch,
         canary=canary,
         **{name: getattr(summary, name) for name in _COUNT_COLUMNS},
     )
@@ -267,7 +246,7 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
         session.execute(insert(triage_item), items[offset : offset + CHUNK_SIZE])
     administrator.record(
         session,
-        _AUDIT_ACTIONS[_public_action(request.action)],
+        _AUDIT_ACTIONS[request.action],
         encode_id(Prefix.JOB, job_id),
         reason=f"{_format_total(summary.total, canary=canary)}: {request.reason}",
     )
@@ -331,7 +310,8 @@ def cancel_job(session: Session, administrator: Administrator, job_id: bytes | N
     ended = session.execute(
         update(triage_job)
         .where(triage_job.c.job_id == found.job_id, triage_job.c.state == JobState.RUNNING)
-        .values(build_end_values(JobState.CANCELLED, database_now(session)) | CLEARED_PAYLOADS)
+        .values(build_end_values(JobState.CANCELLED, database_now(session)))
+        .values(amended_payload=None)
     )
     if ended.rowcount:
         administrator.record(session, Action.JOB_CANCEL, found.public_id)
@@ -354,8 +334,8 @@ def _select_events(
 ) -> TriageSelection:
     tenant_id, to_run = administrator.tenant_id, request.action is not TriageAction.DISCARD
     administrator.require(REQUIRED_PERMISSIONS[request.action])
-    if request.action is TriageAction.AMEND or request.merge_patch is not None:
-        check_may_write(session, administrator, request.merge_patch)
+    if request.action is TriageAction.AMEND:
+        check_may_amend(session, administrator)
     if isinstance(request.chosen, WaitingFilter):
         return select_waiting(session, tenant_id, request.chosen)
     if isinstance(request.chosen, FailureFilter):
@@ -382,13 +362,13 @@ def _put_online_first(session: Session, selection: TriageSelection) -> TriageSel
 
 def _eligible_ids(request: TriageRequest, selection: TriageSelection) -> list[bytes]:
     force = request.force or request.action is TriageAction.DISCARD
-    return selection.eligible_ids(force=force, amended=request.action in _AMENDING_ACTIONS)
+    return selection.eligible_ids(force=force)
 
 
 def _summarize(request: TriageRequest, selection: TriageSelection) -> TriageJob:
     return TriageJob(
         job_id=None,
-        action=_public_action(request.action),
+        action=request.action,
         state=None,
         reason=request.reason,
         matched=len(selection.events),
@@ -396,7 +376,6 @@ def _summarize(request: TriageRequest, selection: TriageSelection) -> TriageJob:
         beyond_dedup_horizon=len(selection.forgotten),
         capped=selection.capped,
         total=len(_eligible_ids(request, selection)),
-        assigned=len(selection.assigned) if request.action in _AMENDING_ACTIONS else None,
         removed=None
         if request.action in (TriageAction.DISCARD, TriageAction.CANCEL)
         else len(selection.removed),
@@ -411,10 +390,6 @@ def find_job_row(session: Session, tenant_id: bytes, job_id: bytes | None) -> An
 def _get_job(session: Session, tenant_id: bytes, job_id: bytes | None) -> TriageJob:
     query = JOBS.select().where(triage_job.c.tenant_id == tenant_id, triage_job.c.job_id == job_id)
     return JOBS.one(session, query)
-
-
-def _public_action(action: TriageAction) -> TriageAction:
-    return TriageAction.AMEND if action is TriageAction.PATCH else action
 
 
 _COUNT_COLUMNS = ("matched", "later_settled", "beyond_dedup_horizon", "capped", "total")

@@ -91,24 +91,17 @@ def check_recipient_exists(session: Session, recipient_id: bytes) -> None:
 
 
 def check_safe_to_rerun(
-    session: Session,
-    found: rows.LocatedEvent,
-    keys: ordering.LockedKeys,
-    *,
-    corrected: int = 0,
+    session: Session, found: rows.LocatedEvent, keys: ordering.LockedKeys
 ) -> None:
     """Raise BeyondDedupHorizon or LaterSettled if running the event again needs `force`.
 
     The caller must hold the locks of the inbox and the ordering key.
-
-    `corrected` is the number of later settled events to allow, because they may be corrections from
-    the same job.
     """
     row = found.row
     if load_numbering(session, found.recipient_id).count(after=row.sequence_number) > DEDUP_HORIZON:
         raise BeyondDedupHorizon
     key = keys.get(ordering.key_id(row))
-    if key is not None and _count_settled_after(session, key, row.ordering_sequence) > corrected:
+    if key is not None and _count_settled_after(session, key, row.ordering_sequence) > 0:
         raise LaterSettled
 
 

@@ -16,7 +16,6 @@ from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
-from restante.quarantine.amend import CLEARED_PAYLOADS, check_may_write
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -64,14 +63,11 @@ def continue_job(
 
     Raises:
         NotFound: The tenant has no such job.
-        PermissionDenied: The job's patch writes a path that is redacted for the caller.
     """
     administrator.require(Permission.EVENTS_REDRIVE)
     job = jobs.find_job_row(session, administrator.tenant_id, job_id)
     if job.state != jobs.JobState.CANCELLED:
         return None
-    if job.merge_patch is not None:
-        check_may_write(session, administrator, job.merge_patch)
     # Lock order: the job's items, then the job. The first item serves as the lock of the list.
     is_remaining = triage_item.c.job_id == job.job_id
     first = session.scalar(
@@ -92,7 +88,6 @@ def continue_job(
         job.reason,
         forced=job.forced,
         stagger_ms=job.stagger_ms,
-        merge_patch=job.merge_patch,
         canary=canary,
         matched=total,
         total=total,
@@ -174,9 +169,7 @@ def _needs_attention(tenant_id: bytes) -> tuple[Any, ...]:
 def _drop_remaining(session: Session, job_id: bytes, **values: Any) -> None:
     session.execute(delete(triage_item).where(triage_item.c.job_id == job_id))
     session.execute(
-        update(triage_job)
-        .filter_by(job_id=job_id)
-        .values(needs_attention=False, **CLEARED_PAYLOADS, **values)
+        update(triage_job).filter_by(job_id=job_id).values(needs_attention=False, **values)
     )
 
 

@@ -12,9 +12,9 @@ when the agent claims the canary, so a job waits for an offline agent for as lon
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from enum import StrEnum
-from functools import partial
 from typing import Any, NamedTuple
 
 from sqlalchemy import delete, select, true, update
@@ -95,13 +95,11 @@ def _has_failed(session: Session, event: rows.LocatedEvent, *, since: datetime) 
 
 
 def _stop(job: Any, reason: StopReason, now: datetime) -> dict[str, Any]:
-    """Return the column values of a stopped job. It keeps its remaining events and its patch."""
-    has_remaining = job.total > job.done + job.skipped
+    """Return the column values of a stopped job. It keeps its remaining events."""
     return {
         **build_end_values(JobState.CANCELLED, now),
         "stop_reason": reason,
-        "needs_attention": has_remaining,
-        **({} if has_remaining else amend.CLEARED_PAYLOADS),
+        "needs_attention": job.total > job.done + job.skipped,
     }
 
 
@@ -199,7 +197,7 @@ def run_batch(
     ).all()
     if not items:
         ended = build_end_values(JobState.COMPLETED, database_now(session))
-        _update_job(session, job_id, **ended, **amend.CLEARED_PAYLOADS)
+        _update_job(session, job_id, **ended, amended_payload=None)
         close_resolved_jobs(session, job.tenant_id)
         return 0
     first, last = items[0].ordinal, items[-1].ordinal
@@ -207,13 +205,12 @@ def run_batch(
     if due_at > database_now(session):
         _update_job(session, job_id, due_at=due_at)
         return 0
-    processed, unpatched = _apply_to_all(
+    processed = _apply_to_all(
         session, job, _lock_eligible(session, job, [i.event_id for i in items])
     )
     counts = {
         "done": triage_job.c.done + len(processed),
         "skipped": triage_job.c.skipped + len(items) - len(processed),
-        "unpatched": triage_job.c.unpatched + unpatched,
     }
     canary_values = start_canary(session, processed[0]) if is_canary and processed else {}
     deleted = session.execute(
@@ -283,27 +280,20 @@ def _lock_eligible(session: Session, job: Any, event_ids: Sequence[bytes]) -> li
     return [event_id for event_id in event_ids if event_id in quarantined]
 
 
-def _apply_to_all(
-    session: Session, job: Any, event_ids: Sequence[bytes]
-) -> tuple[list[bytes], int]:
-    """Return the ids of the resulting events, and the number that could not be patched."""
+def _apply_to_all(session: Session, job: Any, event_ids: Sequence[bytes]) -> list[bytes]:
+    """Apply the job's action, and return the ids of the events that were not skipped."""
     if job.action == TriageAction.CANCEL:
         actor = job.actor_id or job.actor_kind
-        return cancel.cancel_waiting(session, event_ids, actor=actor, reason=job.reason), 0
+        return cancel.cancel_waiting(session, event_ids, actor=actor, reason=job.reason)
     processed: list[bytes] = []
-    unpatched = 0
     for event_id in event_ids:
-        try:
-            processed.append(_apply_action(session, job, event_id))
-        except amend.NotPatched:
-            unpatched += 1
-        except SKIPPED_ERRORS:
-            continue
-    return processed, unpatched
+        with suppress(*SKIPPED_ERRORS):
+            _apply_action(session, job, event_id)
+            processed.append(event_id)
+    return processed
 
 
-def _apply_action(session: Session, job: Any, event_id: bytes) -> bytes:
-    """Apply the job's action, and return the id of the event or of its corrected copy."""
+def _apply_action(session: Session, job: Any, event_id: bytes) -> None:
     by = Actor(ActorKind(job.actor_kind), job.actor_id)
     actor = by.label
     match TriageAction(job.action):
@@ -318,20 +308,16 @@ def _apply_action(session: Session, job: Any, event_id: bytes) -> bytes:
             )
         case TriageAction.DISCARD:
             redrive.discard(session, job.tenant_id, event_id, actor=actor, reason=job.reason)
-        case TriageAction.AMEND | TriageAction.PATCH:
-            max_bytes = context(session).limits.max_payload_bytes
-            return amend.amend(
+        case TriageAction.AMEND:
+            amend.amend(
                 session,
                 job.tenant_id,
                 event_id,
-                job.amended_payload
-                or partial(amend.patch_payload, patch=job.merge_patch, max_bytes=max_bytes),
+                not_null(job.amended_payload),
                 by=by,
                 reason=job.reason,
                 force=job.forced,
-                corrected=job.done,
             )
-    return event_id
 
 
 def _update_job(session: Session, job_id: bytes, *conditions: Any, **values: Any) -> bool:

@@ -164,9 +164,9 @@ class TriageSelection:
     removed: frozenset[bytes] = frozenset()
     outcomes: Mapping[str, int] = field(default_factory=dict)
 
-    def eligible_ids(self, *, force: bool, amended: bool) -> list[bytes]:
+    def eligible_ids(self, *, force: bool) -> list[bytes]:
         """Return the ids of the events that the job can process, in order."""
-        excluded = self.removed | (self.assigned if amended else frozenset())
+        excluded = self.removed
         if not force:
             excluded |= self.late | self.forgotten
         return [e for e in self.events if e not in excluded]

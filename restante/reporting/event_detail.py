@@ -17,7 +17,6 @@ from restante.accounts.operators import Administrator
 from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
-from restante.context import context
 from restante.inbox import failures, reports, retention, rows, timeline
 from restante.inbox.answers import AnsweredBy, load_answered_by
 from restante.inbox.kept_payloads import load_kept_payload
@@ -25,7 +24,6 @@ from restante.inbox.publishing.follow_ups import find_conversation_id
 from restante.inbox.runs import EventRun, load_run
 from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.permissions.roles import Permission
-from restante.quarantine.amend import patch_payload
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -197,24 +195,6 @@ def read_payload(
     payload = _load_payload(session, found)
     _audit_read(session, administrator, found, payload)
     return payload
-
-
-def read_patched(
-    session: Session, administrator: Administrator, event_id: bytes | None, patch: bytes
-) -> tuple[RedactedJson, RedactedJson]:
-    """Return the redacted payload before and after a patch, and audit the read.
-
-    Raises:
-        NotFound: The tenant has no such event.
-        NotPatched: The patch cannot be applied, or changes nothing.
-    """
-    administrator.require(Permission.EVENTS_READ)
-    found = rows.find_tenant_event(session, administrator.tenant_id, event_id)
-    before: bytes = found.row.payload or b""
-    after = patch_payload(before, patch, max_bytes=context(session).limits.max_payload_bytes)
-    envelope, rules = found.row.envelope, load_redacted_paths(session, administrator)
-    _audit_read(session, administrator, found, before)
-    return redact_payload(before, envelope, rules), redact_payload(after, envelope, rules)
 
 
 def _load_payload(session: Session, found: rows.LocatedEvent) -> bytes | None:

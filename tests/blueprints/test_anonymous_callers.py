@@ -192,7 +192,7 @@ def test_tenant_is_served_while_strangers_hold_every_route_open(
         assert post(f"/in/{source_id}", LARGE, signature | {"X-GitHub-Event": "push"}) == 200
 
     use_tenant()
-    announced = [strangers.hold("POST /quarantine/amend", 1_114_112) for _ in range(72)]
+    announced = [strangers.hold("POST /quarantine/redrive", 1_114_112) for _ in range(72)]
     announced += [strangers.hold(f"POST /in/{source_id}", 262_144) for _ in range(95)]
     for route in routes:
         strangers.hold(f"{route.method} {route.url}", 1_000, 10)

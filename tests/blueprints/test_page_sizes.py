@@ -119,15 +119,6 @@ def test_errors_count_towards_the_size_of_a_quarantine_page(world: World, alice:
     assert len(first["events"] + rest["events"]) == 100
 
 
-def test_dry_run_of_a_patch(world: World, alice: Caller) -> None:
-    root = world.service("acme", "root", ["tenant:quarantine:read", "tenant:quarantine:write"])
-    publish_large(alice)
-    settle(alice, "reject", claim_all(alice), reason="no")
-    body = {"filter": {}, "merge_patch": {"a": 1}, "dry_run": True}
-    job = loading_at_most(world, ONE_PAGE, lambda: root.post("admin/quarantine/redrive", body))
-    assert job.json["patch_fit"]["looked_at"] == job.json["patch_fit"]["fits"] == 16
-
-
 def test_scheduled_events_become_due_a_page_at_a_time(world: World, alice: Caller) -> None:
     ids = publish_large(alice, delay_seconds=60)
     world.pass_time(61)

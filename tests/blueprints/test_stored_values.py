@@ -119,8 +119,6 @@ def test_awkward_values_stay_usable_after_the_limit_is_lowered(
             assert payload in alice.get(path).text
         assert payload in root.get("admin/quarantine").text
         assert alice.call("PATCH", "A/memory/main/k", json={"merge": {"b": 1}}).status_code == 200
-        patch = {"event_ids": [failed], "merge_patch": {"b": 1}, "dry_run": True}
-        assert root.post("admin/quarantine/redrive", patch).status_code == 200
 
         later.tenants = world.tenants
         browser = signed_in(later)

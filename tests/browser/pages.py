@@ -13,7 +13,7 @@ from restante.permissions.roles import Role, role_allows
 
 NO_PAGES = frozenset({"/consent"})
 """A redirect that needs an OAuth request. See test_consent_page.py for its target."""
-ORDERS = frozenset(f"/quarantine/{verb}" for verb in ("redrive", "amend", "discard"))
+ORDERS = frozenset(f"/quarantine/{verb}" for verb in ("redrive", "discard"))
 """Bulk action pages, which are opened for all quarantined events."""
 
 

@@ -143,15 +143,13 @@ def test_sidebar_collapses_and_content_width_is_capped(
     context.close()
 
 
-def test_amend_form_survives_back_and_submits_on_enter(
+def test_redrive_form_survives_back_and_submits_on_enter(
     browser: Browser, server: SeededServer
 ) -> None:
     context = server.context(browser, Role.TENANT_ADMIN, java_script_enabled=False)
     page = context.new_page()
     page.set_default_timeout(STEP_MILLISECONDS)
-    page.goto("/quarantine/amend?all=yes")
-    page.get_by_label("Patch to apply to each payload").fill('{"currency": "EUR"}')
-    page.get_by_role("button", name="Preview changes").click()
+    page.goto("/quarantine/redrive?all=yes")
     page.get_by_label("Reason").fill("it is always euros")
     page.get_by_role("button", name="Refresh counts").click()
     page.locator("a[href^='/events/evt_']").click()

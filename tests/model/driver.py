@@ -372,8 +372,10 @@ class Driver:
         self._triage(TriageAction.REDRIVE, [self.ids[name]], force=mode == "force")
 
     def amend(self, name: str, mode: str, label: str) -> None:
-        patch = orjson.dumps({"label": label})
-        self._triage(TriageAction.PATCH, [self.ids[name]], force=mode == "force", merge_patch=patch)
+        payload = orjson.dumps({"label": label})
+        self._triage(
+            TriageAction.AMEND, [self.ids[name]], force=mode == "force", amended_payload=payload
+        )
 
     def discard(self, name: str) -> None:
         self._triage(TriageAction.DISCARD, [self.ids[name]])

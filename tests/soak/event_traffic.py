@@ -80,7 +80,8 @@ def triage_quarantine(site: Installation, name: str) -> None:
         admin.wait_for(event_id, "quarantined")
     admin.call("GET", path)
     admin.call("POST", f"{path}/discard", event_ids=ids[3:], reason=name)
-    admin.call("POST", f"{path}/redrive", event_ids=ids[2:3], reason=name, merge_patch={"fixed": 1})
+    fixed = {"payload": {"fixed": 1}}
+    admin.call("POST", f"{path}/redrive", event_ids=ids[2:3], reason=name, amend=fixed)
     admin.call("POST", f"{path}/redrive", event_ids=ids[:2], reason=name, stagger_seconds=15)
     wait_until(
         lambda: any(admin.call("GET", f"/events/{id_}")["result"] for id_ in ids[:2]),

@@ -43,9 +43,6 @@ SELECTION_CHANGED = (
 INVALID_REASON = (
     f"Enter a reason of up to {forms.MAX_REASON_LENGTH:,} characters. Nothing was changed."
 )
-INVALID_PACE = "Select a rate. Nothing was changed."
-PACE_SECONDS = {"first": 0.05, "spread": 0.05, "slow": 1.0, "now": 0.0}
-"""Seconds between events. `first` sends one event as a canary, and the rest once it completes."""
 
 
 @blueprint.get("/quarantine/redrive")
@@ -78,28 +75,27 @@ def discard(session: Session) -> Response:
 
 def _render_dry_run(session: Session, action: TriageAction) -> Response:
     admin, draft = current_user.admin, load_triage_form(session)
-    selection = load_selection(session, draft)
+    selection = _load_selection(session, draft)
     order = TriageRequest(action=action, chosen=selection.target, reason="", canary=True)
     try:
         dry_run = jobs.preview_job(session, admin, order)
     except ValidationFailed:
-        return render_no_matches(session, action, status=404)
+        return _render_no_matches(session, action, status=404)
     if not dry_run.matched:
         # A cause without events is treated as unknown.
         status = 404 if "cause" in selection.fields else 200
-        return render_no_matches(session, action, status=status, selected=selection.fields)
+        return _render_no_matches(session, action, status=status, selected=selection.fields)
     return render_page(
         "quarantine/redrive_or_discard.html",
         session,
         action=action,
-        **describe_dry_run(session, selection, dry_run, draft),
-        patch=draft.get("patch", ""),
+        **_describe_dry_run(session, selection, dry_run, draft),
         force="force" in draft,
-        error=read_saved_error(draft),
+        error=forms.FormError(draft.get("fault"), draft.get("field"), status=200),
     )
 
 
-def render_no_matches(
+def _render_no_matches(
     session: Session, action: str, *, status: int, selected: Collection[str] = ()
 ) -> Response:
     """Show that no selected event is in quarantine. `selected` names the selection's fields."""
@@ -109,7 +105,7 @@ def render_no_matches(
     )
 
 
-def load_selection(
+def _load_selection(
     session: Session, draft: MultiDict[str, str]
 ) -> quarantine_filter.QuarantineFilter:
     """Return the selection from the URL or else from the draft, fixed to the time of its dry run.
@@ -126,7 +122,7 @@ def load_selection(
     return selection if selection.counted_at else selection.as_of(database_now(session))
 
 
-def redirect_to_form(
+def _redirect_to_form(
     session: Session, action: str, extra: Mapping[str, str], *, recount: bool = False
 ) -> Response:
     """Save the input and `extra` as a draft, and redirect to an action's form for the same events.
@@ -140,20 +136,13 @@ def redirect_to_form(
     return redirect(url_for(TRIAGE_FORMS[action]) + selection.query(**overrides))
 
 
-def redirect_with_error(
-    session: Session, action: str, error: str, field: str = "", **extra: str
-) -> Response:
+def _redirect_with_error(session: Session, action: str, error: str, field: str = "") -> Response:
     """Save the input and the error as a draft, and redirect to the form for the same events."""
-    saved = {"fault": error, "field": field, **extra}
-    return redirect_to_form(session, action, saved, recount=error == SELECTION_CHANGED)
+    saved = {"fault": error, "field": field}
+    return _redirect_to_form(session, action, saved, recount=error == SELECTION_CHANGED)
 
 
-def read_saved_error(draft: MultiDict[str, str]) -> forms.FormError:
-    """Return the error that `redirect_with_error` saved. It has no message if there was none."""
-    return forms.FormError(draft.get("fault"), draft.get("field"), status=200)
-
-
-def describe_dry_run(
+def _describe_dry_run(
     session: Session,
     selection: quarantine_filter.QuarantineFilter,
     dry_run: TriageJob,
@@ -180,7 +169,7 @@ def describe_dry_run(
         "selection": selection,
         "dry_run": dry_run,
         "reason": draft.get("why", "")[: forms.MAX_REASON_LENGTH],
-        "pace": draft["way"] if draft.get("way") in PACE_SECONDS else "first",
+        "way": "now" if draft.get("way") == "now" else "first",
         "cause": causes[0] if causes and "cause" in selection.fields else None,
         "causes": causes,
         "first_event": first,
@@ -191,23 +180,12 @@ def describe_dry_run(
     }
 
 
-def switch_action(session: Session, **extra: str) -> Response | None:
-    """Redirect to the triage form that the field `to` names, keeping the input.
-
-    Return None if the form was submitted to be executed.
-    """
-    action = request.form.get("to")
-    if action not in TRIAGE_FORMS:
-        return None
-    return redirect_to_form(session, action, extra, recount=True)
-
-
 def _start_job(session: Session, action: TriageAction) -> Response:
     form = request.form
-    if (response := switch_action(session)) is not None:
-        return response
+    if form.get("to") in TRIAGE_FORMS:  # Switch the action or refresh the counts.
+        return _redirect_to_form(session, form["to"], {}, recount=True)
     if forms.check_reason():
-        return redirect_with_error(session, action, INVALID_REASON, "why")
+        return _redirect_with_error(session, action, INVALID_REASON, "why")
     force = action is TriageAction.REDRIVE and form.get("force") == "yes"
     expected = forms.parse_count(form.get("matched" if force else "total", ""))
     if not force and expected == 0:
@@ -215,25 +193,21 @@ def _start_job(session: Session, action: TriageAction) -> Response:
             "All of these events might run twice or in the wrong order. Select the checkbox to "
             "include them. Nothing was changed."
         )
-        return redirect_with_error(session, action, error, "force")
+        return _redirect_with_error(session, action, error, "force")
     if action is TriageAction.DISCARD and forms.parse_count(form.get("typed", "")) != expected:
         error = "The number you typed does not match the number of events. Nothing was changed."
-        return redirect_with_error(session, action, error, "typed")
-    pace = form.get("way", "first") if action is TriageAction.REDRIVE else "now"
-    if pace not in PACE_SECONDS:
-        return redirect_with_error(session, action, INVALID_PACE, "way")
+        return _redirect_with_error(session, action, error, "typed")
     order = TriageRequest(
         action=action,
         chosen=quarantine_filter.parse_selection(session, form).target,
         reason=forms.read_reason(),
         force=force,
-        stagger_seconds=PACE_SECONDS[pace],
-        canary=pace == "first",
+        canary=form.get("way") != "now",
         expected=-1 if expected is None else expected,
     )
     try:
         return start_job_once(session, order)
     except SelectionChanged:
-        return redirect_with_error(session, action, SELECTION_CHANGED)
+        return _redirect_with_error(session, action, SELECTION_CHANGED)
     except ValidationFailed:
-        return render_no_matches(session, action, status=404)
+        return _render_no_matches(session, action, status=404)

@@ -88,7 +88,7 @@ triage_job = Table(
     types.metadata,
     Column("job_id", types.Id, primary_key=True),
     Column("tenant_id", types.Id, nullable=False),
-    # redrive, discard, amend, patch, cancel or erase.
+    # redrive, discard, amend, cancel or erase.
     Column("action", types.ascii_text(16), nullable=False),
     # running, completed or cancelled.
     Column("state", types.ascii_text(16), nullable=False),
@@ -101,8 +101,6 @@ triage_job = Table(
     Column("stagger_ms", types.Number, nullable=False, default=0),
     # For amend: the payload of the corrected event.
     Column("amended_payload", types.Blob, nullable=True),
-    # For patch: the JSON merge patch (RFC 7396) to apply to each payload.
-    Column("merge_patch", types.Blob, nullable=True),
     # The next four columns describe the selection when the job was created.
     Column("matched", Integer, nullable=False, default=0),
     # Events whose ordering key has later events that are already settled.
@@ -115,8 +113,6 @@ triage_job = Table(
     Column("done", Integer, nullable=False, default=0),
     # Events to which the action could no longer be applied.
     Column("skipped", Integer, nullable=False, default=0),
-    # The skipped events that the patch did not fit or would not have changed.
-    Column("unpatched", Integer, nullable=False, server_default="0"),
     Column("created_at", types.Instant, nullable=False),
     # Indexed for pruning.
     Column("finished_at", types.Instant, nullable=True, index=True),

@@ -43,7 +43,6 @@ UNBOUNDED_PAGES = {
     "/events/cancel",
     "/quarantine/redrive",
     "/quarantine/discard",
-    "/quarantine/amend",
     "/audit/verification",
 }
 """Skipped, because dry runs and audit verification must read every row that they cover."""

@@ -79,7 +79,7 @@ OTHER_COLUMNS = {
     "principal": "name",
     "schedule": "cron delayed_reason event_type name paused_reason",
     "scheduled_event": "options",
-    "triage_job": "actor_id merge_patch position reason",
+    "triage_job": "actor_id position reason",
 }
 """Columns of the erased tables that hold names, settings or an operator's own input."""
 
@@ -323,8 +323,8 @@ def test_an_amended_event_and_its_correction_are_erased_together(
 ) -> None:
     original = bob.publish(alice, **marked())[0]
     settle(alice, claim_one(alice), "reject", reason=MARKER)
-    patch = {"event_ids": [original["event_id"]], "merge_patch": {"fixed": True}}
-    assert admin.post("admin/quarantine/redrive", patch | WHY).status_code == 202
+    amend = {"event_ids": [original["event_id"]], "amend": {"payload": {"fixed": MARKER}}}
+    assert admin.post("admin/quarantine/redrive", amend | WHY).status_code == 202
     run_triage_jobs(world)
     pair = [original, claim_one(alice)]
     settle(alice, pair[1], "reject", reason=MARKER)

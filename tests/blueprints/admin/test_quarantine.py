@@ -169,7 +169,6 @@ def test_idempotent_repeat_creates_one_job(
         ({"filter": {}, "reason": ""}, "/reason"),
         ({"filter": {}, "reason": " \u00a0\n"}, "/reason"),
         ({"filter": {}, "reason": "a\x1bb"}, "/reason"),
-        ({"filter": {}, "reason": " ", "merge_patch": {}}, "/reason"),
         ({"event_ids": ["evt_x"], "reason": " ", "amend": {"payload": {}}}, "/reason"),
         ({"filter": {"colour": "red"}, "reason": "r"}, "/filter/colour"),
         ({"filter": {"since": "yesterday"}, "reason": "r"}, "/filter/since"),
@@ -181,17 +180,7 @@ def test_idempotent_repeat_creates_one_job(
         ({"filter": {}, "reason": "r", "dry_run": "no"}, "/dry_run"),
         ({"filter": {}, "reason": "r", "amend": {"payload": {}}}, "/amend"),
         ({"event_ids": ["evt_x"], "reason": "r", "amend": {}}, "/amend/payload"),
-        ({"filter": {}, "reason": "r", "merge_patch": [1]}, "/merge_patch"),
-        ('{"filter":{},"reason":"r","merge_patch":{"m":{"a":1,"a":2}}}', "/merge_patch"),
-        (
-            {
-                "event_ids": ["evt_x"],
-                "reason": "r",
-                "amend": {"payload": {}},
-                "merge_patch": {},
-            },
-            "/merge_patch",
-        ),
+        ({"filter": {}, "reason": "r", "merge_patch": {"n": 2}}, "/merge_patch"),
     ],
 )
 def test_invalid_redrive_request_returns_422(
@@ -219,39 +208,6 @@ def test_blank_or_control_character_reason_returns_422(world: World, reason: str
         assert (error["pointer"], error["detail"][:17]) == ("/reason", "must not be blank")
 
 
-def test_merge_patch_amends_many_events(
-    world: World, alice: Caller, bob: Caller, triager: Caller
-) -> None:
-    ids = quarantine_events(alice, bob, "x", "y")
-    wanted = {"filter": {}, "reason": "euros", "merge_patch": {"n": None, "price": 1}}
-    counted = triager.post(f"{ADMIN}/quarantine/redrive", {**wanted, "dry_run": True}).json
-    assert (counted["action"], counted["total"]) == ("amend", 2)
-    assert counted["patch_fit"] == {
-        "looked_at": 2,
-        "fits": 2,
-        "no_object": 0,
-        "unchanged": 0,
-        "too_large": 0,
-        "first_event_id": ids[0],
-    }
-    assert counted["assigned"] == 0
-    created = triager.post(f"{ADMIN}/quarantine/redrive", wanted)
-    assert (created.status_code, created.json["action"], created.json["patch_fit"]) == (
-        202,
-        "amend",
-        None,
-    )
-    run_triage_jobs(world)
-    job = triager.get(f"{ADMIN}/jobs/{created.json['job_id']}").json
-    assert (job["done"], job["skipped"], job["unpatched"]) == (2, 0, 0)
-    assert [(e["payload"], e["corrects"]) for e in alice.claim(limit=10)] == [
-        ({"price": 1}, one) for one in ids
-    ]
-    large = {**wanted, "merge_patch": {"t": "x" * 300_000}}
-    response = triager.post(f"{ADMIN}/quarantine/redrive", large)
-    assert (response.status_code, response.json["pointer"]) == (413, "/merge_patch")
-
-
 def test_assignment_event_cannot_be_amended(world: World, alice: Caller, triager: Caller) -> None:
     event = rejected_work(world, alice)
     amend = {"event_ids": [event], "reason": "r", "amend": {"payload": {}}}
@@ -260,9 +216,6 @@ def test_assignment_event_cannot_be_amended(world: World, alice: Caller, triager
     (fault,) = response.json["errors"]
     assert fault["pointer"] == "/event_ids/0"
     assert "Redrive the event or create a new assignment" in fault["detail"]
-    patch = {"filter": {}, "merge_patch": {"n": 2}, "dry_run": True}
-    counted = triager.post(f"{ADMIN}/quarantine/redrive", patch).json
-    assert (counted["matched"], counted["assigned"], counted["total"]) == (1, 1, 0)
 
 
 def test_discard_with_amend_returns_422(triager: Caller) -> None:

@@ -14,7 +14,7 @@ def test_removed_agents_events_can_be_discarded_but_not_redriven(
     ids = quarantine_events(alice, bob, "x")
     admin_service = world.service("acme", "boss", ["tenant:agents:write"])
     assert admin_service.post(f"{ADMIN}/agents/{alice.id}/remove", {}).status_code == 200
-    for more in ({}, {"force": True}, {"merge_patch": {"n": 2}}):
+    for more in ({}, {"force": True}):
         body = {"filter": {}, "dry_run": True, **more}
         counted = triager.post(f"{ADMIN}/quarantine/redrive", body).json
         assert (counted["matched"], counted["removed"], counted["total"]) == (1, 1, 0)

@@ -50,7 +50,6 @@ LARGER = {
     ("POST", "/events/new"): PAYLOAD_FORM,
     ("POST", "/inboxes/<agent_id>/release"): PAYLOAD_FORM,
     ("POST", "/questions/<event_id>"): PAYLOAD_FORM,
-    ("POST", "/quarantine/amend"): PAYLOAD_FORM,
     ("POST", "/quarantine/redrive"): PAYLOAD_FORM,
     ("POST", "/quarantine/discard"): PAYLOAD_FORM,
 }
@@ -141,7 +140,7 @@ def test_signed_or_compressed_body_has_the_limit_of_its_route(alice: Caller) -> 
 
 def test_form_with_very_many_fields_is_413(world: World) -> None:
     form = {"Content-Type": FORM}
-    response, _ = send(world, "POST", "/quarantine/amend", b"a&" * 400_000, chunked=False, **form)
+    response, _ = send(world, "POST", "/quarantine/redrive", b"a&" * 400_000, chunked=False, **form)
     assert response.status_code == 413
 
 

@@ -7,7 +7,6 @@ import pytest
 from restante.auth.login.drafts import DRAFT_LIFETIME, MAX_DRAFTS, Draft, read_draft, save_draft
 from restante.auth.login.sessions import resume_session
 from tests.blueprints.admin.test_quarantine import quarantine_events
-from tests.blueprints.console.quarantine.test_amend import AMEND, PATCH, changes, preview_patch
 from tests.blueprints.console.quarantine.test_list import read_totals
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html_checks import check_markup
@@ -22,73 +21,64 @@ def switch_action(browser: Browser, action: str, to: str, **typed: str) -> None:
     assert browser.follow().status_code == 200
 
 
-def test_recount_keeps_patch_and_reason(world: World, alice: Caller, bob: Caller) -> None:
+def test_recount_keeps_the_input(world: World, alice: Caller, bob: Caller) -> None:
     quarantine_events(alice, bob, "x")
     browser = signed_in(world)
-    browser.get(f"{AMEND}?inbox=alice")
-    preview_patch(browser, patch=PATCH)
-    assert read_totals(browser)["Matching events"] == "1"
+    browser.get(f"{REDRIVE}?inbox=alice")
+    assert read_totals(browser)["Events to redrive"] == "1"
     quarantine_events(alice, bob, "y")
     assert "Refresh counts" in browser.page.buttons()
-    switch_action(browser, AMEND, "amend", patch=PATCH, why="it is euros", way="slow")
-    assert read_totals(browser)["Matching events"] == "2"
-    form = browser.page.form(AMEND)
-    kept = {name: form[name] for name in ("patch", "why", "way", "inbox")}
-    assert kept == {"patch": PATCH, "why": "it is euros", "way": "slow", "inbox": "alice"}
+    switch_action(browser, REDRIVE, "redrive", why="it is euros", way="now")
+    assert read_totals(browser)["Events to redrive"] == "2"
+    form = browser.page.form(REDRIVE)
+    kept = {name: form[name] for name in ("why", "way", "inbox")}
+    assert kept == {"why": "it is euros", "way": "now", "inbox": "alice"}
     check_markup(browser.page)
-    browser.send(AMEND, step="go")
+    browser.send(REDRIVE)
     assert browser.answer.headers["Location"].startswith("/jobs/job_")
 
 
-def test_switching_action_keeps_patch_and_reason(world: World, alice: Caller, bob: Caller) -> None:
+def test_switching_action_keeps_the_input(world: World, alice: Caller, bob: Caller) -> None:
     (event, *_) = quarantine_events(alice, bob, "x")
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?event={event}")
     check_markup(browser.page)
-    switch_action(browser, REDRIVE, "amend", why="fixed", way="now")
-    assert browser.heading == "Amend 1 event"
-    preview_patch(browser, patch=PATCH)
-    assert (browser.page.form(AMEND)["why"], changes(browser)[-1]) == (
-        "fixed",
-        '+ "currency": "EUR"',
-    )
-    switch_action(browser, AMEND, "discard", why="hopeless")
+    switch_action(browser, REDRIVE, "discard", why="hopeless", way="now")
     assert browser.heading == "Discard 1 event"
     assert browser.page.form(DISCARD)["why"] == "hopeless"
     switch_action(browser, DISCARD, "redrive")
     form = browser.page.form(REDRIVE)
     assert (form["why"], form["way"], form["event"]) == ("hopeless", "now", event)
-    switch_action(browser, REDRIVE, "amend")
-    assert browser.page.form(AMEND)["patch"] == PATCH
-    assert "Amend 1 event" not in browser.page.buttons(), "it is checked first"
 
 
-def test_preview_has_a_private_expiring_get_url(world: World, alice: Caller, bob: Caller) -> None:
+def test_rejected_form_has_a_private_expiring_get_url(
+    world: World, alice: Caller, bob: Caller
+) -> None:
     quarantine_events(alice, bob, "x", "y")
     browser = signed_in(world)
-    browser.get(f"{AMEND}?all=yes")
-    browser.send(AMEND, patch=PATCH, step="check")
+    browser.get(f"{REDRIVE}?all=yes")
+    browser.send(REDRIVE, total="0", why="EUR")
     location = browser.answer.headers["Location"]
     assert "EUR" not in location
     browser.follow()
-    assert read_totals(browser)["Events to amend"] == "2"
+    assert read_totals(browser)["Events to redrive"] == "2"
     quarantine_events(alice, bob, "z")
     browser.get("/quarantine")
     browser.get(location)  # back
-    assert read_totals(browser)["Events to amend"] == "2", "only the counted events"
-    assert browser.page.form(AMEND)["patch"] == PATCH
+    assert read_totals(browser)["Events to redrive"] == "2", "only the counted events"
+    assert browser.page.form(REDRIVE)["why"] == "EUR"
     other = signed_in(world, email="b@example.com")
     other.get(location)
-    assert other.page.form(AMEND)["patch"] == "{\n  \n}", "a draft is private to its session"
+    assert other.page.form(REDRIVE)["why"] == "", "a draft is private to its session"
     for bogus in ("x", "00", "é", "0" * 32):
-        browser.get(f"{AMEND}?all=yes&draft={bogus}")
+        browser.get(f"{REDRIVE}?all=yes&draft={bogus}")
         assert browser.answer.status_code == 200
-        assert browser.page.form(AMEND)["patch"] == "{\n  \n}"
+        assert browser.page.form(REDRIVE)["why"] == ""
     world.pass_time(DRAFT_LIFETIME.total_seconds() - 60)
     browser.get("/account")  # Keep the session alive.
     world.pass_time(61)
     browser.get(location)
-    assert browser.page.form(AMEND)["patch"] == "{\n  \n}"
+    assert browser.page.form(REDRIVE)["why"] == ""
 
 
 @pytest.mark.slow

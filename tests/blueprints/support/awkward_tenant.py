@@ -200,7 +200,6 @@ class AwkwardTenant:
         forms += [("/conversations", {"correlation_id": name}) for name in ("ack", "reject")]
         forms += [(f"/events/selected?selected={event_id}", {})]
         forms += [(f"/events/{event_id}/payload", {})]
-        forms += [("/quarantine/amend", {"all": "yes", "patch": '{"added": 1}'})]
         for role in (Role.OPERATOR, Role.TENANT_ADMIN):
             for url, fields in forms:
                 target = self._submit(role, url, **fields).headers["Location"]

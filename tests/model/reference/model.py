@@ -38,7 +38,9 @@ class Model(Coordination):
 
     def amend(self, name: str, mode: str, label: str) -> None:
         original = self._get_quarantined(name)
-        if not self._may_run_again(original, mode) or original.assignment:
+        if original.assignment or self.agents[original.agent].removed:
+            raise Refused("ValidationFailed")
+        if not self._may_run_again(original, mode):
             return
         message = replace(original.message, label=label, delay=None, supersedes=None, report=())
         copy = self.create(message, original.agent)

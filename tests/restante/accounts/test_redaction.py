@@ -7,7 +7,6 @@ import pytest
 from restante.accounts.redaction import (
     RedactedJson,
     check_rules,
-    find_patched_rule,
     iter_token_paths,
 )
 from restante.errors import ValidationFailed
@@ -65,32 +64,6 @@ def test_rules_are_sorted_and_limited_in_number() -> None:
     assert check_rules(["/b", "/a/*", "/b"], pointer="") == ("/a/*", "/b")
     with pytest.raises(ValidationFailed):
         check_rules([f"/{n}" for n in range(51)], pointer="")
-
-
-@pytest.mark.parametrize(
-    ("patch", "rule", "writes"),
-    [
-        ({"a": {"b": 1}}, "/a/b", True),
-        ({"a": {"b": None}}, "/a/b", True),
-        ({"a": {"b": {"c": 1}}}, "/a/b", True),
-        ({"a": None}, "/a/b", True),
-        ({"a": 7}, "/a/b", True),
-        ({"a": [{"b": 1}]}, "/a/b", True),
-        ({"a": {"c": 1}}, "/a/b", False),
-        ({"b": 1}, "/a/b", False),
-        ({}, "/*", False),
-        ({"b": 1}, "/*", True),
-        ({"b": {"c": 1}}, "/*/d", False),
-        ({"lines": {}}, "/lines/*/price", True),
-        ({"lines": {"x": {"y": 1}}}, "/lines/0/price", True),
-        ({"lines": []}, "/lines/*/price", True),
-        ({"a/b": {"~": 1}}, "/a~1b/~0", True),
-    ],
-)
-def test_detects_merge_patch_that_writes_redacted_value(
-    patch: object, rule: str, *, writes: bool
-) -> None:
-    assert find_patched_rule(patch, ["/else", rule]) == (rule if writes else None)
 
 
 def test_any_rule_hides_the_head_of_a_truncated_webhook() -> None:

@@ -109,9 +109,8 @@ def test_events_of_removed_agent_are_not_redriven(inbox: AgentInbox) -> None:
     gone.ack(gone.take_one())
     poison(inbox, 2)
     remove(gone)
-    for more in ({}, {"force": True}, {"merge_patch": b'{"n":1}'}):
-        action = TriageAction.PATCH if "merge_patch" in more else TriageAction.REDRIVE
-        asked = order(EVERYTHING, action, **more)
+    for more in ({}, {"force": True}):
+        asked = order(EVERYTHING, **more)
         result = inbox.run(
             lambda s, asked=asked: jobs.preview_job(s, admin_of(inbox.tenant), asked)
         )
@@ -131,13 +130,13 @@ def test_events_of_removed_agent_are_not_redriven(inbox: AgentInbox) -> None:
     assert inbox.state(left) is State.CANCELLED
 
 
-@pytest.mark.parametrize("action", [TriageAction.REDRIVE, TriageAction.PATCH])
+@pytest.mark.parametrize("action", [TriageAction.REDRIVE, TriageAction.AMEND])
 def test_event_is_skipped_if_agent_is_removed_during_job(
     inbox: AgentInbox, action: TriageAction
 ) -> None:
     (event_id,) = poison(inbox, 1)
-    patch = b'{"n":1}' if action is TriageAction.PATCH else None
-    job_id = start(inbox, order(EVERYTHING, action, force=True, merge_patch=patch))
+    payload = b'{"n":1}' if action is TriageAction.AMEND else None
+    job_id = start(inbox, order([event_id], action, force=True, amended_payload=payload))
     remove(inbox)
     work_off(inbox)
     result = read(inbox, job_id)

@@ -68,13 +68,13 @@ def test_redaction_blocks_amend_and_hides_results(world: World, alice: Caller, b
     browser = signed_in(world)
     browser.get(f"/events/{event}")
     assert not [item for item in browser.page.buttons() if item.startswith("Amend")]
-    form = {"csrf": browser.token(), "step": "check", "payload": "{}"}
-    response = browser.post(f"/events/{event}/amend", form)
-    assert (response.status_code, "You need the tenant admin role to" in response.text) == (
-        403,
-        True,
-    )
-    assert actions(world)[-1] == ("request.refuse", "refused")
+    assert "Ask a tenant admin to amend" in browser.page.text
+    for step in ("", "check", "go"):
+        form = {"csrf": browser.token(), "step": step, "payload": "{}", "why": "w"}
+        assert browser.post(f"/events/{event}/amend", form).status_code == 403
+        assert "Ask a tenant admin to amend" in browser.page.text
+        assert not browser.page.all("textarea")
+        assert actions(world)[-1] == ("request.refuse", "refused")
     (done,) = bob.publish(alice)
     (held,) = alice.claim()
     settled = {"claim_generation": held["claim_generation"], "result": {"iban": IBAN}}

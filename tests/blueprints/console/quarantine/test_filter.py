@@ -9,10 +9,10 @@ from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import audit_entries, signed_in
 from tests.blueprints.support.world import Caller, World
 
-REDRIVE, AMEND, DISCARD = (f"/quarantine/{what}" for what in ("redrive", "amend", "discard"))
+REDRIVE, DISCARD = (f"/quarantine/{what}" for what in ("redrive", "discard"))
 
 
-@pytest.mark.parametrize("action", [REDRIVE, AMEND, DISCARD])
+@pytest.mark.parametrize("action", [REDRIVE, DISCARD])
 def test_empty_selection_returns_422(world: World, alice: Caller, bob: Caller, action: str) -> None:
     ids = quarantine_events(alice, bob, "x", "y")
     browser = signed_in(world)
@@ -42,7 +42,7 @@ def test_invalid_filter_is_reported_and_matches_nothing(
         assert "Quarantine is empty" not in browser.page.text
         shown = [a for a in browser.page.all("a") if event in a.attributes["href"]]
         assert shown == browser.page.all("ol", **{"class": "panel causes"}) == []
-    for action in (REDRIVE, AMEND, DISCARD, f"/quarantine/causes/{'0' * 32}"):
+    for action in (REDRIVE, DISCARD, f"/quarantine/causes/{'0' * 32}"):
         assert browser.get(f"{action}?{wrong}").status_code == 422, action
         assert f"{name.capitalize()}: " in browser.page.text
     form = {"csrf": browser.token(), "why": "w", "total": "1", "matched": "1", name: value}

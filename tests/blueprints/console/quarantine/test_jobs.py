@@ -21,7 +21,7 @@ def start_redrive(browser: Browser, way: str) -> str:
 def test_job_shows_who_stopped_it(world: World, alice: Caller, bob: Caller) -> None:
     quarantine_events(alice, bob, "x", "x", "x")
     browser, other = signed_in(world), signed_in(world, email="other@example.com")
-    job = start_redrive(browser, "slow")
+    job = start_redrive(browser, "first")
     other.get(job)
     assert "Stop job" in other.page.buttons()
     assert other.page.one("footer", id="stop")
@@ -32,7 +32,7 @@ def test_job_shows_who_stopped_it(world: World, alice: Caller, bob: Caller) -> N
     browser.get("/jobs")
     assert "Redrive 3 events stopped" in browser.page.text
     stops = world.service("acme", "ci", ["tenant:quarantine:write"])
-    job = start_redrive(browser, "slow")
+    job = start_redrive(browser, "first")
     assert stops.post(f"{ADMIN}/jobs/{job.rpartition('/')[2]}/cancel", {}).status_code == 200
     browser.get(job)
     assert "Stopped by ci" in browser.page.text
@@ -43,12 +43,12 @@ def test_progress_fragment_contains_all_changing_values(
 ) -> None:
     quarantine_events(alice, bob, "answered 503", "answered 502", "answered 503")
     browser = signed_in(world)
-    job = start_redrive(browser, "slow")
+    job = start_redrive(browser, "first")
     browser.get(job)
     message = browser.page.text
     assert "Remaining events by cause" in message
     assert "answered 503 and similar errors 3" in message
-    assert "Running, about 3 s left" in message
+    assert "Running." in message
     assert "Remaining events" not in browser.get(job).text.split('id="progress"')[0]
 
 

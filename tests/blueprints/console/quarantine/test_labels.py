@@ -70,12 +70,12 @@ def test_pages_warn_about_an_overlapping_running_job(
     )
     browser = signed_in(world)
     browser.get("/quarantine")
-    orders = [links(browser, REDRIVE)[0], f"{DISCARD}?all=yes", "/quarantine/amend?all=yes"]
+    orders = [links(browser, REDRIVE)[0], f"{DISCARD}?all=yes"]
     rest = links(browser, DISCARD)[1]
     cause = links(browser, "/quarantine/causes/")[0]
     browser.get(orders[0])
     assert "already includes" not in browser.page.text
-    browser.send(REDRIVE, why="fixed", way="slow")
+    browser.send(REDRIVE, why="fixed", way="first")
     job = browser.answer.headers["Location"]
     run_triage_jobs(world)
     for address in (*orders, cause):

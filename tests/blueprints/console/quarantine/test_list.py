@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from blueprints.console.quarantine import redrive
 from restante.permissions.roles import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events, run_triage_jobs
 from tests.blueprints.console.support.browser import (
@@ -161,16 +160,13 @@ def test_single_event_redrive_mentions_no_remainder(
     assert "before sending" not in browser.page.one("div", id="progress").text
 
 
-def test_unknown_pace_is_rejected(world: World, alice: Caller, bob: Caller) -> None:
+def test_unknown_method_tries_one_event_first(world: World, alice: Caller, bob: Caller) -> None:
     quarantine_events(alice, bob, "x", "x")
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
     browser.send(REDRIVE, why="fixed", way="nonsense")
-    browser.follow()
-    assert "Select a rate" in browser.page.text
-    assert browser.page.form(REDRIVE)["way"] == "first"
-    assert browser.get("/jobs").status_code == 200
-    assert links(browser, "/jobs/") == []
+    run_triage_jobs(world)
+    assert len(alice.claim(limit=10)) == 1
 
 
 @pytest.mark.parametrize("action", [REDRIVE, DISCARD])
@@ -208,16 +204,11 @@ def test_discard_requires_typing_the_count(world: World, alice: Caller, bob: Cal
     assert {alice.get(f"A/inbox/{i}").json["status"] for i in ids} == {"cancelled"}
 
 
-def test_job_can_be_stopped(
-    world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setitem(
-        redrive.PACE_SECONDS, "slow", 60.0
-    )  # At the normal pace, a second event could be redriven.
+def test_job_can_be_stopped(world: World, alice: Caller, bob: Caller) -> None:
     quarantine_events(alice, bob, "x", "x", "x")
     browser = signed_in(world)
     browser.get(f"{REDRIVE}?all=yes")
-    browser.send(REDRIVE, why="slowly", way="slow")
+    browser.send(REDRIVE, why="fixed", way="first")
     job = browser.answer.headers["Location"]
     run_triage_jobs(world)
     browser.get(job)
@@ -250,7 +241,7 @@ def test_wu_039_causes_and_jobs_of_other_tenants_return_404(
     mine.get("/quarantine")
     cause = links(mine, "/quarantine/causes/")[0]
     mine.get(f"{REDRIVE}?all=yes")
-    mine.send(REDRIVE, why="mine", way="slow")
+    mine.send(REDRIVE, why="mine", way="first")
     job = mine.answer.headers["Location"]
     world.tenant("rival", "main")
     rival = signed_in(world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)

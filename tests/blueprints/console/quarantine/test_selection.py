@@ -9,7 +9,6 @@ import pytest
 from restante.accounts.operators import Operator
 from restante.context import SessionTimeouts
 from tests.blueprints.admin.test_quarantine import quarantine_events
-from tests.blueprints.console.quarantine.test_amend import PATCH, preview_patch
 from tests.blueprints.console.support.browser import (
     Browser,
     add_colleague,
@@ -18,8 +17,8 @@ from tests.blueprints.console.support.browser import (
 )
 from tests.blueprints.support.world import Caller, World
 
-REDRIVE, AMEND, DISCARD = (f"/quarantine/{what}" for what in ("redrive", "amend", "discard"))
-ACTIONS = [REDRIVE, AMEND, DISCARD]
+REDRIVE, DISCARD = (f"/quarantine/{what}" for what in ("redrive", "discard"))
+ACTIONS = [REDRIVE, DISCARD]
 
 
 @pytest.fixture
@@ -91,16 +90,6 @@ def test_rejected_form_keeps_the_selection(
     assert response.headers["Location"] == location
 
 
-def test_invalid_patch_keeps_the_selection(browser: Browser, ids: list[str]) -> None:
-    browser.get(f"{AMEND}?event={ids[0]}")
-    preview_patch(browser, patch="{")
-    assert browser.answer.status_code == 422
-    assert selected_ids(browser, AMEND) == ids[:1]
-    browser.send("/theme", theme="dark")
-    browser.follow()
-    assert (selected_ids(browser, AMEND), browser.page.form(AMEND)["patch"]) == (ids[:1], "{")
-
-
 def test_recount_stays_within_the_same_cause(browser: Browser, world: World) -> None:
     browser.get("/quarantine")
     path = next(
@@ -120,7 +109,7 @@ def test_selection_and_input_survive_session_timeout(
     browser: Browser, world: World, operator: Operator, ids: list[str], action: str, picked: int
 ) -> None:
     browser.get(action, query_string={"event": ids[:picked]})
-    sent = {**browser.page.form(action), "why": "as agreed", "patch": PATCH, "typed": str(picked)}
+    sent = {**browser.page.form(action), "why": "as agreed", "typed": str(picked)}
     world.pass_time(SessionTimeouts().idle.total_seconds() + 1)
     browser.post(action, {**sent, "event": ids[:picked]})  # type: ignore[dict-item]  # repeated field
     wanted = parse_qs(urlsplit(browser.answer.headers["Location"]).query)["next"][0]
@@ -128,7 +117,7 @@ def test_selection_and_input_survive_session_timeout(
     assert browser.answer.status_code == 200
     assert selected_ids(browser, action) == ids[:picked]
     form = browser.page.form(action)
-    assert (form.get("why"), form.get("patch")) == ("as agreed", PATCH)
+    assert form["why"] == "as agreed"
     other = signed_in(world, email="b@example.com")
     assert other.get(wanted).status_code == 422, "another operator's"
 

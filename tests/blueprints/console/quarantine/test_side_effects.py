@@ -23,7 +23,6 @@ def test_outcome_is_shown_on_the_event_and_before_each_kind_of_redrive(
         browser.send(f"/events/{event_id}/amend"),
         browser.get(f"/quarantine/redrive?event={event_id}"),
         browser.get("/quarantine/redrive?all=yes"),
-        browser.get("/quarantine/amend?all=yes"),
     ):
         assert page.status_code == 200
         assert [name for name, text in TEXTS.items() if text in page.text] == [outcome]

@@ -1,0 +1,41 @@
+"""Test that no job with a merge patch can run or be continued after the upgrade that drops it."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+from sqlalchemy import insert, select
+
+from restante.storage.engine import make_engine
+from restante.storage.tables.quarantine import triage_item, triage_job
+from restante_server.app_root import MIGRATIONS
+from restante_server.migrate import upgrade
+
+
+def test_upgrade_stops_only_patch_jobs(empty_database_url: str) -> None:
+    engine, now = make_engine(empty_database_url), datetime.now(UTC).replace(tzinfo=None)
+    shared = {"tenant_id": bytes(16), "reason": "r", "actor_kind": "cli", "created_at": now}
+    old_jobs = [
+        {"action": "redrive", "state": "running", "due_at": now},
+        {"action": "patch", "state": "running", "due_at": now},
+        {"action": "patch", "state": "cancelled", "finished_at": now, "needs_attention": True},
+        {"action": "patch", "state": "completed", "finished_at": now},
+    ]
+    upgrade(engine, MIGRATIONS, "0005")
+    with engine.begin() as connection:
+        for number, job in enumerate(old_jobs):
+            id_ = bytes([number] * 16)
+            connection.execute(insert(triage_job).values(job_id=id_, **shared, **job))
+            connection.execute(insert(triage_item).values(job_id=id_, ordinal=0, event_id=id_))
+    upgrade(engine, MIGRATIONS)
+    with engine.connect() as connection:
+        jobs = connection.execute(select(triage_job).order_by(triage_job.c.job_id)).all()
+        assert connection.scalars(select(triage_item.c.job_id)).all() == [jobs[0].job_id]
+    engine.dispose()
+    assert [(job.action, job.state, job.needs_attention) for job in jobs] == [
+        ("redrive", "running", False),
+        ("amend", "cancelled", False),
+        ("amend", "cancelled", False),
+        ("amend", "completed", False),
+    ]
+    assert jobs[1].finished_at >= now.replace(microsecond=0)
