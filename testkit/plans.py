@@ -14,6 +14,7 @@ from unittest.mock import patch
 from sqlalchemy import Engine, event, text
 
 from restante.session import Session
+from restante.storage.mysql.batch import SEPARATOR
 from restante.storage.tables import metadata
 from restante.storage.transaction import Database
 
@@ -54,7 +55,12 @@ def statements_of(engine: Engine) -> Iterator[list[str]]:
 
     def hear(_c: Any, cursor: Any, statement: str, parameters: Any, _x: Any, many: bool) -> None:  # noqa: FBT001 - SQLAlchemy calls it
         one = parameters[0] if many and parameters else parameters
-        heard.append(cursor.mogrify(statement, one) if hasattr(cursor, "mogrify") else statement)
+        if SEPARATOR in statement:
+            heard.extend(statement.split(SEPARATOR))
+        else:
+            heard.append(
+                cursor.mogrify(statement, one) if hasattr(cursor, "mogrify") else statement
+            )
 
     event.listen(engine, "before_cursor_execute", hear)
     try:

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from joserfc import jws
-from joserfc._rfc7515.model import JWSAlgModel
 from joserfc.errors import JoseError, UnsupportedAlgorithmError
+from joserfc.jwa import JWSAlgModel
 from joserfc.jwk import OKPKey
 
 from restante.auth.audiences import Audience

@@ -13,6 +13,7 @@ from sqlalchemy import Engine, create_engine, event
 
 from restante.storage.clock import register_clock_functions
 from restante.storage.failures import Refusal, classify
+from restante.storage.mysql.batch import collect_results
 from restante.storage.mysql.commit_marks import track_changes
 from restante.storage.mysql.connector import RECYCLE_SECONDS, Connector
 from restante.storage.mysql.failover import PrimaryLocator, reset_pool_on_failover
@@ -80,20 +81,17 @@ def configure_engine(engine: Engine, url: str) -> Engine:
         return _configure_sqlite(engine)
     address = parse_database_url(url)
     connector = _connectors.setdefault(url, Connector(address))
-    connect = PrimaryLocator(address.hosts).connect if len(address.hosts) > 1 else _connect
+    locator = PrimaryLocator(address.hosts) if len(address.hosts) > 1 else None
 
     @event.listens_for(engine, "do_connect")
-    def _on_connect(_dialect: Any, record: Any, cargs: Any, cparams: dict[str, Any]) -> Any:
-        return connect(connector, record, cargs, cparams)
+    def _on_connect(_dialect: Any, _record: Any, _cargs: Any, cparams: dict[str, Any]) -> Any:
+        return locator.connect(connector, cparams) if locator else connector.connect(**cparams)
 
     track_changes(engine)
+    event.listen(engine, "do_execute_no_params", collect_results)
     event.listen(engine, "handle_error", reset_pool_on_failover)
     event.listen(engine, "handle_error", _discard_unusable_connection)
     return engine
-
-
-def _connect(connector: Connector, _record: Any, _cargs: Any, cparams: dict[str, Any]) -> Any:
-    return connector.connect(**cparams)
 
 
 def _discard_unusable_connection(context: Any) -> None:

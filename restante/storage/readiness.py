@@ -5,7 +5,7 @@ from __future__ import annotations
 from sqlalchemy import false, update
 
 from restante.session import Session
-from restante.storage.session import execute_raw
+from restante.storage.mysql.batch import execute_batch
 from restante.storage.tables.inbox import inbox
 
 _EMPTY_UPDATE = update(inbox).where(false()).values(epoch=inbox.c.epoch)
@@ -25,5 +25,5 @@ def is_writable(session: Session) -> bool:
     if connection.dialect.name == "sqlite":
         connection.execute(_EMPTY_UPDATE)
         return True
-    variables, _ = execute_raw(connection, _SERVER_CHECKS)
+    variables, _ = execute_batch(connection, _SERVER_CHECKS)
     return all(value in (0, "OFF") for value in variables.rows[0])

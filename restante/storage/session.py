@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from sqlalchemy import Connection, Engine, orm
 
 from restante.session import Session
-from restante.storage.mysql.commit_marks import changes_data, next_mark, note_change
-from restante.storage.mysql.protocol import Row, StatementFailed, StatementResult, execute_batch
-
-_MAX_LOGGED_CHARACTERS = 500
-# Matches a string or hex literal, including one that truncation left unterminated.
-_LITERAL = re.compile(r"X?'(?:[^'\\]|\\.|''|\\$)*(?:'|$)", re.DOTALL)
+from restante.storage.mysql.batch import Row, StatementResult, execute_batch
+from restante.storage.mysql.commit_marks import changes_data, next_mark
 
 
 class FastSession(Session):
@@ -35,7 +30,7 @@ class FastSession(Session):
         self.mark: tuple[str, int] | None = None
         """The connection id and number of that mark, once it has been written."""
         self._deferred: list[str] = []
-        self._deferred_reads: list[tuple[str, Callable[[list[Row]], None]]] = []
+        self._deferred_reads: list[tuple[str, Callable[[Sequence[Row]], None]]] = []
 
     def connection(self) -> Connection:
         """Send any deferred statements and return the connection, with its transaction begun."""
@@ -52,7 +47,7 @@ class FastSession(Session):
         """Queue statements to be sent with the next one."""
         self._deferred += statements
 
-    def defer_read(self, statement: str, on_rows: Callable[[list[Row]], None]) -> None:
+    def defer_read(self, statement: str, on_rows: Callable[[Sequence[Row]], None]) -> None:
         """Queue a SELECT to be sent ahead of the next statement.
 
         `on_rows` runs before that statement's results are returned, and must not use the session.
@@ -73,7 +68,7 @@ class FastSession(Session):
             mark, sql = next_mark(self._ensure_connection().info)
             deferred.append(sql)
         queued = [statement for statement, _ in reads] + deferred
-        results = execute_raw(self._ensure_connection(), [*queued, *statements])
+        results = execute_batch(self._ensure_connection(), [*queued, *statements])
         self.mark = mark
         for (_, on_rows), result in zip(reads, results, strict=False):
             on_rows(result.rows)
@@ -136,31 +131,3 @@ def get_connection(session: Session) -> Connection:
         if isinstance(session, FastSession)
         else session.connection()
     )
-
-
-def execute_raw(connection: Connection, statements: Sequence[str]) -> list[StatementResult]:
-    """Execute SQL in one round trip, with SQLAlchemy's usual events and error handling."""
-    try:
-        # Fire the event as SQLAlchemy does, because tests use it to count statements.
-        if connection._has_events or connection.engine._has_events:  # noqa: SLF001 - no public API
-            for sql in statements:
-                connection.dispatch.before_cursor_execute(connection, None, sql, (), None, False)
-        results = execute_batch(connection.connection.dbapi_connection, statements)
-    except StatementFailed as failure:
-        sql = redact_sql(failure.sql)
-        connection._handle_dbapi_exception(failure.error, sql, None, None, None)  # noqa: SLF001 - no public API
-    except Exception as error:  # noqa: BLE001 - re-raised as a SQLAlchemy error
-        sql = redact_sql(statements[0])
-        connection._handle_dbapi_exception(error, sql, None, None, None)  # noqa: SLF001 - no public API
-    for sql, result in zip(statements, results, strict=True):
-        if result.rowcount:
-            note_change(connection.info, sql)
-    return results
-
-
-def redact_sql(sql: str) -> str:
-    """Return the start of a statement with its string and binary literals replaced by `?`.
-
-    Errors are logged, so they must not contain users' data.
-    """
-    return _LITERAL.sub("?", sql[:_MAX_LOGGED_CHARACTERS])

@@ -38,13 +38,13 @@ from restante.context import EngineContext
 from restante.errors import OutcomeUnknown, Overloaded
 from restante.session import Session
 from restante.storage.failures import Refusal, classify, error_code
+from restante.storage.mysql.batch import execute_batch
 from restante.storage.mysql.commit_marks import has_changes, next_mark
 from restante.storage.mysql.rewind import MarkMissing, RewindCheck, RewindDetector
 from restante.storage.session import (
     FastSession,
     OrmSession,
     ServerSession,
-    execute_raw,
     get_connection,
 )
 
@@ -435,7 +435,7 @@ def _send_check(session: Session, check: RewindCheck) -> None:
     if isinstance(session, FastSession):
         session.defer_read(check.sql, check.verify)
     else:
-        check.verify(execute_raw(session.connection(), [check.sql])[0].rows)
+        check.verify(execute_batch(session.connection(), [check.sql])[0].rows)
 
 
 def _ensure_mark(session: Session) -> tuple[str, int] | None:
@@ -444,7 +444,7 @@ def _ensure_mark(session: Session) -> tuple[str, int] | None:
     mark = session.mark if isinstance(session, FastSession) else None
     if mark is None and has_changes(connection.info):
         mark, sql = next_mark(connection.info)
-        execute_raw(connection, [sql])
+        execute_batch(connection, [sql])
     return mark
 
 

@@ -25,7 +25,7 @@ class ConnectionReport:
     """The properties of an open connection.
 
     Attributes:
-        tls: The TLS version, or None if the connection is not encrypted.
+        tls: The TLS version that the server reports, or None if the connection is not encrypted.
         verified: What was verified about the server, or None.
     """
 
@@ -43,7 +43,12 @@ class ConnectionReport:
 def describe_connection(connection: Connection) -> ConnectionReport:
     """Return what the connection negotiated with the server or its proxy."""
     driver: Any = connection.connection.dbapi_connection
-    return ConnectionReport(driver.tls_version, _VERIFIED.get(driver.tls_mode), driver.pipelining)
+    version = None
+    if driver.tls_mode is not TlsMode.DISABLED:
+        # The server knows no version if a proxy ends the encryption.
+        status = connection.execute(text("SHOW SESSION STATUS LIKE 'Ssl_version'")).first()
+        version = status[1] if status and status[1] else "TLS"
+    return ConnectionReport(version, _VERIFIED.get(driver.tls_mode), driver.pipelining)
 
 
 def check_transport(address: DatabaseUrl, report: ConnectionReport) -> Iterator[Finding]:

@@ -14,6 +14,7 @@ from sqlalchemy.exc import DBAPIError
 from restante.lifecycle import State
 from restante.session import Session
 from restante.storage.clock import database_now
+from restante.storage.mysql.batch import SEPARATOR
 from restante.storage.tables.inbox import (
     agent_inbox,
     claim_record,
@@ -130,17 +131,23 @@ class DeletionMonitor:
     def __init__(self, engine: Engine) -> None:
         self.checked = 0
         self.violations: list[str] = []
-        event.listen(engine, "before_cursor_execute", self._check_statement)
+        event.listen(engine, "before_cursor_execute", self._check_query)
 
-    def _check_statement(
+    def _check_query(
         self,
         connection: Any,
         _cursor: Any,
-        statement: str,
+        sql: str,
         parameters: Any,
         _context: Any,
         executemany: bool,  # noqa: FBT001 - SQLAlchemy defines the signature.
     ) -> None:
+        for statement in sql.split(SEPARATOR):
+            self._check_statement(
+                connection, statement, parameters if executemany else [parameters]
+            )
+
+    def _check_statement(self, connection: Any, statement: str, value_sets: Any) -> None:
         if _TRUNCATE_OR_DROP.match(statement):
             self.violations.append(statement[:200])
         match = _DELETE.match(statement)
@@ -154,7 +161,7 @@ class DeletionMonitor:
             where += f" AND ({rest[5:]})"
         query = f"SELECT COUNT(*) FROM {match[1]} {where}"  # noqa: S608 - The statement comes from Restante.
         cursor = connection.connection.dbapi_connection.cursor()
-        for values in parameters if executemany else [parameters]:
+        for values in value_sets:
             # Without parameters, the driver does not interpret percent signs.
             cursor.execute(query, values) if values else cursor.execute(query)
             if cursor.fetchone()[0]:

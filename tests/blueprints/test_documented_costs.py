@@ -15,7 +15,7 @@ from sqlalchemy import event
 
 from restante.notifications.hub import Subscription
 from restante.operations import incarnation
-from restante.storage.mysql import protocol
+from restante.storage.mysql.batch import SEPARATOR
 from restante.storage.mysql.rewind import RewindDetector
 from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.blueprints.support import hot_requests
@@ -67,9 +67,9 @@ class QueryCounter:
     def stop(self) -> None:
         self._costs.pop(threading.get_ident())
 
-    def statement(self, *_: Any) -> None:
+    def statement(self, _connection: Any, _cursor: Any, sql: str, *_: Any) -> None:
         if cost := self._costs.get(threading.get_ident()):
-            cost.statements += 1
+            cost.statements += len(sql.split(SEPARATOR))
 
     def trip(self) -> None:
         if cost := self._costs.get(threading.get_ident()):
@@ -96,8 +96,9 @@ def counter(world: World, monkeypatch: pytest.MonkeyPatch) -> Iterator[QueryCoun
     counter = QueryCounter()
     event.listen(world.state.database.engine, "before_cursor_execute", counter.statement)
     for owner, name in (
-        (protocol, "_send"),
-        (pymysql.connections.Connection, "_execute_command"),
+        (pymysql.cursors.Cursor, "execute"),
+        (pymysql.Connection, "commit"),
+        (pymysql.Connection, "rollback"),
     ):
         monkeypatch.setattr(owner, name, _counted(getattr(owner, name), counter))
     yield counter

@@ -26,14 +26,14 @@ BUDGETS = {
     ("sqlite", "ack with claim 100"): (1, 2, 13, 8589),
     ("sqlite", "jobs for 1"): (0, 6, 29, 7421),
     ("sqlite", "jobs for 1000"): (0, 8, 51, 34316),
-    ("mysql", "publish 1"): (1, 1, 11, 1246),
-    ("mysql", "claim, then ack 1"): (2, 4, 23, 3655),
-    ("mysql", "ack with claim 1"): (1, 2, 17, 2207),
-    ("mysql", "publish 100"): (1, 1, 12, 6167),
-    ("mysql", "claim, then ack 100"): (2, 4, 23, 6980),
-    ("mysql", "ack with claim 100"): (1, 2, 17, 5532),
-    ("mysql", "jobs for 1"): (0, 6, 40, 10087),
-    ("mysql", "jobs for 1000"): (0, 8, 66, 21429),
+    ("mysql", "publish 1"): (1, 1, 11, 3055),
+    ("mysql", "claim, then ack 1"): (2, 4, 23, 8504),
+    ("mysql", "ack with claim 1"): (1, 2, 17, 5744),
+    ("mysql", "publish 100"): (1, 1, 12, 7763),
+    ("mysql", "claim, then ack 100"): (2, 4, 23, 26463),
+    ("mysql", "ack with claim 100"): (1, 2, 17, 23703),
+    ("mysql", "jobs for 1"): (0, 6, 40, 13206),
+    ("mysql", "jobs for 1000"): (0, 8, 66, 76699),
 }
 """The measured `COLUMNS` for the number of events in the name. "mysql" includes MariaDB."""
 CALL_MARGIN = 1.1

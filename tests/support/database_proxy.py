@@ -1,4 +1,4 @@
-"""A MySQL proxy that runs in this process and misbehaves on request."""
+"""A MySQL proxy that runs in this process, takes one command at a time and misbehaves on request."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Literal
 from pymysql.constants import CLIENT
 from sqlalchemy import make_url
 
-Reaction = Literal["forward", "close", "hang", "error", "drop"]
+Reaction = Literal["forward", "close", "error", "drop"]
 
 
 def build_error(code: int, sqlstate: str = "HY000", *, sequence: int = 1) -> bytes:
@@ -28,7 +28,7 @@ class DatabaseProxy:
 
     Attributes:
         url: The database's URL through the proxy. It already has a query.
-        on_pipelining: What happens to a command that arrives together with an earlier one.
+        on_several_statements: What happens to a multi-statement query.
         greeting: If set, a new connection gets these bytes and is closed.
         errors: Packets that answer the commands that contain their key, in place of the server.
         hides_tls: Whether the server's offer of TLS is removed from its greeting.
@@ -36,7 +36,7 @@ class DatabaseProxy:
     """
 
     url: str
-    on_pipelining: Reaction = "forward"
+    on_several_statements: Reaction = "forward"
     greeting: bytes | None = None
     errors: dict[bytes, bytes] = field(default_factory=dict)
     hides_tls: bool = False
@@ -93,15 +93,20 @@ def _serve(proxy: DatabaseProxy, client: socket.socket, port: int) -> None:
 def _forward_commands(proxy: DatabaseProxy, client: socket.socket, server: socket.socket) -> None:
     while packets := _receive_packets(client):
         proxy.received += b"".join(packets)
-        reaction = proxy.on_pipelining if len(packets) > 1 else "forward"
-        if reaction == "close":
+        packet, *early = packets
+        first, separator, _ = packet[4:].partition(b";\n")
+        is_batch = separator and packet[3] == 0  # The random bytes of a login have a higher number.
+        reaction = proxy.on_several_statements if is_batch else "forward"
+        if early or reaction == "close":
             return
-        if error := next((e for text, e in proxy.errors.items() if text in b"".join(packets)), b""):
-            client.sendall(error * len(packets))
+        if error := next((e for text, e in proxy.errors.items() if text in packet), b""):
+            client.sendall(error)
         elif reaction == "error":
-            client.sendall(build_error(1047, "08S01") * len(packets))
-        elif reaction != "hang":
-            server.sendall(packets[0] if reaction == "drop" else b"".join(packets))
+            client.sendall(build_error(1047, "08S01"))
+        elif reaction == "drop":
+            server.sendall(len(first).to_bytes(4, "little") + first)
+        else:
+            server.sendall(packet)
 
 
 def _receive_packets(client: socket.socket) -> list[bytes]:

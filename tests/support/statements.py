@@ -7,6 +7,8 @@ from contextlib import contextmanager
 
 from sqlalchemy import Engine, event
 
+from restante.storage.mysql.batch import SEPARATOR
+
 
 @contextmanager
 def collect_statements(engine: Engine) -> Iterator[list[str]]:
@@ -15,7 +17,7 @@ def collect_statements(engine: Engine) -> Iterator[list[str]]:
 
     def note(_connection: object, _cursor: object, statement: str, *_rest: object) -> None:
         if not statement.startswith("BEGIN"):  # SQLite sends it as an ordinary statement.
-            seen.append(statement)
+            seen.extend(statement.split(SEPARATOR))
 
     event.listen(engine, "before_cursor_execute", note)
     try:

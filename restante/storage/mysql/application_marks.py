@@ -17,9 +17,9 @@ from pymysql import MySQLError
 from sqlalchemy import Connection, Engine, event
 
 from restante.errors import DatabaseRewound
+from restante.storage.mysql.batch import execute_batch
 from restante.storage.mysql.commit_marks import next_mark
 from restante.storage.mysql.rewind import Mark, MarkMissing, RewindDetector, fetch_rows
-from restante.storage.session import execute_raw
 
 _IS_CHECKED = "restante_is_checked"
 _detectors: weakref.WeakKeyDictionary[Engine, RewindDetector] = weakref.WeakKeyDictionary()
@@ -30,7 +30,7 @@ def write_mark(connection: Connection) -> Callable[[], None]:
     detector = _get_detector(connection.engine)
     earlier = detector.start_check().known.marks
     (connection_id, number), sql = next_mark(connection.info)
-    _, incarnation = execute_raw(
+    _, incarnation = execute_batch(
         connection, [sql, "SELECT started_at, UTC_TIMESTAMP(6) FROM restante_incarnation"]
     )
     if not incarnation.rows:

@@ -11,7 +11,7 @@ from collections.abc import MutableMapping
 from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import Engine, event
+from sqlalchemy import Connection, Engine, event
 
 from restante.storage.ids import new_id
 from restante.storage.tables.inbox import presence
@@ -45,19 +45,12 @@ ConnectionInfo = MutableMapping[Any, Any]
 
 
 def track_changes(engine: Engine) -> None:
-    """Make `has_changes` see the statements that an engine sends through PyMySQL's cursors."""
+    """Make `has_changes` see an engine's statements. A batch reports its own with `note_change`."""
 
-    @event.listens_for(engine, "connect")
-    def _watch_queries(driver: Any, record: Any) -> None:
-        query, info = driver.query, record.info
-
-        def query_and_note(sql: str | bytes, *args: Any, **kwargs: Any) -> int:
-            rowcount: int = query(sql, *args, **kwargs)
-            if rowcount:
-                note_change(info, sql if isinstance(sql, str) else sql[:200].decode("latin-1"))
-            return rowcount
-
-        vars(driver)["query"] = query_and_note
+    @event.listens_for(engine, "after_cursor_execute")
+    def _note_statement(connection: Connection, cursor: Any, sql: str, *_: Any) -> None:
+        if cursor.rowcount > 0:
+            note_change(connection.info, sql)
 
     @event.listens_for(engine, "checkout")
     def _forget_changes(_driver: Any, record: Any, _proxy: Any) -> None:

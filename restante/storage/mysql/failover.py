@@ -8,6 +8,7 @@ connections find the new primary.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import closing
 from typing import Any
 
 import pymysql
@@ -44,33 +45,25 @@ class PrimaryLocator:
         self._hosts = list(hosts)
         self._primary_index = 0
 
-    def connect(self, connector: Any, _record: Any, cargs: Any, cparams: dict[str, Any]) -> Any:
+    def connect(self, connector: Any, arguments: dict[str, Any]) -> Any:
         """Connect to the primary, trying the last known one first."""
         failures = []
         start = self._primary_index
         for step in range(len(self._hosts)):
             index = (start + step) % len(self._hosts)
             host, port = self._hosts[index]
+            member = arguments | {"host": host, "port": port}
             try:
-                connection = connector.connect(
-                    *cargs,
-                    **{
-                        **cparams,
-                        "host": host,
-                        "port": port,
-                        "read_timeout": PROBE_TIMEOUT_SECONDS,
-                    },
-                )
+                # A connection's timeout cannot be changed, so the check has its own connection.
+                probe = connector.connect(**member | {"read_timeout": PROBE_TIMEOUT_SECONDS})
+                with closing(probe):
+                    problem = check_primary(probe)
+                if problem is None:
+                    self._primary_index = index
+                    return connector.connect(**member)
             except pymysql.MySQLError as error:
                 failures.append(f"{host}:{port}: {error}")
                 continue
-            problem = check_primary(connection)
-            if problem is None:
-                # Restore the normal timeout, which PyMySQL applies before each read.
-                connection._read_timeout = cparams.get("read_timeout")  # noqa: SLF001 - no public API
-                self._primary_index = index
-                return connection
-            connection.close()
             failures.append(f"{host}:{port} {problem}")
         raise pymysql.OperationalError(
             CR.CR_CONN_HOST_ERROR,

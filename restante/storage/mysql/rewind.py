@@ -22,8 +22,8 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from restante.errors import DatabaseRewound
+from restante.storage.mysql.batch import Row
 from restante.storage.mysql.commit_marks import MARK_RETENTION
-from restante.storage.mysql.protocol import Row
 from restante.storage.tables.stats import commit_mark
 
 log = logging.getLogger("restante.storage")
@@ -200,7 +200,6 @@ class RewindCheck:
     @property
     def sql(self) -> str:
         """The query, which reads one row for each mark and two more."""
-        # With fixed column names, `protocol` parses the column definitions only once.
         return (
             f"SELECT started_at, rewound_at, {_has_marks_sql(self.known.marks)} AS has_marks,"
             f" ({_NEWEST}) AS newest, UTC_TIMESTAMP(6) FROM restante_incarnation"

@@ -1,4 +1,4 @@
-"""Hot-path statements that are compiled once and sent straight to the driver.
+"""Hot-path statements that are compiled once and sent in batches.
 
 They are written in SQLAlchemy Core like all other statements. Executing through SQLAlchemy adds 45
 to 250 µs per statement, which is half the time of a single-event request (decision record 0010). On
@@ -7,6 +7,7 @@ SQLite that overhead does not matter, so SQLAlchemy executes them as usual.
 
 from __future__ import annotations
 
+import math
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -29,18 +30,17 @@ from sqlalchemy import (
 
 from restante.cooperation import cooperative
 from restante.session import Session
-from restante.storage.mysql.protocol import StatementResult
-from restante.storage.session import FastSession, execute_raw, get_connection
+from restante.storage.mysql.batch import (
+    MAX_QUERY_BYTES,
+    StatementResult,
+    execute_batch,
+    split_by_size,
+)
+from restante.storage.session import FastSession, get_connection
 from restante.storage.transaction import retry_on_duplicate
-
-MAX_INSERT_BYTES = 1_000_000
-"""The approximate size at which an INSERT is split. Servers allow 16 MiB or more."""
 
 MAX_MERGED = 50
 """The sets of values in one merged statement. Its CASE costs time quadratic in this number."""
-
-MAX_PIPELINED = 100
-"""The queries sent before their results are read. More could fill both socket buffers and hang."""
 
 MIN_SAVED_BYTES = 16_000
 """The saving above which a binary value that all rows share is sent once, as a variable.
@@ -122,10 +122,8 @@ class CompiledStatement(Generic[RowT_co]):
         """Execute a SELECT once for each set of values, in one round trip. Return the rows of each."""
         if not value_sets or get_connection(session).dialect.name == "sqlite":
             return [self.rows(session, values) for values in value_sets]
-        connection, results = get_connection(session), []
-        for start in range(0, len(value_sets), MAX_PIPELINED):
-            chunk = value_sets[start : start + MAX_PIPELINED]
-            results += _execute(session, connection, [self._render(connection, v) for v in chunk])
+        connection = get_connection(session)
+        results = _execute(session, connection, [self._render(connection, v) for v in value_sets])
         return [list(map(self._make_row, result.rows)) for result in results]
 
     def first(self, session: Session, values: Values) -> RowT_co | None:
@@ -187,20 +185,18 @@ class CompiledStatement(Generic[RowT_co]):
             session.defer(*self._render_merged(connection, value_sets))
 
     def _render(self, connection: Connection, values: Values) -> str:
-        driver: Any = connection.connection.dbapi_connection
         template = self._get_template(connection.dialect)
-        return template % {name: literal(driver, value) for name, value in values.items()}
+        return template % {name: literal(value) for name, value in values.items()}
 
     def _render_merged(self, connection: Connection, value_sets: Sequence[Values]) -> list[str]:
-        driver: Any = connection.connection.dbapi_connection
         template = self._get_template(connection.dialect)
         statements: list[str] = []
         sets: list[dict[str, str]] = []
         length = 0
         for values in value_sets:
-            sets.append({name: literal(driver, value) for name, value in values.items()})
+            sets.append({name: literal(value) for name, value in values.items()})
             length += sum(map(len, sets[-1].values()))
-            if len(sets) == MAX_MERGED or length > MAX_INSERT_BYTES:
+            if len(sets) == MAX_MERGED or length > MAX_QUERY_BYTES:
                 statements.append(_merge(template, sets))
                 sets, length = [], 0
         return [*statements, _merge(template, sets)] if sets else statements
@@ -218,7 +214,7 @@ class CompiledStatement(Generic[RowT_co]):
             if bind.expanding:
                 text = text.replace(f"IN (__[POSTCOMPILE_{name}])", f"%({name})s")
             if not bind.required:  # The value is a constant in the statement.
-                constant = literal(None, bind.effective_value).replace("%", "%%")
+                constant = literal(bind.effective_value).replace("%", "%%")
                 text = text.replace(f"%({name})s", constant)
         return text
 
@@ -287,16 +283,13 @@ class BulkInsert:
 
     def _render(self, connection: Connection, rows: Sequence[tuple[Any, ...]]) -> list[str]:
         prefix = self._prefix(connection.dialect)
-        driver: Any = connection.connection.dbapi_connection
         if len(rows) == 1:
-            return [f"{prefix}({','.join([literal(driver, value) for value in rows[0]])})"]
-        columns = [
-            _render_column(driver, column) for column in cooperative(zip(*rows, strict=True))
-        ]
+            return [f"{prefix}({','.join([literal(value) for value in rows[0]])})"]
+        columns = [_render_column(column) for column in cooperative(zip(*rows, strict=True))]
         variables = _extract_variables(columns, len(rows))
         statements = [
             f"{prefix}({'),('.join(chunk)})"
-            for chunk in cooperative(_split_by_size(_join_rows(columns, len(rows))))
+            for chunk in cooperative(split_by_size(_join_rows(columns, len(rows))))
         ]
         if not variables:
             return statements
@@ -359,26 +352,25 @@ class BulkDelete:
         """Return the condition for the keys that differ only in their last column."""
         *names, last = self._columns
         equal = "".join(
-            f"`{name}`={literal(None, value)} AND "
-            for name, value in zip(names, prefix, strict=True)
+            f"`{name}`={literal(value)} AND " for name, value in zip(names, prefix, strict=True)
         )
         run = as_range(numbers)
         if isinstance(run, range) and len(run) > 2:
             # A range scan also locks the row after its end, so the range stops one row early.
-            return f"{equal}(`{last}` {literal(None, run[:-1])} OR `{last}`={run[-1]})"
-        return f"{equal}`{last}` {literal(None, numbers)}"
+            return f"{equal}(`{last}` {literal(run[:-1])} OR `{last}`={run[-1]})"
+        return f"{equal}`{last}` {literal(numbers)}"
 
 
-def _render_column(driver: Any, values: Sequence[Any]) -> str | list[str]:
+def _render_column(values: Sequence[Any]) -> str | list[str]:
     """Return a column's values as SQL literals, or as a single literal if they are all equal."""
     if values.count(values[0]) == len(values):
-        return literal(driver, values[0])
+        return literal(values[0])
     kinds = set(map(type, values))
     if kinds == {int}:
         return list(map(str, values))
     if kinds == {bytes} and sum(map(len, values)) <= _MAX_BYTES_WITHOUT_CHECKPOINT:
         return [f"X'{value.hex()}'" for value in values]
-    texts = {value: literal(driver, value) for value in cooperative(set(values))}
+    texts = {value: literal(value) for value in cooperative(set(values))}
     return [texts[value] for value in values]
 
 
@@ -402,24 +394,11 @@ def _join_rows(columns: Sequence[str | list[str]], count: int) -> Iterator[str]:
     return map(",".join, zip(*expanded, strict=True))
 
 
-def _split_by_size(rows: Iterable[str]) -> Iterator[list[str]]:
-    """Split rows, in order, into chunks that each fit into one statement."""
-    chunk: list[str] = []
-    length = 0
-    for row in rows:
-        length += len(row)
-        if length > MAX_INSERT_BYTES and chunk:
-            yield chunk
-            chunk, length = [], len(row)
-        chunk.append(row)
-    yield chunk
-
-
-def literal(driver: Any, value: Any) -> str:
+def literal(value: Any) -> str:
     """Return a value as SQL. A list becomes `IN (...)`, and a range becomes `BETWEEN ... AND ...`.
 
     A string with any special character is sent in hexadecimal, so it needs no escaping in any SQL
-    mode. The connection `driver` converts the types that are not handled here.
+    mode. No value can therefore end its statement and start another.
     """
     kind = type(value)
     if kind is int:
@@ -431,7 +410,7 @@ def literal(driver: Any, value: Any) -> str:
     if kind is datetime:
         return f"'{value}'"
     if kind is list:
-        return f"IN ({','.join([literal(driver, item) for item in value]) or 'NULL'})"
+        return f"IN ({','.join([literal(item) for item in value]) or 'NULL'})"
     if kind is range:
         return f"BETWEEN {value[0]} AND {value[-1]}"
     if isinstance(value, int):  # Integer enums and booleans.
@@ -439,18 +418,16 @@ def literal(driver: Any, value: Any) -> str:
     if isinstance(value, str):
         is_plain = _PLAIN_TEXT.fullmatch(value)
         return f"'{value}'" if is_plain else f"_utf8mb4 X'{value.encode().hex()}'"
-    if driver is None:
-        raise TypeError(f"Cannot use {value!r} as an SQL literal.")
-    escaped: str = driver.escape(value)
-    return escaped
+    if kind is float and math.isfinite(value):
+        return repr(value)
+    raise TypeError(f"Cannot use a value of type {kind.__name__} as an SQL literal.")
 
 
 def _defer(session: Session, connection: Connection, statements: list[str]) -> None:
     if isinstance(session, FastSession):
         session.defer(*statements)
     else:
-        for text in statements:
-            execute_raw(connection, [text])
+        execute_batch(connection, statements)
 
 
 def _execute(
@@ -459,5 +436,5 @@ def _execute(
     return (
         session.execute_batch(*statements)
         if isinstance(session, FastSession)
-        else execute_raw(connection, statements)
+        else execute_batch(connection, statements)
     )

@@ -19,6 +19,7 @@ from restante.inbox import summary
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Reject, Release
 from restante.inbox.publishing.requests import publish_requests
+from restante.storage.mysql.batch import SEPARATOR
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox, Tenant
 from tests.support.databases import refuse_returning
@@ -29,7 +30,11 @@ def record_statements(database: Database, call: Callable[[], Any]) -> list[str]:
     """Return the verb and table of each statement that the call sends."""
     statements: list[str] = []
 
-    def hear(_c: Any, _cursor: Any, statement: str, *_rest: Any) -> None:
+    def hear(_connection: object, _cursor: object, sql: str, *_rest: object) -> None:
+        for statement in sql.split(SEPARATOR):
+            note(statement)
+
+    def note(statement: str) -> None:
         words = re.sub(r"^SET STATEMENT \S+ FOR ", "", statement).replace("`", "").split()
         if "restante_inbox.changed_at," in words and words[0] == "SELECT":
             statements.append(SUMMARY_QUERY)

@@ -38,7 +38,7 @@ class Connection:
     def __init__(self, row: Any) -> None:
         self.row = row
         self.is_closed = False
-        self._read_timeout = 0
+        self.read_timeout = 0
 
     def cursor(self) -> Self:
         return self
@@ -69,17 +69,19 @@ class Servers:
 
     def connect(self, *, host: str, port: int, user: str, read_timeout: int) -> Connection:
         assert (host, port) in HOSTS
-        assert (user, read_timeout) == ("mail", PROBE_TIMEOUT_SECONDS)
-        self.asked.append(host)
+        assert user == "mail"
+        if read_timeout == PROBE_TIMEOUT_SECONDS:
+            self.asked.append(host)
         if self.rows[host] is REFUSES:
             raise REFUSES
         self.made.append(Connection(self.rows[host]))
+        self.made[-1].read_timeout = read_timeout
         return self.made[-1]
 
     def through(self, members: PrimaryLocator) -> Connection:
         told = {"host": "x", "port": 0, "user": "mail", "read_timeout": 30}
-        found: Connection = members.connect(self, None, (), told)
-        assert found._read_timeout == 30
+        found: Connection = members.connect(self, told)
+        assert found.read_timeout == 30
         return found
 
 
@@ -87,7 +89,7 @@ def test_connections_go_to_the_primary_and_begin_there_the_next_time() -> None:
     servers, members = Servers(a=REFUSES, b=FOLLOWS, c=LEADS), PrimaryLocator(HOSTS)
     assert servers.through(members).row == LEADS
     assert servers.asked == ["a", "b", "c"]
-    assert [one.is_closed for one in servers.made] == [True, False]
+    assert [one.is_closed for one in servers.made] == [True, True, False]
     servers.through(members)
     assert servers.asked[3:] == ["c"]
 

@@ -324,7 +324,7 @@ def test_doctor_reports_tls_and_limits(managed: ManagedServer) -> None:
 
 def test_doctor_reports_a_proxy_without_pipelining(managed: ManagedServer) -> None:
     with database_proxy(managed.url(managed.create_user())) as proxy:
-        proxy.on_pipelining = "close"
+        proxy.on_several_statements = "close"
         report = RestanteCommand(proxy.url).json("doctor")
     assert report["connection"] == {"tls": None, "verified": None, "pipelining": False}
     assert "pipelining" in [finding["subject"] for finding in report["findings"]]

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-import logging
+import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
 import pytest
+from pymysql import ProgrammingError
 from sqlalchemy import text
 from sqlalchemy.exc import DBAPIError
 from werkzeug.test import TestResponse
 
 from restante.storage.engine import make_engine
 from restante.storage.mysql import connector
-from restante.storage.mysql.protocol import StatementFailed, execute_batch
+from restante.storage.mysql.tls import TlsMode
 from restante_agent.outbox import database as outbox
 from restante_agent.outbox.failures import DatabaseMisconfigured
 from tests.blueprints.console.support.browser import signed_in
@@ -59,23 +60,15 @@ def try_publish(agent: Caller) -> TestResponse:
     return agent.post("events", body)
 
 
-@pytest.mark.parametrize("reaction", ["close", "hang", "error", "drop"])
+@pytest.mark.parametrize("reaction", ["forward", "close", "error", "drop"])
 def test_proxy_that_takes_one_command_at_a_time_needs_no_configuration(
-    proxy: DatabaseProxy,
-    reaction: Reaction,
-    monkeypatch: pytest.MonkeyPatch,
-    caplog: pytest.LogCaptureFixture,
+    proxy: DatabaseProxy, reaction: Reaction
 ) -> None:
-    monkeypatch.setattr(connector, "PROBE_SECONDS", 0.05)
-    caplog.set_level(logging.INFO, "restante.storage")
-    proxy.on_pipelining = reaction
-    with open_world(proxy.url, {}) as world:
-        alice = world.agent("acme", "alice", verbs("main"))
-        publish_claim_ack(alice)
-        world.state.database.engine.dispose()
+    proxy.on_several_statements = reaction
+    with open_world(proxy.url, {}) as world, connect(proxy.url) as connection:
+        publish_claim_ack(world.agent("acme", "alice", verbs("main")))
         assert world.client.get("/health/ready").status_code == 200
-    verbs_logged = [vars(r)["verb"] for r in caplog.records if r.name == "restante.storage"]
-    assert verbs_logged == ["pipelining_off"]
+        assert connection.pipelining is (reaction == "forward")
 
 
 @pytest.mark.parametrize("reaction", ["close", "error"])
@@ -84,51 +77,31 @@ def test_proxy_that_is_introduced_later_is_noticed(
 ) -> None:
     alice = world.agent("acme", "alice", verbs("main"))
     publish_claim_ack(alice)
-    proxy.on_pipelining = reaction
+    proxy.on_several_statements = reaction
     publish_claim_ack(alice)
 
 
-def test_pipelining_returns_after_the_proxy_is_removed(
-    proxy: DatabaseProxy, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(connector, "REPROBE_SECONDS", 0)
-    proxy.on_pipelining = "close"
+def test_pipelining_returns_after_the_proxy_is_removed(proxy: DatabaseProxy) -> None:
+    proxy.on_several_statements = "close"
     with connect(proxy.url) as first:
-        proxy.on_pipelining = "forward"
+        proxy.on_several_statements = "forward"
         with connect(proxy.url) as second:
             assert (first.pipelining, second.pipelining) == (False, True)
 
 
-def test_outage_during_the_probe_does_not_turn_off_pipelining(
-    proxy: DatabaseProxy, monkeypatch: pytest.MonkeyPatch
+def test_pipelining_off_disables_multi_statement_queries(proxy: DatabaseProxy) -> None:
+    with connect(f"{proxy.url}&pipelining=off") as connection, pytest.raises(ProgrammingError):
+        connection.cursor().execute("SELECT 1; SELECT 2")
+
+
+def test_server_that_never_greets_fails_before_the_read_timeout(
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def crash(connection: Any, statements: list[str]) -> Any:
-        proxy.greeting = b""
-        proxy.disconnect()
-        return execute_batch(connection, statements)
-
-    with connect(proxy.url):
-        with monkeypatch.context() as patch:
-            patch.setattr("restante.storage.mysql.protocol.execute_batch", crash)
-            with pytest.raises(DBAPIError), connect(proxy.url):
-                pass
-        proxy.greeting = None
-        with connect(proxy.url) as connection:
-            assert connection.pipelining
-
-
-@pytest.mark.parametrize("setting", ["on", "off"])
-def test_both_modes_run_every_statement_and_raise_the_first_error(
-    proxy: DatabaseProxy, setting: str
-) -> None:
-    with connect(f"{proxy.url}&pipelining={setting}") as connection:
-        assert connection.pipelining is (setting == "on")
-        with pytest.raises(StatementFailed) as raised:
-            execute_batch(connection, ["SET @a = 1", "SELECT one", "SELECT two", "SET @b = 2"])
-        results = execute_batch(connection, ["SELECT @a", "SELECT @b"])
-    assert raised.value.sql == "SELECT one"
-    assert [result.rows for result in results] == [[(1,)], [(2,)]]
-    assert b"SLEEP" not in proxy.received
+    monkeypatch.setattr(connector, "MIN_GREETING_SECONDS", 0)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        url = f"mysql://user@127.0.0.1:{silent.getsockname()[1]}/mail?connectTimeout=50"
+        with pytest.raises(DBAPIError, match=r"Can't connect.*timed out"), connect(url):
+            pass
 
 
 @pytest.mark.parametrize("mode", ["REQUIRED", "VERIFY_CA", "VERIFY_IDENTITY"])
@@ -148,7 +121,7 @@ def test_required_tls_sends_nothing_to_a_server_without_tls(
         relay.fetch("SELECT 1")
     assert proxy.received == b""
     with connect(f"{proxy.url}&ssl-mode=PREFERRED") as connection:
-        assert connection.tls_version is None
+        assert connection.tls_mode is TlsMode.DISABLED
 
 
 @pytest.mark.slow

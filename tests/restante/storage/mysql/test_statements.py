@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from restante.storage.mysql import statements
+from restante.storage.mysql import batch, statements
 from restante.storage.mysql.statements import as_range, literal
 
 
@@ -20,12 +20,18 @@ from restante.storage.mysql.statements import as_range, literal
     ],
 )
 def test_numbers_without_a_gap_are_read_as_one_stretch(numbers: list[int], text: str) -> None:
-    assert literal(None, as_range(numbers)) == text
+    assert literal(as_range(numbers)) == text
+
+
+@pytest.mark.parametrize("value", [{"a": "'"}, ("'",), object(), float("nan")])
+def test_value_of_an_unknown_type_is_rejected(value: object) -> None:
+    with pytest.raises(TypeError):
+        literal(value)
 
 
 def test_what_rows_have_in_common_is_said_once_and_means_the_same() -> None:
     columns = [
-        statements._render_column(None, c) for c in ((7, 7, 7), (1, 2, 3), (b"a%s", b"a%s", b"a%s"))
+        statements._render_column(c) for c in ((7, 7, 7), (1, 2, 3), (b"a%s", b"a%s", b"a%s"))
     ]
     assert columns == ["7", ["1", "2", "3"], "X'612573'"]
     assert list(statements._join_rows(columns, 3)) == [f"7,{n},X'612573'" for n in (1, 2, 3)]
@@ -41,8 +47,8 @@ def test_long_bytes_are_a_variable_where_that_leaves_out_enough() -> None:
 
 
 def test_an_insert_is_cut_where_it_would_be_too_long() -> None:
-    texts = ["x" * statements.MAX_INSERT_BYTES, "a", "b", "y" * statements.MAX_INSERT_BYTES, "c"]
-    parts = list(statements._split_by_size(texts))
+    texts = ["x" * batch.MAX_QUERY_BYTES, "a", "b", "y" * batch.MAX_QUERY_BYTES, "c"]
+    parts = list(batch.split_by_size(texts))
     assert [text for part in parts for text in part] == texts
     assert [len(part) for part in parts] == [1, 2, 1, 1]
 
@@ -53,5 +59,5 @@ def test_only_large_values_are_rendered_with_checkpoints(
 ) -> None:
     monkeypatch.setattr("restante.cooperation.checkpoint", checkpoint := Mock())
     values = [bytes([number]) * size for number in range(10)] * 2
-    assert statements._render_column(None, values) == [literal(None, value) for value in values]
+    assert statements._render_column(values) == [literal(value) for value in values]
     assert checkpoint.call_count == checkpoints

@@ -1,4 +1,4 @@
-"""The hand-written SQL literals and result reader agree with PyMySQL's ordinary cursor."""
+"""The hand-written SQL literals agree with PyMySQL's ordinary cursor."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 from sqlalchemy import Column, Connection, MetaData, Table
 from sqlalchemy.orm import Session
 
-from restante.storage.mysql.protocol import execute_batch
 from restante.storage.mysql.statements import BulkInsert, as_range, literal
 from tests.support.databases import TestDatabase
 
@@ -31,7 +30,6 @@ COLUMNS = {
 SAMPLE = Table("sample", MetaData(), *map(Column, COLUMNS))
 SELECT = "SELECT * FROM sample ORDER BY position"
 
-# The length prefix changes at 251 and 65,536 bytes, and 0xFB to 0xFF are markers of the protocol.
 _LENGTHS = st.sampled_from([0, 1, 8, 9, 250, 251, 252, 9_000, 65_535, 65_536])
 _BYTES = st.binary(max_size=9) | st.builds(
     bytes.__mul__, st.sampled_from([b"\0", b"'", b"\\", b"\xfb", b"\xfe", b"\xff"]), _LENGTHS
@@ -53,7 +51,7 @@ _VALUES = (
 
 @st.composite
 def tables(draw: st.DrawFn) -> list[tuple[Any, ...]]:
-    """Generate rows that often share values, because both shortcuts treat those specially."""
+    """Generate rows that often share values, because `BulkInsert` treats those specially."""
     pools = [draw(st.lists(st.none() | values, min_size=1, max_size=2)) for values in _VALUES]
     rows = draw(st.lists(st.tuples(*map(st.sampled_from, pools)), min_size=1, max_size=5))
     return [(position, *row) for position, row in enumerate(rows)]
@@ -81,22 +79,6 @@ def fill(connection: Connection, rows: list[tuple[Any, ...]]) -> None:
 
 
 @REUSES_CONNECTION
-@given(rows=tables(), order=st.permutations(list(COLUMNS)), width=st.integers(1, len(COLUMNS)))
-def test_reader_returns_the_rows_of_the_cursor(
-    connection: Connection, rows: list[tuple[Any, ...]], order: list[str], width: int
-) -> None:
-    fill(connection, rows)
-    texts = [
-        SELECT.replace("*", ",".join(f"`{name}`" for name in order[:width])),
-        "SELECT COUNT(*), SUM(number), MAX(instant), MIN(text), MAX(LENGTH(data)) FROM sample",
-        "SELECT * FROM sample WHERE position < 0",
-        SELECT,
-    ]
-    read = [answer.rows for answer in execute_batch(connection.connection.dbapi_connection, texts)]
-    assert repr(read) == repr([execute(connection, text) for text in texts])
-
-
-@REUSES_CONNECTION
 @given(rows=tables())
 def test_insert_stores_what_the_cursor_stores(
     connection: Connection, rows: list[tuple[Any, ...]]
@@ -114,10 +96,9 @@ def test_literals_select_what_parameters_select(
     connection: Connection, rows: list[tuple[Any, ...]], positions: list[int]
 ) -> None:
     fill(connection, rows)
-    driver = connection.connection.dbapi_connection
     where = "SELECT position FROM sample WHERE `{}` {} ORDER BY position"
     conditions = [("position", as_range(positions), positions)]
     conditions += [(name, [v], [v]) for name, v in zip(COLUMNS, rows[0], strict=True)]
     for name, fast, plain in conditions:
-        (answer,) = execute_batch(driver, [where.format(name, literal(driver, fast))])
-        assert answer.rows == execute(connection, where.format(name, "IN %s"), (plain,))
+        found = execute(connection, where.format(name, literal(fast)))
+        assert found == execute(connection, where.format(name, "IN %s"), (plain,))
