@@ -21,7 +21,6 @@ class Action(StrEnum):
     TENANT_UPDATE = "tenant.update"
     TENANT_SUSPEND = "tenant.suspend"
     TENANT_RESUME = "tenant.resume"
-    TENANT_EXPORT = "tenant.export"
     TENANT_DELETE = "tenant.delete"
     PROJECT_CREATE = "project.create"
     PROJECT_UPDATE = "project.update"

@@ -65,7 +65,7 @@ def delete_tenant(
     """Delete every row of a tenant that `start_deletion` has marked."""
     for table in _DELETED_FIRST:
         for path in list_paths(table):
-            for rows, _ in walk(database, path, tenant_id, _list_id_columns(table)):
+            for rows in walk(database, path, tenant_id, _list_id_columns(table)):
                 _delete_batch(database, table, rows, report)
     # Transactions that began before the suspension may still add rows, so repeat until none did.
     while _delete_children(database, tenant, [{tenant.c.tenant_id: tenant_id}], report):
@@ -91,7 +91,7 @@ def _delete_children(
     found = False
     for link in _list_child_links(table):
         owner_ids = [row[link.owner.parent] for row in parents]
-        for rows, _ in scan(database, link, owner_ids, _list_id_columns(link.table)):
+        for rows in scan(database, link, owner_ids, _list_id_columns(link.table)):
             _delete_batch(database, link.table, rows, report)
             found = True
     return found

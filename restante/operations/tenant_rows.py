@@ -6,27 +6,22 @@ batch continues from the key of the previous one, so its cost does not grow with
 
 from __future__ import annotations
 
-import operator
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from functools import cache, partial, reduce
-from itertools import accumulate
-from typing import Any, NamedTuple, TypeVar
+from functools import cache, partial
+from typing import Any, TypeVar
 
 from sqlalchemy import (
     Column,
     ColumnElement,
-    LargeBinary,
     RowMapping,
     Table,
     UniqueConstraint,
-    func,
     literal,
     select,
 )
 
-from restante.context import PAGE_BYTES
 from restante.session import Session
 from restante.storage.ids import encode_id
 from restante.storage.tables.accounts import tenant
@@ -55,21 +50,8 @@ Path = tuple[Link, ...]
 """The links from a table to the tenant table."""
 
 
-class Cursor(NamedTuple):
-    """How far the rows of some owners have been read: up to and including the key `after`."""
-
-    owner_ids: Sequence[bytes]
-    after: Key
-
-
-Position = Sequence[Cursor]
-"""One cursor for each link of a path."""
-
-
 def list_paths(table: Table) -> list[Path]:
     """Return every path from a table to the tenant table. No row lies on two of them."""
-    if table is tenant:
-        return [(Link(tenant, Owner("tenant_id", tenant.c.tenant_id)),)]
     return [
         (Link(table, owner), *rest)
         for owner in POLICIES[table].owners
@@ -87,85 +69,35 @@ def run_batch(database: Database, work: Callable[[Session], T]) -> T:
 
 
 def walk(
-    database: Database,
-    path: Path,
-    tenant_id: bytes,
-    columns: Sequence[Column[Any]],
-    position: Position = (),
-) -> Iterator[tuple[Sequence[RowMapping], Position]]:
-    """Yield batches of the tenant's rows at the start of `path`, each with the position after it.
-
-    Args:
-        columns: The columns to read. The rows also have the columns of the key.
-        position: A position from an earlier walk, after which this one continues.
-    """
+    database: Database, path: Path, tenant_id: bytes, columns: Sequence[Column[Any]]
+) -> Iterator[Sequence[RowMapping]]:
+    """Yield batches of the tenant's rows at the start of `path`, with `columns` and the key."""
     link, above = path[0], path[1:]
-    if position:
-        owner_ids, after = position[0]
-        for rows, key in scan(database, link, owner_ids, columns, after):
-            yield rows, [Cursor(owner_ids, key), *position[1:]]
-    for owner_ids, outer in _walk_owners(database, link, above, tenant_id, position):
-        for rows, key in scan(database, link, owner_ids, columns):
-            yield rows, [Cursor(owner_ids, key), *outer]
+    if not above:
+        yield from scan(database, link, [tenant_id], columns)
+        return
+    parent = link.owner.parent
+    for owners in walk(database, above, tenant_id, [parent]):
+        yield from scan(database, link, [row[parent] for row in owners], columns)
 
 
 def scan(
-    database: Database,
-    link: Link,
-    owner_ids: Sequence[bytes],
-    columns: Sequence[Column[Any]],
-    after: Key = (),
-) -> Iterator[tuple[Sequence[RowMapping], Key]]:
-    """Yield batches of the rows that belong to these owners, each with the key of its last row."""
-    key, prefix = link.key, link.owner.prefix
+    database: Database, link: Link, owner_ids: Sequence[bytes], columns: Sequence[Column[Any]]
+) -> Iterator[Sequence[RowMapping]]:
+    """Yield batches of the rows that belong to these owners."""
+    prefix = link.owner.prefix
     values = sorted(encode_id(prefix, each) if prefix else each for each in owner_ids)
-    has_more = True
-    while has_more:
-        read = partial(_read_batch, link=link, values=values, columns=columns, after=after)
-        rows, has_more = run_batch(database, read)
-        if not rows:
+    read = partial(_read_batch, link=link, values=values, columns=columns)
+    after: Key = ()
+    while rows := run_batch(database, partial(read, after=after)):
+        yield rows
+        if len(rows) < BATCH_SIZE:
             return
-        after = [rows[-1][column] for column in key]
-        yield rows, after
-
-
-def _walk_owners(
-    database: Database, link: Link, above: Path, tenant_id: bytes, position: Position
-) -> Iterator[tuple[Sequence[bytes], Position]]:
-    """Yield the batches of owner ids that come after `position`."""
-    parent = link.owner.parent
-    if above:
-        for rows, outer in walk(database, above, tenant_id, [parent], position[1:]):
-            yield [row[parent] for row in rows], outer
-    elif not position:
-        yield [tenant_id], ()
+        after = [rows[-1][column] for column in link.key]
 
 
 def _read_batch(
     session: Session, link: Link, values: Sequence[Any], columns: Sequence[Column[Any]], after: Key
-) -> tuple[list[RowMapping], bool]:
-    """Return a batch with about a page of payload at most, and whether more rows may follow."""
-    limit = BATCH_SIZE
-    lengths: list[ColumnElement[Any]] = [
-        func.coalesce(func.length(c), 0) for c in columns if isinstance(c.type, LargeBinary)
-    ]
-    if lengths:
-        size = reduce(operator.add, lengths).label("size")
-        totals = accumulate(
-            row["size"] for row in _read(session, link, values, [size], after, limit)
-        )
-        limit = next((n for n, total in enumerate(totals, 1) if total >= PAGE_BYTES), limit)
-    rows = _read(session, link, values, columns, after, limit)
-    return rows, len(rows) == limit
-
-
-def _read(
-    session: Session,
-    link: Link,
-    values: Sequence[Any],
-    columns: Sequence[ColumnElement[Any]],
-    after: Key,
-    limit: int,
 ) -> list[RowMapping]:
     """Read the rows after a key, with one query for each index range that follows it.
 
@@ -183,9 +115,9 @@ def _read(
             conditions.append(owner.in_([each for each in values if not after or each > after[0]]))
         elif after:
             conditions.append(_follows(key[level], after[level]))
-        statement = query.where(*conditions).order_by(*key[level:]).limit(limit - len(rows))
+        statement = query.where(*conditions).order_by(*key[level:]).limit(BATCH_SIZE - len(rows))
         rows += session.execute(statement).mappings()
-        if len(rows) == limit:
+        if len(rows) == BATCH_SIZE:
             break
     return rows
 

@@ -1,7 +1,7 @@
 """Run queries for single rows and counts, and build dataclasses from rows.
 
 Values are converted by the types of the selected columns. The tables keep plain types, because the
-enums belong to higher layers, and exports, copies and migrations need the values as they are stored.
+enums belong to higher layers, and copies and migrations need the values as they are stored.
 """
 
 from __future__ import annotations

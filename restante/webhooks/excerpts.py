@@ -1,7 +1,7 @@
 """Store the start of a receiver's response, so that a tenant admin can see why a delivery failed.
 
 A response can repeat the event's payload. An excerpt is therefore short-lived, is erased with its
-event, and is never exported or returned by an API.
+event, and is never returned by an API.
 """
 
 from __future__ import annotations

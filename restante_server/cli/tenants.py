@@ -1,23 +1,18 @@
-"""The commands that suspend, resume, export and delete a tenant."""
+"""The commands that suspend, resume and delete a tenant."""
 
 from __future__ import annotations
 
 from collections import Counter
 from functools import partial
-from pathlib import Path
 
 import click
 from sqlalchemy import Table
 
 from restante.accounts.suspension import set_suspended
-from restante.accounts.tenants import find_tenant
-from restante.operations.export_records import record_type
 from restante.operations.tenant_delete import delete_tenant, start_deletion
-from restante.operations.tenant_export import export_tenant
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.tenant_status import TenantStatus
 from restante_server.cli.base import command, reason_option
-from restante_server.cli.output import print_notice, print_result
+from restante_server.cli.output import print_result
 from restante_server.cli.progress import Progress
 from restante_server.cli.transactions import command_audit_context, open_database, run
 
@@ -57,61 +52,6 @@ def _set_suspended(tenant: str, *, suspended: bool, reason: str | None) -> None:
     )
 
 
-@command("export", examples=["restante tenant export acme --to acme.jsonl"])
-@click.argument("tenant")
-@click.option(
-    "--to",
-    "path",
-    required=True,
-    metavar="FILE",
-    type=click.Path(dir_okay=False, readable=False, path_type=Path),
-    help="The file to write. Only its owner can read it.",
-)
-def export(tenant: str, path: Path) -> None:
-    """Write a tenant's data to a JSON Lines file, without secrets.
-
-    TENANT is the tenant's name or ID. If the export is interrupted, run the same command again to
-    continue. No other file is ever overwritten, and the command fails if the file holds a finished
-    export that may be out of date. An export of an active tenant is not a snapshot, so suspend the
-    tenant first if you need one.
-    """
-    if str(path) == "-":
-        raise click.UsageError("--to must be a file, because an export has to be resumable.")
-    with open_database() as database, Progress("Exporting", unit="records") as progress:
-        found = database.run(partial(find_tenant, text=tenant))
-        if found.status is TenantStatus.ACTIVE:
-            progress.print_line(
-                f"The tenant {found.name} is active, so this export is not a snapshot: changes "
-                "made while it runs may be missing. Suspend the tenant first to avoid that."
-            )
-        else:
-            progress.print_line(f"Exporting tenant {found.name} to {path}.")
-        result = export_tenant(
-            database,
-            found,
-            path,
-            audit=command_audit_context(),
-            report=lambda _, count: progress.advance(count),
-        )
-    footer = result.footer
-    text = f"Exported {footer['records']:,} records of tenant {found.name} to {path}."
-    if result.already_complete:
-        text = f"Nothing was written. The export in {path} from {footer['finished_at']} is current."
-    elif found.status is TenantStatus.SUSPENDED and not footer["suspended_throughout"]:
-        print_notice(
-            "Warning: the tenant was active for part of this export, so changes may be missing. "
-            "Before you delete the tenant, export it again to another file."
-        )
-    data = {
-        "tenant_id": encode_id(Prefix.TENANT, found.id),
-        "file": str(path),
-        **footer,
-        "resumed": result.resumed,
-        "already_complete": result.already_complete,
-    }
-    print_result(data, text)
-
-
 @command("delete", examples=["restante tenant delete acme --yes"])
 @click.argument("tenant")
 @click.option("--yes", is_flag=True, help="Confirm that all of the tenant's data is deleted.")
@@ -133,7 +73,7 @@ def delete(tenant: str, *, yes: bool) -> None:
         )
 
         def report(table: Table, count: int) -> None:
-            counts[record_type(table)] += count
+            counts[table.name.removeprefix("restante_")] += count
             progress.advance(count)
 
         delete_tenant(database, found.id, audit=audit, report=report)
@@ -144,4 +84,4 @@ def delete(tenant: str, *, yes: bool) -> None:
     )
 
 
-COMMANDS = (suspend, resume, export, delete)
+COMMANDS = (suspend, resume, delete)

@@ -15,7 +15,6 @@ from joserfc.jwk import ECKey
 from restante.accounts.suspension import set_suspended
 from restante.audit.entries import IN_PROCESS
 from restante.operations.tenant_delete import delete_tenant, start_deletion
-from restante.operations.tenant_export import export_tenant
 from tests.blueprints.support.browser_logins import REDIRECT_URI, VERIFIER
 from tests.blueprints.support.callbacks import SECRET
 from tests.soak.installation import Caller, Console, Installation
@@ -128,14 +127,11 @@ def replace_agent(site: Installation, name: str) -> None:
 
 
 def replace_tenant(site: Installation, name: str) -> None:
-    """Create a tenant, use it, and then suspend, export and delete it as the commands do."""
-    database, path = site.database, site.folder / f"{name}.jsonl"
+    """Create a tenant, use it, and then suspend and delete it as the commands do."""
+    database = site.database
     tenant_id, admin = site.create_tenant(name)
     try:
         _use_agent(admin, admin.create_agent(name), name)
-        tenant, _ = database.run(lambda s: set_suspended(s, name, suspended=True, audit=IN_PROCESS))
-        export_tenant(database, tenant, path, audit=IN_PROCESS, report=lambda *_: None)
-        path.unlink()
     finally:
         database.run(lambda s: set_suspended(s, name, suspended=True, audit=IN_PROCESS))
         database.run(lambda s: start_deletion(s, name, audit=IN_PROCESS))

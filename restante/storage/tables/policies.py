@@ -1,6 +1,6 @@
 """The data policy of every table: whose rows it holds, and what deletes them.
 
-Exporting, deleting and suspending a tenant all work from `POLICIES`. A test walks the schema and
+Deleting and suspending a tenant both work from `POLICIES`. A test walks the schema and
 fails for a table that is missing here, or whose job does not delete its rows.
 """
 
@@ -65,26 +65,17 @@ class Owner:
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """How the rows of one table are owned, pruned and exported.
+    """How the rows of one table are owned and pruned.
 
     Attributes:
         owners: The ways in which a row can belong to a tenant. Empty if no row does.
         pruning: The job that deletes old rows, or the reason why none does.
-        exported: Whether `restante tenant export` includes the rows. Lookup tables, statistics and
-            short-lived login state are left out.
         suspends: Whether background jobs leave the rows of a suspended tenant alone.
-        secrets: The columns that are never exported.
-        secret_urls: The columns of which only the scheme, host and port are exported.
-        json_texts: The text columns that hold JSON.
     """
 
     owners: tuple[Owner, ...]
     pruning: Job | NotPruned
-    exported: bool = False
     suspends: bool = False
-    secrets: tuple[str, ...] = ()
-    secret_urls: tuple[str, ...] = ()
-    json_texts: tuple[str, ...] = ()
 
 
 def _via(parent: Column[Any], column: str | None = None) -> tuple[Owner, ...]:
@@ -115,34 +106,18 @@ _ONE_PER_AGENT = NotPruned("It has at most one row for each agent.")
 _AUDIT_LOG = NotPruned("The audit log is a hash chain, and deleting an entry would break it.")
 
 
-# An export follows this order. Events move from scheduled_event to agent_inbox to archived_event,
-# so an export cannot miss an event that moves while it runs.
 POLICIES: Mapping[Table, Policy] = {
     # Accounts
-    accounts.tenant: Policy(
-        _NO_TENANT,
-        _CONFIGURATION,
-        exported=True,
-        json_texts=(
-            "allowed_origins",
-            "redacted_paths",
-        ),
-    ),
-    accounts.project: Policy(
-        _TENANT, _CONFIGURATION, exported=True, suspends=True, json_texts=("backoff",)
-    ),
+    accounts.tenant: Policy(_NO_TENANT, _CONFIGURATION),
+    accounts.project: Policy(_TENANT, _CONFIGURATION, suspends=True),
     accounts.principal: Policy(
         _TENANT,
         NotPruned("A removed agent or service keeps its name, because the audit log refers to it."),
-        exported=True,
         suspends=True,
-        json_texts=("capabilities",),
     ),
-    accounts.granted_scope: Policy(_CLIENT, _CONFIGURATION, exported=True),
-    accounts.credential: Policy(
-        _CLIENT, Job.CLEANUP, exported=True, secrets=("secret_hash",), json_texts=("public_jwk",)
-    ),
-    accounts.operator: Policy(_TENANT, _CONFIGURATION, exported=True),
+    accounts.granted_scope: Policy(_CLIENT, _CONFIGURATION),
+    accounts.credential: Policy(_CLIENT, Job.CLEANUP),
+    accounts.operator: Policy(_TENANT, _CONFIGURATION),
     accounts.sign_in_link: Policy(_OPERATOR, Job.CLEANUP),
     accounts.passkey: Policy(_OPERATOR, _CONFIGURATION),
     accounts.member_channel: Policy(_OPERATOR, _CONFIGURATION, suspends=True),
@@ -157,34 +132,26 @@ POLICIES: Mapping[Table, Policy] = {
     accounts.failed_attempt: Policy(_NO_TENANT, Job.CLEANUP),
     accounts.server_key: Policy(_NO_TENANT, Job.CLEANUP),
     # OAuth and signatures
-    auth.refresh_family: Policy(_CLIENT, Job.CLEANUP, exported=True),
+    auth.refresh_family: Policy(_CLIENT, Job.CLEANUP),
     auth.refresh_token: Policy(_via(auth.refresh_family.c.family_id), Job.CLEANUP),
     auth.device_authorization: Policy(_TENANT, Job.CLEANUP),
     auth.authorization_code: Policy(_TENANT, Job.CLEANUP),
     auth.oauth_client: Policy(_NO_TENANT, Job.CLEANUP),
     auth.used_assertion: Policy(_CLIENT, Job.CLEANUP),
     auth.revoked_token: Policy(_CLIENT, Job.CLEANUP),
-    auth.signing_key: Policy(
-        _CLIENT,
-        Job.CLEANUP,
-        exported=True,
-        secrets=("secret_encrypted",),
-        json_texts=("public_jwk",),
-    ),
+    auth.signing_key: Policy(_CLIENT, Job.CLEANUP),
     auth.signature_nonce: Policy(_via(auth.signing_key.c.key_id), Job.CLEANUP),
     # Inboxes and events
-    inbox.inbox: Policy(
-        _TENANT, _ONE_PER_AGENT, exported=True, suspends=True, json_texts=("skips",)
-    ),
-    inbox.scheduled_event: Policy(_RECIPIENT, Job.TIMERS, exported=True),
-    inbox.agent_inbox: Policy(_RECIPIENT, Job.RETENTION, exported=True),
-    inbox.event_content: Policy(_RECIPIENT, Job.RETENTION, exported=True),
-    inbox.archived_event: Policy(_RECIPIENT, Job.RETENTION, exported=True),
-    inbox.kept_payload: Policy(_EVENT, Job.CLEANUP, exported=True, suspends=True),
-    inbox.event_run: Policy(_EVENT, Job.RETENTION, exported=True, json_texts=("report",)),
-    inbox.event_copy: Policy(_EVENT, Job.RETENTION, exported=True),
-    quarantine.event_failure: Policy(_TENANT, Job.RETENTION, exported=True),
-    quarantine.event_history: Policy(_EVENT, Job.RETENTION, exported=True),
+    inbox.inbox: Policy(_TENANT, _ONE_PER_AGENT, suspends=True),
+    inbox.scheduled_event: Policy(_RECIPIENT, Job.TIMERS),
+    inbox.agent_inbox: Policy(_RECIPIENT, Job.RETENTION),
+    inbox.event_content: Policy(_RECIPIENT, Job.RETENTION),
+    inbox.archived_event: Policy(_RECIPIENT, Job.RETENTION),
+    inbox.kept_payload: Policy(_EVENT, Job.CLEANUP, suspends=True),
+    inbox.event_run: Policy(_EVENT, Job.RETENTION),
+    inbox.event_copy: Policy(_EVENT, Job.RETENTION),
+    quarantine.event_failure: Policy(_TENANT, Job.RETENTION),
+    quarantine.event_history: Policy(_EVENT, Job.RETENTION),
     inbox.event_correlation: Policy(_TENANT, Job.RETENTION),
     search.search_entry: Policy(_TENANT, Job.RETENTION),
     search.search_term: Policy(_TENANT, Job.RETENTION),
@@ -196,8 +163,8 @@ POLICIES: Mapping[Table, Policy] = {
         _RECIPIENT, NotPruned("The counters of a key must never start again.")
     ),
     inbox.blocked_event: Policy(_RECIPIENT, Job.RETENTION),
-    inbox.inbox_outage: Policy(_RECIPIENT, _ONE_PER_AGENT, exported=True),
-    inbox.presence: Policy(_RECIPIENT, _ONE_PER_AGENT, exported=True),
+    inbox.inbox_outage: Policy(_RECIPIENT, _ONE_PER_AGENT),
+    inbox.presence: Policy(_RECIPIENT, _ONE_PER_AGENT),
     inbox.idempotency_key: Policy(
         _CLIENT
         + _via(sources.source.c.source_id, "principal_id")
@@ -210,59 +177,41 @@ POLICIES: Mapping[Table, Policy] = {
     inbox.claim_record: Policy(_RECIPIENT, Job.CLEANUP),
     inbox.lease_lapse: Policy(_RECIPIENT, Job.RETENTION),
     inbox.supersede_key: Policy(_RECIPIENT, Job.CLEANUP),
-    quarantine.triage_job: Policy(_TENANT, Job.CLEANUP, exported=True, suspends=True),
+    quarantine.triage_job: Policy(_TENANT, Job.CLEANUP, suspends=True),
     quarantine.triage_item: Policy(_via(quarantine.triage_job.c.job_id), Job.TRIAGE),
     # Questions
-    questions.answerer: Policy(_AGENT, _CONFIGURATION, exported=True),
-    questions.answer: Policy(_EVENT, Job.RETENTION, exported=True),
+    questions.answerer: Policy(_AGENT, _CONFIGURATION),
+    questions.answer: Policy(_EVENT, Job.RETENTION),
     # Coordination
-    coordination.assignment: Policy(
-        _TENANT, Job.CLEANUP, exported=True, suspends=True, json_texts=("candidates",)
-    ),
-    coordination.assignment_event: Policy(_ASSIGNMENT, Job.CLEANUP, exported=True),
-    coordination.assignment_routing: Policy(
-        _ASSIGNMENT, Job.CLEANUP, exported=True, json_texts=("candidates",)
-    ),
+    coordination.assignment: Policy(_TENANT, Job.CLEANUP, suspends=True),
+    coordination.assignment_event: Policy(_ASSIGNMENT, Job.CLEANUP),
+    coordination.assignment_routing: Policy(_ASSIGNMENT, Job.CLEANUP),
     coordination.assignment_sticky: Policy(
         _via(accounts.project.c.project_id), Job.CLEANUP, suspends=True
     ),
     coordination.agent_memory: Policy(_AGENT, _ONE_PER_AGENT),
-    coordination.memory_entry: Policy(_AGENT, Job.RETENTION, exported=True, suspends=True),
-    coordination.room: Policy(
-        _TENANT, Job.CLEANUP, exported=True, suspends=True, json_texts=("skips",)
-    ),
+    coordination.memory_entry: Policy(_AGENT, Job.RETENTION, suspends=True),
+    coordination.room: Policy(_TENANT, Job.CLEANUP, suspends=True),
     coordination.room_member: Policy(
         _ROOM,
         NotPruned("A row is deleted when its agent leaves the room, and rooms have a size limit."),
-        exported=True,
     ),
-    coordination.room_post: Policy(_ROOM, Job.CLEANUP, exported=True, suspends=True),
-    schedules.schedule: Policy(_TENANT, _CONFIGURATION, exported=True, suspends=True),
-    a2a.a2a_task: Policy(_TENANT, Job.CLEANUP, exported=True, suspends=True),
-    a2a.a2a_entry: Policy(_TASK, Job.CLEANUP, exported=True),
-    a2a.a2a_message: Policy(_TASK, Job.CLEANUP, exported=True),
+    coordination.room_post: Policy(_ROOM, Job.CLEANUP, suspends=True),
+    schedules.schedule: Policy(_TENANT, _CONFIGURATION, suspends=True),
+    a2a.a2a_task: Policy(_TENANT, Job.CLEANUP, suspends=True),
+    a2a.a2a_entry: Policy(_TASK, Job.CLEANUP),
+    a2a.a2a_message: Policy(_TASK, Job.CLEANUP),
     # Webhooks
-    webhooks.callback: Policy(
-        _TENANT,
-        Job.CLEANUP,
-        exported=True,
-        suspends=True,
-        secret_urls=("url",),
-        json_texts=("projects", "challenge_certificate_names"),
-    ),
+    webhooks.callback: Policy(_TENANT, Job.CLEANUP, suspends=True),
     webhooks.callback_secret: Policy(_CALLBACK, Job.CLEANUP),
     webhooks.callback_challenge: Policy(_CALLBACK, Job.CLEANUP),
     webhooks.callback_host: Policy(_NO_TENANT, Job.CLEANUP),
-    webhooks.callback_attempt: Policy(
-        _CALLBACK, Job.CLEANUP, exported=True, suspends=True, json_texts=("request_headers",)
-    ),
+    webhooks.callback_attempt: Policy(_CALLBACK, Job.CLEANUP, suspends=True),
     webhooks.callback_response: Policy(_CALLBACK, Job.CLEANUP),
-    sources.source: Policy(
-        _TENANT, _CONFIGURATION, exported=True, json_texts=("recipients", "types")
-    ),
+    sources.source: Policy(_TENANT, _CONFIGURATION),
     sources.source_secret: Policy(_SOURCE, Job.CLEANUP),
     sources.source_count: Policy(
-        _SOURCE, NotPruned("Each inbound webhook has a fixed number of rows."), exported=True
+        _SOURCE, NotPruned("Each inbound webhook has a fixed number of rows.")
     ),
     # Streams and statistics
     notifications.notification: Policy(_RECIPIENT, Job.CLEANUP),
@@ -279,6 +228,6 @@ POLICIES: Mapping[Table, Policy] = {
     stats.commit_mark: Policy(_NO_TENANT, Job.CLEANUP),
     stats.incarnation: Policy(_NO_TENANT, NotPruned("It has exactly one row.")),
     # The audit log
-    audit.audit_entry: Policy(_CHAIN, _AUDIT_LOG, exported=True),
-    audit.audit_chain: Policy(_CHAIN, _AUDIT_LOG, exported=True),
+    audit.audit_entry: Policy(_CHAIN, _AUDIT_LOG),
+    audit.audit_chain: Policy(_CHAIN, _AUDIT_LOG),
 }

@@ -22,8 +22,6 @@ from restante.storage.transaction import Database
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.support.jobs import make_job
 
-SECRET = b"do-not-export"
-BIG_NUMBERS = b"[123456789012345678901234567890,\n0.10000000000000000000001, 1e999]"
 Dump = dict[Table, set[tuple[Any, ...]]]
 
 # The tables that `_add_events` and the factories fill through the engine.
@@ -74,7 +72,7 @@ def dump(database: Database) -> Dump:
 
 @dataclass
 class FullTenant:
-    """A tenant whose names and content contain `marker`, and whose secrets contain `SECRET`."""
+    """A tenant whose names and content contain `marker`."""
 
     database: Database
     marker: str
@@ -133,10 +131,8 @@ class FullTenant:
         if column is open_stream.c.node_id:
             return self._find_owner(Owner("node_id", node.c.node_id))
         if column.name == "url":
-            return f"https://u:{SECRET.decode()}@{self.marker}.example/{SECRET.decode()}?a=b"
+            return f"https://{self.marker}.example/hook"
         if kind is bytes:
-            if "secret" in column.name or "encrypted" in column.name or "token" in column.name:
-                return SECRET if length is None else SECRET + os.urandom(length - len(SECRET))
             return b'{"a":"%s"}' % self.marker.encode() if length is None else os.urandom(length)
         if kind is str:
             return self.marker[:length]
@@ -175,7 +171,7 @@ def _add_events(full: FullTenant) -> None:
     inbox.reject(inbox.take_one(), marker)
     leased = inbox.publish(ordering_key=marker, **fields)
     inbox.take_one()
-    inbox.publish(ordering_key=marker, payload=BIG_NUMBERS)
+    inbox.publish(ordering_key=marker)
     inbox.publish(type="expiring", expires_in_seconds=3_600, **fields)
     scheduled = inbox.publish(delay_seconds=3_600, **fields)
     make_job("search_index", full.database).run_once()

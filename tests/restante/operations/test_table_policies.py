@@ -10,7 +10,6 @@ import pytest
 from sqlalchemy import Table, func, select
 
 from restante.notifications import tailer
-from restante.operations.export_records import list_exported_columns
 from restante.storage.tables import metadata
 from restante.storage.tables.inbox import agent_inbox, archived_event
 from restante.storage.tables.policies import POLICIES, Job, NotPruned
@@ -23,7 +22,6 @@ from tests.support.databases import TestDatabase
 
 REFERENCE = Path(__file__).parents[3] / "docs" / "reference" / "data-retention.md"
 COUNTS = select(*(select(func.count()).select_from(t).scalar_subquery() for t in POLICIES))
-SECRET_NAME = re.compile("secret_hash|encrypted|password|(token|code|link|ticket)_hash")
 
 
 def count_rows(database: TestDatabase) -> dict[Table, int]:
@@ -48,15 +46,6 @@ def test_a_table_that_refers_to_a_tenants_data_has_an_owner() -> None:
     for table, policy in POLICIES.items():
         if not policy.owners and table.name != "restante_tenant":
             assert references.isdisjoint(table.c.keys()), table.name
-
-
-def test_no_column_that_looks_secret_is_exported() -> None:
-    for table, policy in POLICIES.items():
-        assert {*policy.secrets, *policy.secret_urls, *policy.json_texts} <= set(table.c.keys())
-        if policy.exported:
-            names = [column.name for column in list_exported_columns(table)]
-            assert [name for name in names if SECRET_NAME.search(name)] == [], table.name
-            assert {name for name in names if "url" in name} <= set(policy.secret_urls)
 
 
 def test_the_job_that_a_policy_names_deletes_the_tables_rows(

@@ -47,7 +47,9 @@ def delete(full: FullTenant, report: Any = lambda *_: None) -> None:
 
 def dump_tenants(database: TestDatabase) -> Dump:
     """Return the rows of all tenants, without those that belong to the platform."""
-    rows = {t: r for t, r in dump(database).items() if POLICIES[t].owners or POLICIES[t].exported}
+    rows = {
+        t: r for t, r in dump(database).items() if POLICIES[t].owners or t.name == "restante_tenant"
+    }
     for table in (audit_chain, audit_entry):
         rows[table] = {row for row in rows[table] if row[0] != PLATFORM_CHAIN_ID}
     # `notify_maintenance` writes rows without a recipient.
