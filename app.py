@@ -24,7 +24,6 @@ from blueprints.public import health, home, manual, openapi, reference
 from blueprints.public import problems as problem_pages
 from blueprints.public.static_files import serve_static
 from restante import __version__
-from restante.cooperation import checkpoint
 from restante_server import extensions
 from restante_server.app_root import APP_ROOT
 from restante_server.config import Settings, load_settings
@@ -58,7 +57,6 @@ class StripIndentation(Extension):
 
     def preprocess(self, source: str, name: str | None, filename: str | None = None) -> str:
         """Return the source without leading spaces. Jinja calls this once per template."""
-        checkpoint()  # The first page compiles dozens of templates.
         return self._INDENTATION.sub(r"\1", source)
 
 

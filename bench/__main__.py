@@ -138,7 +138,7 @@ def make_parser(scenarios: Collection[str]) -> argparse.ArgumentParser:
     )
     add(
         "--noise",
-        help="comma-separated kinds of request for the noisy_neighbor scenario (default: all)",
+        help="comma-separated floods for noisy_neighbor (default: ordinary,anonymous,costly)",
     )
     add(
         "--quiet-seconds",

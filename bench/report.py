@@ -153,22 +153,16 @@ def format_throughput(results: Result) -> str:
 
 
 def format_noisy_neighbor(results: Sequence[Result]) -> str:
-    """Format the light tenant's latencies and the noisy tenant's rate, by database."""
-    templates = {
-        "Median, alone": "{quiet[p50_ms]:.1f} ms",
-        "Median, in the flood": "{noisy[p50_ms]:.1f} ms",
-        "99th percentile, alone": "{quiet[p99_ms]:.1f} ms",
-        "99th percentile, in the flood": "{noisy[p99_ms]:.1f} ms",
-        "Slowest request in the flood": "{noisy[max_ms]:,.0f} ms",
-        "Errors in the flood": "{noisy[errors]}",
-        "Peak memory of a server process": "{peak_rss_mib} MiB",
-        "Noisy tenant's responses per second, alone": "{noise_per_second_alone:.1f}",
-        "The same, beside the first tenant": "{noise_per_second:.1f}",
-    }
-    return _format_table(
-        ["Measurement", *(DATABASES[result["kind"]] for result in results)],
-        [[label, *map(template.format_map, results)] for label, template in templates.items()],
-    )
+    """Format the quiet tenant's latencies and errors, by database and flood."""
+    cells = ("{p50_ms:,.1f} ms", "{p99_ms:,.0f} ms", "{max_ms:,.0f} ms", "{errors}")
+    rows = [
+        [f"{DATABASES[result['kind']]}, {name}", *(cell.format_map(flood) for cell in cells)]
+        for result in results
+        for name, flood in {"none": result["quiet"], **result["floods"]}.items()
+    ]
+    table = _format_table(["Flood", "Median", "99th percentile", "Slowest", "Errors"], rows)
+    peak_mib = max(result["peak_rss_mib"] for result in results)
+    return f"{table}\n\nThe peak memory of a server process was {peak_mib} MiB."
 
 
 def format_snapshot(results: Result) -> str:

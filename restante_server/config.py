@@ -126,7 +126,6 @@ class Settings(BaseSettings):
         default=0.0, ge=0, le=1_000_000_000, allow_inf_nan=False
     )  # Per principal. 0 means no limit.
     max_streams: int = Field(default=10_000, ge=1, le=1_000_000)
-    heavy_tenant_percent: int = Field(default=10, ge=1, le=100)
 
     session_idle_seconds: int = Field(default=1_800, ge=120, le=MAX_SESSION_SECONDS)
     session_lifetime_seconds: int = Field(default=43_200, ge=120, le=MAX_SESSION_SECONDS)

@@ -35,7 +35,6 @@ from restante.auth.rate_limits import RateLimiter
 from restante.auth.server_keys import KeyPurpose, ServerKeys, TokenKeys
 from restante.auth.signatures.signing_keys import SigningKeys
 from restante.cache import LRUCache
-from restante.cooperation import set_checkpoint_handler
 from restante.egress.client import Egress
 from restante.egress.connection import (
     RESOLVER_THREADS,
@@ -65,7 +64,13 @@ from restante.webhooks.challenger import Challenger
 from restante.webhooks.secrets import CallbackSecrets
 from restante_server.config import Settings
 from restante_server.engine_context import build_engine_context
-from restante_server.fairness.scheduler import Scheduler, end_turn, join_group, use_connection
+from restante_server.fairness.scheduler import (
+    Scheduler,
+    end_turn,
+    join_group,
+    leave_queue,
+    use_connection,
+)
 from restante_server.fairness.semaphore import Owner
 from restante_server.metrics import Metrics
 from restante_server.tracing import make_tracer_provider
@@ -218,8 +223,12 @@ def install(app: Flask, settings: Settings) -> AppState:
         reachability=ReachabilityCache(),
         metrics=metrics,
         counters=counters,
-        group_committer=GroupCommitter(database, _yield_until_idle, join_group),
-        scheduler=_make_scheduler(settings, database, metrics),
+        group_committer=GroupCommitter(database, _yield_until_idle, join_group, leave_queue),
+        scheduler=Scheduler(
+            connections=1 if settings.embedded else settings.database_slots,
+            max_body_bytes=settings.body_limit_bytes,
+            on_wait=metrics.record_wait,
+        ),
         known_clients=LRUCache(MAX_KNOWN_CLIENTS),
         oidc_flow=_make_oidc_flow(settings, database, egress),
         relying_party=_make_relying_party(settings),
@@ -232,25 +241,6 @@ def install(app: Flask, settings: Settings) -> AppState:
     )
     app.extensions["restante"] = state
     return state
-
-
-def _make_scheduler(settings: Settings, database: Database, metrics: Metrics) -> Scheduler:
-    scheduler = Scheduler(
-        connections=settings.database_slots,
-        max_body_bytes=settings.body_limit_bytes,
-        share=settings.heavy_tenant_percent / 100,
-        on_wait=metrics.record_wait,
-        is_exclusive=settings.embedded,
-    )
-
-    def give_way() -> None:
-        if not database.is_locked:  # Otherwise the others could only wait for the lock.
-            scheduler.give_way(_yield_until_idle)
-
-    if monkey.is_module_patched("socket"):
-        scheduler.cpu.trace_greenlets()
-        set_checkpoint_handler(give_way)
-    return scheduler
 
 
 def _install_database(app: Flask, settings: Settings) -> None:

@@ -1,4 +1,4 @@
-"""Measure a worker's memory while it receives many of the largest GitHub pushes at once."""
+"""Measure the time and memory for many of the largest GitHub pushes, beside an active tenant."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from bench.harness import clients
 from bench.harness.scenario import Context, Outcome, Result, Target
 from bench.harness.servers import RestanteServer
 from bench.harness.system import peak_rss_kib, rss_kib
+from bench.scenarios.noisy_neighbor import probe
 from restante.sources.body import MAX_BODY_BYTES
 from testkit.servers import Server
 from testkit.serving import RestanteCommand
@@ -39,6 +40,7 @@ def check(result: Result) -> Iterator[Target]:
     yield Target(f"{subject}, events", result["events"], PUSHES, at_least=True)
     yield Target(f"{subject}, MiB added to the worker", result["added_mib"], MAX_ADDED_MIB)
     yield Target(f"{subject}, seconds for the slowest", result["seconds"], GITHUB_TIMEOUT_SECONDS)
+    yield Target(f"{subject}, errors of the active tenant", result["tenant"]["errors"], 0)
 
 
 def _measure(app: RestanteServer) -> Result:
@@ -59,7 +61,7 @@ def _measure(app: RestanteServer) -> Result:
             connection.getresponse().read()
         return time.monotonic() - started_at
 
-    (agent,), (worker,) = app.create_agents(1), app.worker_pids()
+    (agent, active), (worker,) = app.create_agents(2), app.worker_pids()
     source = RestanteCommand(app.url).json(
         *("source", "create", "--tenant", "bench", "--name", "github", "--scheme", "github"),
         *("--project", PROJECT, "--recipient", agent.id),
@@ -68,8 +70,15 @@ def _measure(app: RestanteServer) -> Result:
     files, together = path * (MAX_BODY_BYTES // len(path) - 10), Barrier(PUSHES, timeout=60)
     before = rss_kib(worker)
     with ThreadPoolExecutor(PUSHES) as pool:
-        seconds = max(pool.map(push, range(PUSHES)))
+        pushes = [pool.submit(push, number) for number in range(PUSHES)]
+        tenant = probe(app.port, [active], lambda: all(each.done() for each in pushes))
+    seconds = max(each.result() for each in pushes)
     added_mib = (peak_rss_kib(worker) - before) / 1024
     with closing(clients.HTTPConnection(app.port)) as connection:
         inbox = connection.fetch("GET", "/api/v1/agents/me/inbox?limit=100", None, agent.headers)
-    return {"events": len(json.loads(inbox)["events"]), "added_mib": added_mib, "seconds": seconds}
+    return {
+        "events": len(json.loads(inbox)["events"]),
+        "added_mib": added_mib,
+        "seconds": seconds,
+        "tenant": tenant,
+    }

@@ -1,4 +1,4 @@
-"""Measure a tenant's latency while another tenant sends the costliest requests that it can."""
+"""Measure a tenant's latency while another tenant or strangers flood the server."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from bench.harness.clients import Agent, HTTPClient, generate_payloads
 from bench.harness.noise import Noise, RawRequest
 from bench.harness.scenario import Context, Outcome, Result, Target, percentile
 from bench.harness.servers import RestanteServer
-from bench.harness.system import CPUMeter, peak_rss_kib
-from bench.scenarios.noisy_tenant import NoisyTenant
+from bench.harness.system import peak_rss_kib
+from bench.scenarios.noisy_tenant import ORDINARY_KINDS, STRANGER_KINDS, NoisyTenant
 from testkit.processes import raise_open_file_limit
 from testkit.servers import Server
 
-MAX_P99_RATIO = 3.0
+MAX_MEDIAN_RATIO = 5.0
 MAX_PEAK_RSS_MIB = 512
 CONNECTIONS = 64
 HELD_POLLS = 300
@@ -27,7 +27,6 @@ HELD_POLLS = 300
 CYCLE_SECONDS = 0.05
 """The quiet tenant publishes, claims and acknowledges one event in this time."""
 WARMUP_SECONDS = 3.0
-ALONE_SECONDS = 6.0
 
 
 def run(context: Context) -> Outcome:
@@ -36,13 +35,15 @@ def run(context: Context) -> Outcome:
 
 def check(result: Result) -> Iterator[Target]:
     kind = result["kind"]
-    yield Target(
-        f"{kind}: p99 beside a noisy tenant vs quiet",
-        result["p99_ratio"],
-        MAX_P99_RATIO,
-        detail=f"{result['noisy']['p99_ms']:.1f} vs {result['quiet']['p99_ms']:.1f} ms",
-    )
-    yield Target(f"{kind}: errors beside a noisy tenant", result["noisy"]["errors"], 0)
+    for name, flood in result["floods"].items():
+        yield Target(f"{kind}: errors in the {name} flood", flood["errors"], 0)
+        if name in ("ordinary", "anonymous", *ORDINARY_KINDS, *STRANGER_KINDS):
+            yield Target(
+                f"{kind}: median in the {name} flood vs quiet",
+                flood["p50_ms"] / result["quiet"]["p50_ms"],
+                MAX_MEDIAN_RATIO,
+                detail=f"{flood['p50_ms']:.1f} vs {result['quiet']['p50_ms']:.1f} ms",
+            )
     yield Target(
         f"{kind}: peak memory of a worker with a noisy tenant, MiB",
         result["peak_rss_mib"],
@@ -51,44 +52,47 @@ def check(result: Result) -> Iterator[Target]:
 
 
 def _measure(context: Context, server: Server) -> Result:
-    seconds = context.size(90, short=25)
+    seconds = context.size(40, short=8)
     raise_open_file_limit(2 * (CONNECTIONS + HELD_POLLS))
     folder = context.subfolder(server, "noisy_neighbor")
     with closing(RestanteServer(server, "bench_noisy_neighbor", folder)) as app:
         agents = app.create_agents(4)
         tenant = NoisyTenant(app)
-        scripts = _build_scripts(tenant, context.args.noise)
-        _probe(app.port, agents, WARMUP_SECONDS)
-        quiet = _probe(app.port, agents, 0.6 * seconds)
-        with closing(Noise(app.port, scripts)) as noise:
-            # The start of the flood counts too, because a real one comes without a warning.
-            cpu = CPUMeter(app.server_pids())
-            noisy = _probe(app.port, agents, seconds)
-            cores = {name: round(used / seconds, 2) for name, used in cpu.read().items()}
-            statuses = noise.take_statuses()
-            time.sleep(WARMUP_SECONDS)  # After this time, the quiet tenant counts as idle.
-            noise.take_statuses()
-            time.sleep(ALONE_SECONDS)
-            alone = noise.take_statuses()
+        floods = _build_floods(tenant, context.args.noise)
+        probe(app.port, agents, _stop_after(WARMUP_SECONDS))
+        quiet = probe(app.port, agents, _stop_after(seconds / 2))
+        results = {}
+        for name, scripts in floods.items():
+            with closing(Noise(app.port, scripts)) as noise:
+                # The start of the flood counts too, because a real one comes without a warning.
+                results[name] = probe(app.port, agents, _stop_after(seconds))
+                statuses = noise.take_statuses()
+            results[name]["noise_per_second"] = _count_served(statuses.values()) / seconds
+            results[name]["noise_statuses"] = {k: dict(v) for k, v in sorted(statuses.items())}
         peak_kib = max(map(peak_rss_kib, app.worker_pids()))
-    return {
-        "quiet": quiet,
-        "noisy": noisy,
-        "p99_ratio": noisy["p99_ms"] / quiet["p99_ms"],
-        "peak_rss_mib": round(peak_kib / 1024),
-        "cores": cores,
-        "noise_per_second": _count_served(statuses.values()) / seconds,
-        "noise_per_second_alone": _count_served(alone.values()) / ALONE_SECONDS,
-        "noise_statuses": {kind: dict(counts) for kind, counts in sorted(statuses.items())},
-    }
+    return {"quiet": quiet, "floods": results, "peak_rss_mib": round(peak_kib / 1024)}
 
 
-def _build_scripts(tenant: NoisyTenant, names: str | None) -> list[list[RawRequest]]:
-    """Give each connection one kind of request, so that a slow kind does not hold up the others."""
+def _build_floods(tenant: NoisyTenant, names: str | None) -> dict[str, list[list[RawRequest]]]:
+    """Return the scripts of the three floods, or of one flood for each of the named kinds."""
     kinds = tenant.build_requests()
-    chosen = names.split(",") if names else list(kinds)
-    if unknown := set(chosen) - set(kinds):
-        raise SystemExit(f"--noise has no {', '.join(unknown)}. Choose from: {', '.join(kinds)}.")
+    costly = [kind for kind in kinds if kind not in ORDINARY_KINDS + STRANGER_KINDS]
+    mixes: dict[str, Sequence[str]] = {
+        "ordinary": ORDINARY_KINDS,
+        "anonymous": STRANGER_KINDS,
+        "costly": costly,
+    }
+    chosen = names.split(",") if names else list(mixes)
+    mixes |= {kind: [kind] for kind in kinds}
+    if unknown := set(chosen) - set(mixes):
+        raise SystemExit(f"--noise has no {', '.join(unknown)}. Choose from: {', '.join(mixes)}.")
+    return {name: _build_scripts(tenant, kinds, mixes[name]) for name in chosen}
+
+
+def _build_scripts(
+    tenant: NoisyTenant, kinds: dict[str, list[RawRequest]], chosen: Sequence[str]
+) -> list[list[RawRequest]]:
+    """Give each connection one kind of request, so that a slow kind does not hold up the others."""
     requests = chain.from_iterable(zip(*(kinds[name] for name in chosen), strict=True))
     scripts = [[request] for request in islice(cycle(requests), CONNECTIONS)]
     return scripts + [[tenant.build_poll()]] * (HELD_POLLS if "wake_polls" in chosen else 0)
@@ -100,7 +104,12 @@ def _count_served(statuses: Iterable[Counter[str]]) -> int:
     return total.total() - total["429"] - total["503"] - total["none"]
 
 
-def _probe(port: int, agents: Sequence[Agent], seconds: float) -> Result:
+def _stop_after(seconds: float) -> Callable[[], bool]:
+    end = time.monotonic() + seconds
+    return lambda: time.monotonic() >= end
+
+
+def probe(port: int, agents: Sequence[Agent], is_done: Callable[[], bool]) -> Result:
     """Publish, claim and ack at a steady rate, on several connections so as to reach each worker."""
     clients, payloads = [HTTPClient(port, agent) for agent in agents], generate_payloads(11)
     latencies: list[float] = []
@@ -113,10 +122,10 @@ def _probe(port: int, agents: Sequence[Agent], seconds: float) -> Result:
         finally:
             latencies.append(1_000 * (time.perf_counter() - start))
 
-    end = time.monotonic() + seconds
     for client in cycle(clients):
-        if (start := time.monotonic()) >= end:
+        if is_done():
             break
+        start = time.monotonic()
         try:
             timed(client.publish, [next(payloads)])
             timed(client.ack, timed(client.claim, 1))

@@ -1,4 +1,4 @@
-"""Set up the noisy tenant of the noisy_neighbor scenario, and build its costly requests."""
+"""Set up the noisy tenant of the noisy_neighbor scenario, and build the requests of each flood."""
 
 from __future__ import annotations
 
@@ -34,6 +34,19 @@ SENDERS = 4
 MAX_BODY_BYTES = 8 * 1024 * 1024 - 1024
 MAX_PAYLOAD_BYTES = 250 * 1024
 SOURCE_SECRET = "the-secret-of-the-noisy-source"
+ORDINARY_KINDS = ("small_publish", "small_claim", "small_read", "small_settle")
+STRANGER_KINDS = (
+    "forged_push",
+    "slow_push",
+    "wrong_secret",
+    "wrong_token",
+    "large_form",
+    "sign_in_page",
+    "docs_search",
+    "api_reference",
+    "health",
+)
+"""These need no credentials. All remaining kinds are the tenant's costly requests."""
 
 
 class NoisyTenant:
@@ -60,13 +73,15 @@ class NoisyTenant:
     def build_requests(self) -> dict[str, list[RawRequest]]:
         """Return the requests by kind. Those of one kind differ in their sender."""
         requests = [
-            RawRequest.build(kind, target, sender | headers, body)
+            RawRequest.build(
+                kind, target, headers if kind in STRANGER_KINDS else sender | headers, body
+            )
             for kind, (target, headers, body) in self._describe_requests().items()
             for sender in self._senders
         ]
         kinds: dict[str, list[RawRequest]] = {}
         for request in requests:
-            slow = request.kind == "slow_upload"
+            slow = request.kind.startswith("slow_")
             kinds.setdefault(request.kind, []).append(replace(request, slow=slow))
         return kinds
 
@@ -96,12 +111,16 @@ class NoisyTenant:
         github = {"X-Hub-Signature-256": f"sha256={signature}", "X-GitHub-Event": "push"}
         wrong_secret = base64.b64encode(f"{self._ids[-1]}:wrong".encode()).decode()
         form = {"Content-Type": "application/x-www-form-urlencoded"}
+        unknown_lease = {"event_id": f"evt_{0:032}", "claim_generation": 1}
         tiny_values = orjson.Fragment(b"[%b0]" % (b"0," * (MAX_BODY_BYTES // 2)))
         requests: dict[str, tuple[str, dict[str, str], Any]] = {
             "keyed_batch": (publish, {}, {"events": keyed}),
             "dense_batch": (publish, {}, {"events": [_event(others[:1], dense)] * 32}),
             "fan_out": (publish, {}, _event(others, _text(32_000, 0))),
             "small_publish": (publish, {}, _event(others[:1], {})),
+            "small_claim": (f"POST {me}/inbox/claim", {}, {"limit": 1}),
+            "small_read": (f"GET {me}/inbox", {}, b""),
+            "small_settle": (f"POST {me}/inbox/settle", {}, {"ack": [unknown_lease]}),
             "wake_polls": (publish, {}, _event([self._poller_id], {})),
             "nested_arrays": (f"POST {me}/inbox/claim", {}, {"ack": _nested(MAX_BODY_BYTES)}),
             "nested_payload": (publish, {}, _event(others[:1], {"a": _nested(MAX_BODY_BYTES)})),
@@ -137,6 +156,12 @@ class NoisyTenant:
                 b"grant_type=client_credentials",
             ),
             "wrong_token": (f"GET {me}/inbox", _bearer("a.b.c"), b""),
+            "slow_push": (f"POST /in/{self._source_id}", github, bytes(MAX_PAYLOAD_BYTES)),
+            "large_form": ("POST /oauth/token", form, b"a=%41&" * 9_000),
+            "sign_in_page": ("GET /sign-in", {"Host": f"127.0.0.1:{self._port}"}, b""),
+            "docs_search": ("GET /docs/search?q=the+event+agent", {}, b""),
+            "api_reference": ("GET /api/docs", {}, b""),
+            "health": ("GET /health/ready", {}, b""),
         }
         return {
             kind: (target, headers, body if isinstance(body, bytes) else orjson.dumps(body))

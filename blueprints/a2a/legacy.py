@@ -15,7 +15,6 @@ from blueprints.api.json_rpc import Message
 from restante.a2a.errors import ExtendedCardNotConfigured, InvalidParams
 from restante.a2a.models import TaskState
 from restante.a2a.views import Json
-from restante.cooperation import cooperative
 from restante.inbox.json_text import parse_exactly
 
 VERSION = "0.3"
@@ -61,7 +60,7 @@ def upgrade_request(request: Message) -> Message:
         if message.get("role") == "user":
             message["role"] = "ROLE_USER"
         if type(parts := message.get("parts")) is list:
-            message["parts"] = [_upgrade_part(*item) for item in cooperative(enumerate(parts))]
+            message["parts"] = [_upgrade_part(*item) for item in enumerate(parts)]
     if type(options := params.get("configuration")) is dict:
         blocking = options.get("blocking")
         params["configuration"] = options | {
@@ -111,7 +110,7 @@ def _downgrade(value: Any) -> Any:
     for name in fields.keys() & {"state", "role"}:
         fields[name] = _OLD_NAMES[fields[name]]
     if "parts" in fields:
-        fields["parts"] = [_downgrade_part(part) for part in cooperative(fields["parts"])]
+        fields["parts"] = [_downgrade_part(part) for part in fields["parts"]]
     return {"kind": "message", **fields} if "role" in fields else fields
 
 

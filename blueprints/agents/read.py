@@ -20,7 +20,6 @@ from blueprints.api.endpoint import Router
 from blueprints.api.parsing import parse_id
 from blueprints.api.responses import ResponseModel, UtcTimestamp
 from blueprints.api.schemas import Event, LastError, LastProgress, StoredResult
-from restante.cooperation import cooperative
 from restante.errors import CursorGone
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.read import ReadRequest, read_event, read_page
@@ -232,9 +231,7 @@ def read_inbox(session: Session, call: ApiRequest, query: InboxQuery) -> ApiResp
 
 
 def _compute_etag(events: list[bytes], *, has_more: bool, claimable: int) -> str:
-    digest = hashlib.blake2b(digest_size=16)
-    for index, event in enumerate(cooperative(events)):
-        digest.update(b"\n" + event if index else event)
+    digest = hashlib.blake2b(b"\n".join(events), digest_size=16)
     digest.update(b"%d %d" % (has_more, claimable))
     return f'"{digest.hexdigest()}"'
 

@@ -5,28 +5,28 @@ tenant, in which client addresses take turns. They reserve no memory in the sche
 `restante_server.serving.connections` counts the bytes that have arrived.
 
 A client secret or a console session is verified in the request's own transaction. Such a request
-waits in its tenant's lane if the same credential was accepted before.
+counts for its tenant if the same credential was accepted before.
 
-A request has one ticket at a time, and every ticket must be closed, or its lane loses a turn for
+A request has one ticket at a time, and every ticket must be closed, or its tenant loses a turn for
 good. Only `_replace_ticket` may therefore set `current_ticket`.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, TypeVar
 
 from flask import Flask, Request, Response, request
 
-from restante.cooperation import cooperative
 from restante.errors import Overloaded
 from restante.tokens import hash_secret
 from restante_server.extensions import app_state
-from restante_server.fairness.lanes import LaneKind
 from restante_server.fairness.scheduler import (
-    BULK_CPU_SECONDS,
     LARGE_BYTES,
+    UNVERIFIED,
+    Queue,
     Scheduler,
     Ticket,
     current_ticket,
@@ -36,21 +36,18 @@ from restante_server.fairness.semaphore import ANONYMOUS, Owner
 
 T = TypeVar("T")
 
-LANES = {"sources.receive_webhook": LaneKind.SOURCE} | {
-    f"agents.{name}": LaneKind.SETTLE
+SETTLEMENT_ENDPOINTS = frozenset(
+    f"agents.{name}"
     for name in ("ack_event", "release_event", "reject_event", "renew_event", "settle_events")
-}
-"""The endpoints with a lane of their own, because a lease or a sender may time out while they wait."""
-BULK_THRESHOLDS = {"agents.claim_events": 0.04}
-"""The exceptions to `BULK_CPU_SECONDS`. A default worker acks and claims 250 events in about 20 ms."""
-REJECTION_REST_SECONDS = 0.02
-"""The extra rest of a paced lane after it rejects an anonymous request, such as a wrong secret."""
+)
+"""These have a share of their own, because a lease may expire while they wait."""
+ANONYMOUS_DELAY_SECONDS = 0.04
+"""How much longer an anonymous request keeps its turn in a flood, which leaves time for tenants."""
 REFUSAL_DELAY_SECONDS = 5.0
-"""The delay of the response to an anonymous request that got no turn, so that retries stay cheap."""
+"""The delay of the response to a request that got no turn, so that retries stay cheap."""
 _CHUNK_BYTES = 256 * 1024
 _TENANT_KEY = "restante.admitted_tenant"
 _CREDENTIAL_KEY = "restante.credential_hash"
-_RESPONSE_BYTES_KEY = "restante.response_bytes"
 
 
 def install_admission(app: Flask, is_public: Callable[[Callable[..., Any]], bool]) -> None:
@@ -68,7 +65,7 @@ def install_admission(app: Flask, is_public: Callable[[Callable[..., Any]], bool
         if view is None or is_public(view):
             admit_remembered(f"{http_request.path} {http_request.headers.get('Authorization')}")
 
-    app.after_request(_meter_response)
+    app.after_request(_finish_request)
     app.teardown_request(lambda _error: _replace_ticket(None))
 
 
@@ -80,8 +77,8 @@ def admit_caller(
     Raises the errors of `identify`, and Overloaded if the request does not get its turn in time.
     """
     environ = http_request.environ
-    claimant = Owner(b"tokens", environ.get("HTTP_AUTHORIZATION") or environ.get("PATH_INFO"))
-    _replace_ticket(Ticket(app_state().scheduler, claimant, None, LaneKind.TOKEN))
+    claimant = Owner(UNVERIFIED, environ.get("HTTP_AUTHORIZATION") or environ.get("PATH_INFO"))
+    _replace_ticket(Ticket(app_state().scheduler, claimant))
     try:
         caller = identify()
     except Exception as error:
@@ -108,14 +105,6 @@ def remember_client(tenant_id: bytes, client_id: bytes) -> None:
     _mark_authenticated(request, tenant_id)
 
 
-def readmit_client() -> None:
-    """Move an anonymous request to the tenant of `remember_client`. Call it outside a transaction."""
-    ticket = current_ticket.get()
-    owner = app_state().known_clients.get(request.environ[_CREDENTIAL_KEY])
-    if owner is not None and ticket is not None and ticket.owner != owner:
-        _replace_ticket(_make_ticket(request, owner))
-
-
 def forget_client() -> None:
     """Record that the request's credential is not valid."""
     app_state().known_clients.discard(request.environ.get(_CREDENTIAL_KEY, b""))
@@ -129,28 +118,16 @@ def read_admitted(read: Callable[[], bytes], max_bytes: int) -> bytes:
     return ticket.read_body(read, max_bytes if reserves else 0)
 
 
-def pace_upload(pieces: Iterator[bytes], member: bytes) -> Iterator[bytes]:
+def admit_pieces(pieces: Iterator[bytes], member: bytes) -> Iterator[bytes]:
     """Yield each piece of an unverified body in an anonymous turn. Members take turns."""
     end_turn()  # A slow sender must not delay other requests.
-    ticket = Ticket(app_state().scheduler, Owner(ANONYMOUS, member), None, LaneKind.UPLOAD)
-    for piece in cooperative(pieces):
+    ticket = Ticket(app_state().scheduler, Owner(ANONYMOUS, member), Queue.LARGE)
+    for piece in pieces:
         ticket.take_turn()
         try:
             yield piece
         finally:
             ticket.end_turn()
-
-
-def record_write(size: int) -> None:
-    """Record that the request has stored `size` bytes, which can be many times its body."""
-    if (ticket := current_ticket.get()) is not None:
-        ticket.record_write(size)
-
-
-def share_cost(requests: int) -> None:
-    """Record that the request does the work of a group of this many requests."""
-    if (ticket := current_ticket.get()) is not None:
-        ticket.group_size = requests
 
 
 def _mark_authenticated(http_request: Request, tenant_id: bytes) -> None:
@@ -174,53 +151,49 @@ def _make_ticket(http_request: Request, owner: Owner | None) -> Ticket:
     blueprint = endpoint.partition(".")[0]
     if owner is None:
         owner = Owner(ANONYMOUS, (blueprint, http_request.remote_addr))
-        kind = LaneKind.HEALTH if blueprint == "health" else LaneKind.ANONYMOUS
-    elif blueprint == "console":  # An open page is no reason to pace other tenants.
-        kind = LaneKind.CONSOLE
-    else:
+    elif blueprint != "console":  # An open page is no reason to lower other tenants' shares.
         scheduler.mark_active(owner.tenant)
-        kind = LANES.get(endpoint, LaneKind.NORMAL)
-    return Ticket(scheduler, owner, endpoint, kind, BULK_THRESHOLDS.get(endpoint, BULK_CPU_SECONDS))
+    is_urgent = blueprint == "health" or (
+        endpoint in SETTLEMENT_ENDPOINTS and owner.tenant != ANONYMOUS
+    )
+    return Ticket(scheduler, owner, Queue.URGENT if is_urgent else Queue.NORMAL)
 
 
-def _meter_response(response: Response) -> Response:
-    """Count a tenant's large response against the memory budget until the client has received it."""
+def _finish_request(response: Response) -> Response:
+    """Slow down floods, and count a tenant's large response until the client has received it."""
     ticket = current_ticket.get()
     if ticket is None:  # The request was rejected before its token was looked at.
         ticket = _make_ticket(request, None)
         _replace_ticket(ticket)
-    tenant_id = request.environ.get(_TENANT_KEY)
-    if tenant_id and ticket.kind is not LaneKind.CONSOLE:
-        app_state().scheduler.mark_active(tenant_id)  # A slow request must not end the protection.
     if response.status_code == 401:
         forget_client()
     if not ticket.has_had_turn:  # A request that is rejected early must not be free to repeat.
         with suppress(Overloaded):
             ticket.take_turn()
-    is_refused = ticket.owner.tenant == ANONYMOUS and not ticket.has_had_turn
-    if is_refused and (pause := getattr(request.environ.get("gunicorn.socket"), "pause", None)):
-        pause(REFUSAL_DELAY_SECONDS)
-    if ticket.kind is LaneKind.ANONYMOUS and 400 <= response.status_code < 500:
-        ticket.end_turn(REJECTION_REST_SECONDS)
-    parts = response.response
-    if tenant_id and isinstance(parts, list) and len(parts) == 1 and len(parts[0]) > LARGE_BYTES:
-        content = response.get_data()
-        request.environ[_RESPONSE_BYTES_KEY] = len(content)
-        response.response = _send_metered(app_state().scheduler, ticket.owner, content)
+    scheduler, parts = app_state().scheduler, response.response
+    if not ticket.has_had_turn:
+        if pause := getattr(request.environ.get("gunicorn.socket"), "pause", None):
+            pause(REFUSAL_DELAY_SECONDS)
+    elif ticket.owner.tenant == ANONYMOUS:
+        is_flood = scheduler.turns[ticket.queue].count_waiting(ANONYMOUS) > 0
+        if is_flood and scheduler.has_active_neighbor(ANONYMOUS):
+            time.sleep(ANONYMOUS_DELAY_SECONDS)
+    elif isinstance(parts, list) and len(parts) == 1 and len(parts[0]) > LARGE_BYTES:
+        response.response = _send_metered(scheduler, ticket.owner, response.get_data())
     return response
 
 
 def _send_metered(scheduler: Scheduler, owner: Owner, content: bytes) -> Iterator[bytes]:
-    scheduler.memory.force(owner, len(content))
+    scheduler.response_memory.force(owner, len(content))
     try:
-        for start in cooperative(range(0, len(content), _CHUNK_BYTES)):
+        for start in range(0, len(content), _CHUNK_BYTES):
             yield content[start : start + _CHUNK_BYTES]
     finally:
-        scheduler.memory.release(owner, len(content))
+        scheduler.response_memory.release(owner, len(content))
 
 
 def _replace_ticket(ticket: Ticket | None) -> None:
     previous = current_ticket.get()
     current_ticket.set(ticket)
     if previous is not None:
-        previous.close(request.environ.get(_RESPONSE_BYTES_KEY, 0))
+        previous.close()

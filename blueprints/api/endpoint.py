@@ -17,7 +17,6 @@ from typing import Any, TypeVar
 from flask import Blueprint, Response, request
 from pydantic import BaseModel, ValidationError
 
-from blueprints.api.admission import share_cost
 from blueprints.api.agent_path import resolve_own_agent
 from blueprints.api.auth import (
     Access,
@@ -290,7 +289,6 @@ def grouped(operation: Operation[Item, Result]) -> Callable[[ApiRequest, Item, i
     def confirm_and_run(
         session: Session, group: Sequence[tuple[Caller, Item]]
     ) -> Sequence[Result | RestanteError | Postponed]:
-        share_cost(len(group))
         app_state().authenticator.confirm(session, [caller for caller, _ in group])
         return operation(session, [item for _, item in group])
 

@@ -26,7 +26,6 @@ from restante.accounts.names import (
     REASON_MESSAGE,
     REASON_PATTERN,
 )
-from restante.cooperation import checkpoint
 from restante.coordination.memory import Precondition
 from restante.errors import NotFound, PayloadTooLarge, ValidationFailed
 from restante.instrumentation import read_traceparent
@@ -194,7 +193,8 @@ def _iter_input(
         # Each WSGI server has its own errors for bad chunks and disconnects.
         except Exception as error:
             raise MalformedJson(
-                "The server could not read the whole request body. Send the request again."
+                "The server could not read the whole request body. Send the request again, with a "
+                "Content-Length or in chunks of at least 256 bytes."
             ) from error
         if (size := size + len(piece)) > limit:
             raise _too_large(limit)
@@ -219,11 +219,9 @@ def read_body(text: bytes, model: type[BaseModel], *, largest_raw: int | None = 
     choose: Callable[[dict[str, Any]], type[BaseModel]] | None = getattr(model, "variant", None)
     if choose is not None:
         model = choose(value)
-    checkpoint()
     try:
         return model.__pydantic_validator__.validate_python(value)
     except ValidationError as error:
-        checkpoint()
         raise ValidationFailed(errors=_convert_errors(error, is_query=False)) from None
 
 

@@ -16,8 +16,7 @@ from typing import Any, NamedTuple
 
 import orjson
 
-from restante.cooperation import checkpoint, cooperative
-from restante.inbox.json_text import MAX_DEPTH, STRING, WINDOW_BYTES, find_end
+from restante.inbox.json_text import MAX_DEPTH, STRING, count_values, find_end
 
 # All quantifiers are possessive. The text is valid JSON, so backtracking is never needed.
 _FIELD = re.compile(
@@ -87,7 +86,7 @@ def read_object(
         if (
             largest_raw is not None
             and len(text) > DENSE_VALUES
-            and _has_more_values(text, DENSE_VALUES)
+            and count_values(text) > DENSE_VALUES
         ):
             value = orjson.loads(_outline(text, raw, largest_raw, ends))
         else:
@@ -97,7 +96,6 @@ def read_object(
         raise InvalidJsonObject(
             f"The request body is not valid JSON: {error.msg if ends else error}."
         ) from None
-    checkpoint()
     if type(value) is not dict:
         raise InvalidJsonObject(
             "The request body must be a JSON object, not an array or a single value."
@@ -119,16 +117,6 @@ def read_object(
     return value
 
 
-def _has_more_values(text: bytes, limit: int) -> bool:
-    """Return whether the arrays and objects of a text may have more than `limit` values."""
-    count = 0
-    for start in cooperative(range(0, len(text), WINDOW_BYTES)):
-        count += sum(text.count(mark, start, start + WINDOW_BYTES) for mark in b",[{")
-        if count > limit:
-            return True
-    return False
-
-
 def _outline(text: bytes, raw: frozenset[str], largest_raw: int, ends: dict[int, int]) -> bytes:
     """Return the text with each raw array or object emptied, and record in `ends` where they end.
 
@@ -140,7 +128,6 @@ def _outline(text: bytes, raw: frozenset[str], largest_raw: int, ends: dict[int,
     while (quote := text.find(b'"', offset)) >= 0 and (
         string := _STRING_OR_NAME.match(text, quote)
     ):
-        checkpoint()
         between_strings.append(text[offset:quote])
         if len(between_strings) > 2 * MAX_ENVELOPE_PARTS:  # A field has at most two strings.
             raise EnvelopeTooComplex
@@ -156,7 +143,7 @@ def _outline(text: bytes, raw: frozenset[str], largest_raw: int, ends: dict[int,
         ends[offset] = end
         outline += text[copied:offset], _validate_and_empty(text[offset:end], largest_raw)
         offset = copied = end
-    if _has_more_values(b"".join([*between_strings, text[offset:]]), 2 * MAX_ENVELOPE_PARTS):
+    if count_values(b"".join([*between_strings, text[offset:]])) > 2 * MAX_ENVELOPE_PARTS:
         raise EnvelopeTooComplex
     return b"".join(outline) + text[copied:]
 
@@ -173,7 +160,6 @@ def _has_too_many_parts(value: dict[str, Any], raw: frozenset[str]) -> bool:
     """Return whether there are too many fields and items outside the raw fields."""
     parts, stack = 0, [value]
     while stack and parts <= MAX_ENVELOPE_PARTS:
-        checkpoint()
         container: Any = stack.pop()
         parts += len(container)
         if parts <= MAX_ENVELOPE_PARTS:
@@ -201,7 +187,6 @@ def _count_keys(value: Any, depth: int) -> int:
         count, nested = len(value), value.values()
     for item in nested:
         if type(item) in (dict, list):
-            checkpoint()
             nested_count = _count_keys(item, depth + 1)
             if nested_count < 0:
                 return -1
@@ -252,7 +237,7 @@ class _Scanner:
         """Scan an array from just after its `[`, and return the offset after its `]`."""
         text = self.text
         template: ItemTemplate | None = None
-        for item in cooperative(value):
+        for item in value:
             offset = _SPACE.match(text, offset).end()
             if template is not None and (item_end := self.match_template(template, offset, item)):
                 offset = item_end

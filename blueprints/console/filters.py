@@ -11,7 +11,6 @@ from itertools import groupby, pairwise
 
 from markupsafe import Markup, escape
 
-from restante.cooperation import checkpoint, cooperative
 from restante.inbox.error_text import clean_error, parse_error
 from restante.storage.ids import Prefix, decode_id
 
@@ -102,14 +101,13 @@ def escape_invisible(text: str, keep: str = "") -> str:
     """Replace excess combining marks, and control characters except `keep`, with Unicode escapes."""
     if text.isascii() and text.isprintable():
         return text
-    checkpoint()
     kinds = {character: unicodedata.category(character) for character in set(text).difference(keep)}
     marks = {character for character, kind in kinds.items() if kind in ("Mn", "Me")}
     invisible = (c for c, kind in kinds.items() if kind[0] == "C" or kind in ("Zl", "Zp"))
     if marks:
         escapes = _build_escapes(marks)
         runs: list[str] = []
-        for is_mark, characters in cooperative(groupby(text, marks.__contains__)):
+        for is_mark, characters in groupby(text, marks.__contains__):
             run = "".join(characters)
             excess = run[_MAX_COMBINING_MARKS:]
             runs += run[:_MAX_COMBINING_MARKS], excess.translate(escapes) if is_mark else excess

@@ -14,7 +14,7 @@ import flask_login
 from flask import Response, current_app, request, url_for
 from werkzeug.exceptions import HTTPException
 
-from blueprints.api.admission import admit_remembered, readmit_client
+from blueprints.api.admission import admit_remembered
 from blueprints.api.auth import requires, signed_in
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import read_form
@@ -123,7 +123,6 @@ def permission_required(
         def guarded(**path: str) -> Response:
             try:
                 result = _run_request(protected, path, max_bytes=max_bytes)
-                readmit_client()
                 if result is None:
                     result = view(**path)
                 if isinstance(result, responses.Page):

@@ -15,7 +15,6 @@ from markupsafe import Markup
 
 from blueprints.console.filters import escape_invisible, plural, untrusted_block
 from restante.accounts.redaction import MARK, TOKEN, RedactedJson, split_pointer
-from restante.cooperation import checkpoint, cooperative
 
 MAX_RAW_BYTES = 256 * 1024
 """The raw view shows this much. Longer JSON can be downloaded."""
@@ -100,7 +99,7 @@ def view_json(
     text = _decode_start(value, min(max_bytes, MAX_TREE_BYTES))
     tokens = (match[0] for match in TOKEN.finditer(text) if match[0] not in (",", ":"))
     roots, count = _parse(tokens, min(MAX_TREE_TOKENS, max_bytes // _BYTES_PER_TOKEN))
-    for pointer in cooperative(_POINTER.findall(error or "")[:_MAX_POINTERS]):
+    for pointer in _POINTER.findall(error or "")[:_MAX_POINTERS]:
         if roots and _mark_error(roots[0], split_pointer(pointer)):
             break
     fold = count > MAX_UNFOLDED_TOKENS and not whole
@@ -171,7 +170,6 @@ def _mark_error(root: _Node, path: tuple[str, ...]) -> bool:
 
 
 def _render(node: _Node, depth: int, *, comma: str, fold: bool) -> Markup:
-    checkpoint()
     key = "" if node.key is None else _span("json-key", _format_string(node.key)) + ": "
     attributes = Markup(' class="error-line"') if node.is_error else ""
     if not node.children or depth >= MAX_TREE_DEPTH:

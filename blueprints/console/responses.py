@@ -21,7 +21,6 @@ from blueprints.api.auth import get_access
 from blueprints.api.call import request_id
 from blueprints.console import cookies
 from blueprints.console.user import current_user
-from restante.cooperation import checkpoint
 from restante_server.extensions import app_state
 
 SECURITY_HEADERS = {
@@ -50,7 +49,7 @@ class Page(Response):
     """An HTML response whose body is empty until `render` is called.
 
     `permission_required` renders a page after the commit. A large page then holds no database
-    connection, and can let other requests run even on SQLite.
+    connection.
     """
 
     def __init__(self, template: str, status: int, **context: Any) -> None:
@@ -59,7 +58,6 @@ class Page(Response):
 
     def render(self) -> None:
         """Fill the body from the template."""
-        checkpoint()
         self.set_data(render_template(self._template, **self._context))
 
 

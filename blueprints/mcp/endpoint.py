@@ -22,7 +22,6 @@ from blueprints.api.protocol_auth import authenticate
 from blueprints.mcp import messages, resources, tools
 from blueprints.mcp.messages import CURRENT_VERSION, VERSIONS, check_params, select_version
 from restante import __version__
-from restante.cooperation import cooperative
 from restante.errors import RestanteError
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.protocols import AgentProtocol
@@ -75,7 +74,7 @@ def serve_mcp() -> Response:
 def _serve_batch(call: ApiRequest, batch: list[json_rpc.Message]) -> Response:
     """Run the requests of a batch in order. Each one counts against the caller's limits."""
     replies: list[Result] = []
-    for message in cooperative([message for message in batch if message.id is not None]):
+    for message in [message for message in batch if message.id is not None]:
         try:
             if replies:
                 app_state().rate_limiter.acquire(call.principal.id)

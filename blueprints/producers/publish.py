@@ -17,7 +17,6 @@ from pydantic import Field, model_validator
 
 from blueprints.agents.blueprint import agents
 from blueprints.api import fields, schemas
-from blueprints.api.admission import record_write
 from blueprints.api.auth import PUBLISH_ACCESS, any_of
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest, ApiResponse
@@ -170,7 +169,6 @@ def handle_publish(
         raise rewrite_pointers(error, lambda pointer: pointer.removeprefix("/events/0")) from None
     if not call.replayed:
         record_published(call.http_request, events)
-        record_write(sum(len(m.payload.text) * (len(m.named_recipients()) or 1) for m in messages))
     return ApiResponse({"events": events}, 201)
 
 

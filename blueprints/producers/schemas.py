@@ -20,7 +20,6 @@ from pydantic_core import PydanticCustomError
 from blueprints.api import fields
 from blueprints.api.raw_json import RawJson
 from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls
-from restante.cooperation import checkpoint
 from restante.errors import PayloadTooLarge, ValidationFailed
 from restante.inbox.publishing.publication import Publication
 from restante.storage.ids import Prefix, decode_id
@@ -179,7 +178,6 @@ class AgentPublication(fields.RequestModel):
 
     @model_validator(mode="after")
     def _check_exclusive_fields(self) -> AgentPublication:
-        checkpoint()  # A batch is validated in a single call.
         if self.available_at is not None and self.delay_seconds is not None:
             raise PydanticCustomError(
                 "twice", "Provide either available_at or delay_seconds, but not both."
@@ -307,7 +305,6 @@ def build_publications(
     for message, names, group, start in zip(
         messages, recipient_lists, payloads, start_indexes, strict=True
     ):
-        checkpoint()
         recipients = tuple([agent_ids[text] for text in names])
         if len(set(recipients)) < len(recipients):
             raise ValidationFailed.at(

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from flask import Blueprint, Response, request
 
-from blueprints.api.admission import admit_caller, pace_upload, read_admitted
+from blueprints.api.admission import admit_caller, admit_pieces, read_admitted
 from blueprints.api.auth import public, requires
 from blueprints.api.call import ApiResponse
 from blueprints.api.middleware import record_published
@@ -87,7 +87,7 @@ def _verify(source_id: bytes) -> _SignedRequest:
     check = verifier.start_check(headers)
     check.update(body.start)
     if body.size > kept:
-        for piece in pace_upload(pieces, source_id):
+        for piece in admit_pieces(pieces, source_id):
             check.update(piece)
             body.append(piece)
         verifier = load()  # A slow sender must not keep an expired secret or timestamp valid.

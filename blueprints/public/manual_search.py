@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import textwrap
+import time
 from bisect import bisect_left
 from collections import Counter
 from dataclasses import dataclass
@@ -16,7 +17,6 @@ from functools import cache
 from markupsafe import Markup, escape
 
 from blueprints.public import manual_pages
-from restante.cooperation import cooperative
 
 MAX_RESULTS = 30
 MAX_QUERY_LENGTH = 100
@@ -85,19 +85,20 @@ def _score_sections(prefix: str) -> dict[int, int]:
 
 @cache
 def _all_sections() -> list[tuple[manual_pages.ManualPage, manual_pages.ManualSection]]:
-    pages = (
-        manual_pages.load_page(name)
-        for name in cooperative(manual_pages.list_page_names())
-        if name != manual_pages.INDEX
-    )
-    return [(page, section) for page in pages for section in page.sections]
+    sections = []
+    for name in manual_pages.list_page_names():
+        if name != manual_pages.INDEX:
+            page = manual_pages.load_page(name)
+            sections += [(page, section) for section in page.sections]
+            time.sleep(0.001)  # Rendering all pages takes seconds, so let other requests run.
+    return sections
 
 
 @cache
 def _search_index() -> list[tuple[str, int, int, int]]:
     """Return sorted entries of (word, section number, score for titles, count in the text)."""
     entries = []
-    for number, (page, section) in enumerate(cooperative(_all_sections())):
+    for number, (page, section) in enumerate(_all_sections()):
         title, heading, text = map(_count_words, (page.title, section.title, section.text))
         for word in title | heading | text:
             score = _PAGE_TITLE_SCORE * (word in title) + _HEADING_SCORE * (word in heading)

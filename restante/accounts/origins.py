@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
@@ -95,17 +94,16 @@ class AllowedOrigins:
     ) -> None:
         self._database = database
         self._monotonic = monotonic
-        self._lock = threading.Lock()
         self._lists: Mapping[str, frozenset[bytes]] = {}
         self._loaded_at = -inf
 
     def tenants(self, origin: str) -> frozenset[bytes]:
         """Return the ids of the tenants that allow `origin`. Opens a transaction if the cache is stale."""
-        with self._lock:
-            now = self._monotonic()
-            if now - self._loaded_at >= CACHE_SECONDS:
-                self._lists, self._loaded_at = self._database.run(_load_origins), now
-            return self._lists.get(origin, _NO_TENANTS)
+        # With a lock here, every tenant would wait while one request waits for its turn.
+        now = self._monotonic()
+        if now - self._loaded_at >= CACHE_SECONDS:
+            self._lists, self._loaded_at = self._database.run(_load_origins), now
+        return self._lists.get(origin, _NO_TENANTS)
 
 
 def _load_origins(session: Session) -> dict[str, frozenset[bytes]]:

@@ -14,7 +14,6 @@ from dataclasses import dataclass, field
 
 import orjson
 
-from restante.cooperation import checkpoint
 from restante.errors import ValidationFailed
 
 MARK = "\0"
@@ -24,7 +23,6 @@ MAX_RULE_LENGTH = 200
 ANY = "*"
 TOKEN = re.compile(r'"(?>[^"\\]++|\\.)*+"?|\0[^\0]*\0|[\[\]{},:]|[^\s\[\]{},:"\0]+|\0')
 """Matches a JSON token or the placeholder for a redacted value."""
-_TOKENS_PER_CHECKPOINT = 512
 _SKIPPER = json.JSONDecoder(parse_int=len)  # int() rejects very long numbers.
 
 
@@ -86,7 +84,6 @@ class RedactedJson:
 
         The text may end at any point after `max_bytes`. Text that is not JSON is redacted entirely.
         """
-        checkpoint()
         if not self.rules:
             return self._stored
         try:
@@ -129,8 +126,6 @@ def _redact(text: str, matcher: _Matcher, max_length: int) -> str:
                 indexes.append(0 if token == "[" else None)
         output.append(previous := token)
         length += len(token)
-        if not len(output) % _TOKENS_PER_CHECKPOINT:
-            checkpoint()
     return "".join(output)
 
 
@@ -162,7 +157,7 @@ def iter_token_paths(text: str) -> Iterator[tuple[str, tuple[str | int, ...]]]:
     """Yield the first token of each value in JSON text, with the value's names and indexes."""
     path: list[str | int] = []
     previous = ""
-    for count, match in enumerate(TOKEN.finditer(text)):
+    for match in TOKEN.finditer(text):
         token = match[0]
         if token in "]}":
             del path[-1:]
@@ -175,8 +170,6 @@ def iter_token_paths(text: str) -> Iterator[tuple[str, tuple[str | int, ...]]]:
             if token in "[{":
                 path.append(0 if token == "[" else "")
         previous = token
-        if not count % _TOKENS_PER_CHECKPOINT:
-            checkpoint()
 
 
 def _decode_name(token: str) -> str:

@@ -21,7 +21,6 @@ from sqlalchemy import bindparam, insert, literal, select, update
 from restante import errors
 from restante.accounts import caps
 from restante.accounts.names import has_no_controls
-from restante.cooperation import cooperative
 from restante.inbox.json_text import parse_exactly
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publication import Publication, hash_key
@@ -471,7 +470,7 @@ def _merge(target: Any, patch: Any) -> Any:
     if type(patch) is not dict:
         return patch
     result = dict(target) if type(target) is dict else {}
-    for name, value in cooperative(patch.items()):
+    for name, value in patch.items():
         if value is None:
             result.pop(name, None)
         else:

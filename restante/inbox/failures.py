@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 import orjson
 from sqlalchemy import bindparam, delete, insert, select, update
 
-from restante.cooperation import cooperative
 from restante.inbox.error_text import clean_error, parse_error, shorten_error
 from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.timeline import TimelineEntry, TimelineKind, add_entries
@@ -121,7 +120,7 @@ def save_failures(session: Session, failed: Sequence[FailedEvent], now: datetime
     known = set(session.scalars(_FIND_FAILURES, {"events": event_ids}) if event_ids else ())
     recipient_ids = list({item.event.recipient_id for item in failed})
     tenant_ids = dict(_TENANTS.rows(session, {"recipients": recipient_ids}))
-    for event, failure, attempt, quarantine_reason, may_be_undone in cooperative(failed):
+    for event, failure, attempt, quarantine_reason, may_be_undone in failed:
         if may_be_undone and not quarantine_reason and event.event_id in known:
             continue
         values = {

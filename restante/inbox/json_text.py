@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import json
 import re
-from array import array
 from collections.abc import Iterator
-from itertools import accumulate, islice
 from typing import Any, NamedTuple
 
 import orjson
 
-from restante.cooperation import checkpoint
 from restante.errors import ValidationFailed
 
 MAX_DEPTH = 64
@@ -34,16 +31,6 @@ def compile_nested(levels: int) -> re.Pattern[bytes]:
 NESTED = compile_nested(MAX_DEPTH)
 """Matches an array or object of at most `MAX_DEPTH` levels, in linear time."""
 
-WINDOW_BYTES = 16 * 1024
-"""How much text is scanned between two checkpoints."""
-
-_STRING = re.compile(STRING)
-_WHOLE_STRINGS: Any = re.compile(rb'(?>[^"]++|' + STRING + rb")*+")
-_UP_TO_BRACKET = re.compile(rb'(?>[^"\[\]{}]++|' + STRING + rb")*+[\[\]{}]")
-# Translates each bracket to the change in depth, as a signed byte.
-_STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
-_NOT_BRACKETS = bytes(byte for byte in range(256) if byte not in b"[]{}")
-
 _SEPARATORS: Any = re.compile(r"[\s,:]*")  # Typed as Any, because it always matches.
 _DECODER = json.JSONDecoder()
 
@@ -57,36 +44,13 @@ class Member(NamedTuple):
 
 
 def find_end(text: bytes, start: int = 0) -> int | None:
-    """Return the offset after the array or object at `start`, as `NESTED` would match it.
-
-    A long value is scanned in windows, with a checkpoint after each.
+    """Return the offset after the array or object at `start`.
 
     Returns:
         None if the value is incomplete, or is nested deeper than `MAX_DEPTH`.
     """
-    if nested := NESTED.match(text, start, start + WINDOW_BYTES):
-        return nested.end()
-    if not text.startswith((b"[", b"{"), start):
-        return None
-    depth, offset = 1, start + 1
-    while offset < len(text):
-        checkpoint()
-        end = _WHOLE_STRINGS.match(text, offset, offset + WINDOW_BYTES).end()
-        if end == offset:  # A string that is longer than a window starts here.
-            if (string := _STRING.match(text, offset)) is None:
-                return None
-            offset = string.end()
-            continue
-        steps = _STRING.sub(b"", text[offset:end]).translate(_STEPS, _NOT_BRACKETS)
-        depths = list(accumulate(array("b", steps), initial=depth))
-        if 0 in depths:
-            count = depths.index(0)
-            last = next(islice(_UP_TO_BRACKET.finditer(text, offset), count - 1, None))
-            return None if max(depths[:count]) > MAX_DEPTH else last.end()
-        if max(depths) > MAX_DEPTH:
-            return None
-        depth, offset = depths[-1], end
-    return None
+    nested = NESTED.match(text, start)
+    return None if nested is None else nested.end()
 
 
 def check_depth(payload: bytes, pointer: str, *, added_levels: int = 0) -> None:
@@ -113,7 +77,6 @@ def count_values(text: bytes) -> int:
 
 def parse_exactly(text: bytes) -> Any:
     """Parse JSON text. Each number becomes an `orjson.Fragment`, which keeps all its digits."""
-    checkpoint()
     return json.loads(text, parse_int=orjson.Fragment, parse_float=orjson.Fragment)
 
 
@@ -125,5 +88,4 @@ def iter_members(text: bytes) -> Iterator[Member]:
         name, position = _DECODER.raw_decode(source, position)
         start = _SEPARATORS.match(source, position).end()
         value, position = _DECODER.raw_decode(source, start)
-        checkpoint()
         yield Member(name, value, source[start:position].encode())

@@ -32,7 +32,6 @@ from sqlalchemy import (
     update,
 )
 
-from restante.cooperation import checkpoint
 from restante.inbox import indexes
 from restante.inbox.rows import join_content, select_by_pk
 from restante.lifecycle import PENDING_STATES, State
@@ -137,7 +136,6 @@ def index_events(session: Session, unindexed: UnindexedRange, *, limit: int) -> 
     entries = []
     for number, event_id, project_id, at, state, envelope in rows:
         if envelope not in fields:
-            checkpoint()
             fields[envelope] = _extract_fields(tenant_id, orjson.loads(envelope), terms)
         entry = (event_id, tenant_id, recipient_id, number, project_id, at, state)
         entries.append(entry + fields[envelope])

@@ -29,7 +29,6 @@ from sqlalchemy import (
 )
 
 from restante.accounts.operators import Administrator
-from restante.cooperation import cooperative
 from restante.inbox import indexes
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
 from restante.inbox.rows import join_content, select_by_event_id, select_by_pk
@@ -317,7 +316,7 @@ class _Search:
         after, size = self.after, min(self.limit + 1, CHUNK_SIZE)
         while True:
             rows = self.session.execute(build(after, size)).all()
-            for at, event_id, matches in cooperative(rows):
+            for at, event_id, matches in rows:
                 after = EventKey(at, event_id)
                 yield after, bool(matches)
             if len(rows) < size:

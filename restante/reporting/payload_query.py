@@ -8,7 +8,6 @@ import unicodedata
 from functools import cache
 
 from restante.accounts.redaction import MARK, RedactedJson, iter_token_paths, split_pointer
-from restante.cooperation import checkpoint
 from restante.inbox.json_text import count_values
 
 # The cost of each kind of work, as the number of bytes of plain text that take as long to search.
@@ -36,7 +35,6 @@ def decode_escapes(text: str) -> str:
     r"""Replace JSON escapes such as `\u00fc` and `\"` with their characters, except for NUL."""
     parts = _ESCAPES.split(text)
     if escapes := '","'.join(parts[1::2]):
-        checkpoint()
         parts[1::2] = [part.replace(MARK, " ") for part in json.loads(f'["{escapes}"]')]
     return "".join(parts)
 

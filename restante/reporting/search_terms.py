@@ -11,7 +11,6 @@ from sqlalchemy import String, cast, func, select
 
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
-from restante.cooperation import cooperative
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.rows import iter_envelopes, join_content, select_by_pk
 from restante.inbox.search_index import TermKind, fold_key, read_sender, use_index
@@ -78,7 +77,7 @@ def find_event_values(
     administrator.require(Permission.EVENTS_READ)
     tenant_id = administrator.tenant_id
     stored = _load_unindexed(session, tenant_id) | _load_scheduled(session, tenant_id, text)
-    envelopes = [orjson.loads(envelope) for envelope in cooperative(stored)]
+    envelopes = [orjson.loads(envelope) for envelope in stored]
     values = {
         kind.value: list_terms(session, administrator, kind, limit=MAX_TERMS) for kind in TermKind
     }

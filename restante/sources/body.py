@@ -18,7 +18,6 @@ import orjson
 from jsonpointer import JsonPointer, JsonPointerException
 
 from restante.accounts.redaction import iter_token_paths
-from restante.cooperation import cooperative
 from restante.inbox.json_text import MAX_DEPTH, find_end
 
 MAX_BODY_BYTES = 25 * 1024 * 1024
@@ -123,7 +122,7 @@ class DeliveryBody:
 def _extract_last_members(end: bytes) -> bytes:
     """Return an object with the complete top-level members in the end of a JSON object."""
     depth = length = 0
-    for token in cooperative(_REVERSED_TOKEN.finditer(end[::-1])):
+    for token in _REVERSED_TOKEN.finditer(end[::-1]):
         depth += (token[0] in b"]}") - (token[0] in b"[{")
         if depth == 1 and token[0] == b",":
             length = token.start()

@@ -74,6 +74,7 @@ class GroupCommitter:
             has nothing else to do.
         get_partition: Returns a key for the calling request. Only requests with equal keys share a
             transaction or wait for each other.
+        on_postponed: Called before the calling request waits for a locked inbox.
     """
 
     def __init__(
@@ -81,10 +82,12 @@ class GroupCommitter:
         database: Database,
         let_others_arrive: Callable[[], None] = lambda: None,
         get_partition: Callable[[], Hashable] = lambda: None,
+        on_postponed: Callable[[], None] = lambda: None,
     ) -> None:
         self._database = database
         self._let_others_arrive = let_others_arrive
         self._get_partition = get_partition
+        self._on_postponed = on_postponed
         self._mutex = threading.Lock()
         # A queue exists while one of its groups is running.
         self._queues: dict[_QueueId, list[_Waiter]] = {}
@@ -106,6 +109,7 @@ class GroupCommitter:
         if size <= MAX_GROUP_SIZE:
             outcome = self._run_queued((operation, None, partition), _Waiter(request, size))
         if isinstance(outcome, Postponed):
+            self._on_postponed()
             outcome = self._run_queued(
                 (operation, outcome.waits_for, partition), _Waiter(request, size)
             )

@@ -270,11 +270,6 @@ class Database:
         session.connection()  # This sends the check.
         return self._rewind_detector.newest_mark if self._rewind_detector else None
 
-    @property
-    def is_locked(self) -> bool:
-        """Whether a transaction is running that all others must wait for, as on SQLite."""
-        return self._sqlite_lock is not None and self._sqlite_lock.locked()
-
     def run(
         self,
         work: Callable[[Session], T],

@@ -1,9 +1,9 @@
-"""Decide when each request may use memory, the processor and a database connection.
+"""Give each tenant a share of a process's concurrent requests, memory and database connections.
 
 Every request has a `Ticket` that names its tenant. With it, the request
 
 1. reserves memory for a large body before reading it,
-2. waits for a turn in one of its tenant's lanes before parsing or querying, and
+2. waits for a turn before parsing or querying, and
 3. takes its connections from a pool that no tenant or principal can use up.
 
 A request gives up its turn while it waits for its client, a notification or another server.
@@ -11,56 +11,66 @@ A request gives up its turn while it waits for its client, a notification or ano
 
 from __future__ import annotations
 
-import random
-import threading
 import time
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
+from enum import StrEnum
 from functools import partial
+from math import inf
+from typing import NamedTuple
 
-from restante.cache import LRUCache
 from restante.context import PAGE_BYTES
 from restante.errors import Overloaded
-from restante_server.fairness.cpu import CpuMeter, CpuUsage
-from restante_server.fairness.lanes import Lane, LaneKind
-from restante_server.fairness.load import LoadTable, find_row
-from restante_server.fairness.semaphore import FairSemaphore, Owner
+from restante_server.fairness.semaphore import ANONYMOUS, FairSemaphore, Owner
+
+UNVERIFIED = b"unverified"
+"""The stand-in tenant of requests whose token or webhook signature is being checked."""
+
+
+class Queue(StrEnum):
+    """The kinds of request that do not wait for each other."""
+
+    NORMAL = "normal"
+    URGENT = "urgent"
+    """Settlements and health checks."""
+    LARGE = "large"
+    """Requests with a body above `LARGE_BYTES`, which can take 40 times its size when parsed."""
+
+
+class Share(NamedTuple):
+    """How many requests of one queue may run at once, for one tenant or for all anonymous callers."""
+
+    alone: int
+    beside_others: int
+    anonymous: int
+
+
+SHARES = {
+    Queue.NORMAL: Share(alone=32, beside_others=2, anonymous=2),
+    Queue.URGENT: Share(alone=32, beside_others=2, anonymous=2),
+    Queue.LARGE: Share(alone=4, beside_others=1, anonymous=4),
+}
+"""Group commit needs many concurrent requests, but each one adds to another tenant's latency."""
+MAX_RUNNING = 128
+"""How many requests of one queue may run at once, for all tenants together."""
+ACTIVE_SECONDS = 5.0
+"""How long after its last request a tenant counts as active."""
 
 MAX_WAIT_SECONDS = 10.0
-"""The longest wait for memory and for a turn together, before jitter."""
-MAX_WAIT_JITTER = 0.3
-"""The fraction by which a wait may be longer. A flood would otherwise time out and return at once."""
+"""The longest wait for memory or for a turn."""
 CONNECTION_WAIT_SECONDS = 1.0
+YIELD_SECONDS = 0.000_001
+"""Any sleep above zero makes gevent look at the other sockets."""
 LARGE_BYTES = 64 * 1024
-"""The size above which a body counts against the memory budget, and its request is bulk work."""
+"""The size above which a request or response body counts against a memory budget."""
 BUDGET_BODIES = 12
-"""The memory budget for large bodies, in multiples of the largest request body."""
-BULK_CPU_SECONDS = 0.015
-"""The CPU time from which a principal's next request to the same route is bulk work."""
-BYTES_PER_CPU_SECOND = 32 * 1024 * 1024
-"""Converts the size of a response to CPU time, because it is sent after the request has ended."""
-REST_PER_STALL_SECOND = 200
-"""A paced lane may stall the process for 0.5% of the time, which leaves the 99th percentile alone."""
-REST_PER_BYTE = 1 / (1024 * 1024)
-"""A paced lane may write 1 MiB per second, because a large commit delays all other commits."""
-REST_PER_BULK_DATABASE_SECOND = 10
-"""A long transaction cannot be sliced, and competes with all others for the database's disk."""
-OVERHEAD_CPU_SECONDS = 0.0005
-"""The cost of a request that its ticket does not see, such as parsing the headers."""
-MAX_REMEMBERED_COSTS = 20_000
-
-SLICE_SECONDS = 0.01
-PACED_SLICE_SECONDS = 0.001
-PACED_PAUSE_SECONDS = 0.002
+"""The size of each memory budget, in multiples of the largest body."""
 
 _TOO_BUSY = (
-    "The request waited too long behind other requests of the same tenant. Send fewer or smaller "
-    "requests at the same time, and retry after the time in Retry-After."
+    "Too many other requests of the same tenant are in progress. Send fewer or smaller requests at "
+    "the same time, and retry after the time in Retry-After."
 )
-
-Acquire = Callable[..., bool]
-"""Takes a `timeout` in seconds, and returns whether it got the resource in that time."""
 
 current_ticket: ContextVar[Ticket | None] = ContextVar("ticket", default=None)
 """The ticket of the request that is being served. Background jobs have none."""
@@ -84,7 +94,14 @@ def join_group() -> Hashable:
     if ticket is None:
         return None
     ticket.take_turn()
-    return ticket.owner.tenant, ticket.kind is LaneKind.BULK
+    return ticket.owner.tenant, ticket.queue is Queue.LARGE
+
+
+def leave_queue() -> None:
+    """Let a small request finish without a turn, so that its wait for an inbox delays no others."""
+    if (ticket := current_ticket.get()) is not None and ticket.queue is not Queue.LARGE:
+        ticket.end_turn()
+        ticket.needs_turn = False
 
 
 class Scheduler:
@@ -93,65 +110,55 @@ class Scheduler:
     Args:
         connections: The size of the connection pool.
         max_body_bytes: The size of the largest request body.
-        share: The fraction of the time for which each lane of a heavy tenant may run.
         on_wait: Called after a wait with the resource, the seconds and whether it was granted.
-        is_exclusive: Whether a transaction blocks all others, as on SQLite.
-        clock: Returns monotonic seconds.
+
+    Attributes:
+        max_queued: How many of a tenant's requests may wait for one resource. Beyond that, each
+            member can have only one.
     """
 
     def __init__(
-        self,
-        *,
-        connections: int,
-        max_body_bytes: int,
-        share: float,
-        on_wait: Callable[[str, float, bool], None],
-        is_exclusive: bool = False,
-        clock: Callable[[], float] = time.monotonic,
+        self, *, connections: int, max_body_bytes: int, on_wait: Callable[[str, float, bool], None]
     ) -> None:
-        self.connections = FairSemaphore(1 if is_exclusive else connections)
-        self.memory = FairSemaphore(BUDGET_BODIES * max(max_body_bytes, PAGE_BYTES))
-        self.loads = LoadTable()
-        self.cpu = CpuMeter()
-        self.costs: LRUCache[Hashable, float] = LRUCache(MAX_REMEMBERED_COSTS)
-        self.is_exclusive, self.clock = is_exclusive, clock
-        self._share, self._on_wait = share, on_wait
-        self._paused_until = 0.0
-        self._yielding = threading.Lock()
-        self._lanes: dict[tuple[bytes, LaneKind], Lane] = {}
-
-    def get_lane(self, tenant: bytes, kind: LaneKind) -> Lane:
-        """Return one of a tenant's lanes."""
-        key = tenant, kind
-        return self._lanes.get(key) or self._lanes.setdefault(
-            key, Lane(kind.value, self.loads, find_row(tenant), self._share, self.clock)
-        )
+        self.turns = {
+            queue: FairSemaphore(MAX_RUNNING, partial(self._get_share, share))
+            for queue, share in SHARES.items()
+        }
+        self.connections = FairSemaphore(connections)
+        self.request_memory = FairSemaphore(BUDGET_BODIES * max(max_body_bytes, PAGE_BYTES))
+        self.response_memory = FairSemaphore(BUDGET_BODIES * PAGE_BYTES)
+        self.max_queued = inf
+        self._on_wait = on_wait
+        self._latest_tenant = b""
+        self._latest_at = self._previous_tenant_at = -inf
 
     def mark_active(self, tenant: bytes) -> None:
-        """Record a tenant's request, for which much heavier tenants make room from now on."""
-        self.loads.mark_active(find_row(tenant), self.clock())
+        """Record a tenant's request, which lowers the share of the other tenants for a while."""
+        if tenant != self._latest_tenant:
+            self._latest_tenant, self._previous_tenant_at = tenant, self._latest_at
+        self._latest_at = time.monotonic()
 
-    def wait_for(self, resource: str, acquire: Acquire, timeout: float) -> bool:
-        """Call a function that may wait, report the wait, and return the function's result."""
-        started_at = self.clock()
-        granted = acquire(timeout=timeout)
-        self._on_wait(resource, self.clock() - started_at, granted)
+    def has_active_neighbor(self, tenant: bytes) -> bool:
+        """Return whether another tenant has sent a request in the last `ACTIVE_SECONDS`."""
+        seen_at = self._previous_tenant_at if tenant == self._latest_tenant else self._latest_at
+        return time.monotonic() - seen_at < ACTIVE_SECONDS
+
+    def acquire(
+        self, name: str, pool: FairSemaphore, owner: Owner, timeout: float, amount: int = 1
+    ) -> bool:
+        """Take units from a pool, report any wait under `name`, and return whether it succeeded."""
+        if pool.acquire(owner, amount, timeout=0):
+            return True
+        started_at = time.monotonic()
+        is_full = pool.is_waiting(owner) and pool.count_waiting(owner.tenant) >= self.max_queued
+        granted = not is_full and pool.acquire(owner, amount, timeout=timeout)
+        self._on_wait(name, time.monotonic() - started_at, granted)
         return granted
 
-    def give_way(self, yield_until_idle: Callable[[], None]) -> None:
-        """Let other greenlets run if the caller has used up its time slice. See `cooperation`."""
-        if not self.cpu.has_run_for(PACED_SLICE_SECONDS):
-            return
-        ticket = current_ticket.get()
-        # Work outside a turn is background work or a transfer, and is in no hurry.
-        if ticket is None or not ticket.is_running or ticket.lane.is_paced():
-            # Each caller gets its own time to continue, so that their slices never add up.
-            now = self.clock()
-            self._paused_until = max(self._paused_until, now) + PACED_PAUSE_SECONDS
-            time.sleep(self._paused_until - now)
-        elif self.cpu.has_run_for(SLICE_SECONDS):
-            with self._yielding:  # Others then run after every slice, not after every round.
-                yield_until_idle()
+    def _get_share(self, share: Share, tenant: bytes) -> int:
+        if tenant in (ANONYMOUS, UNVERIFIED):
+            return share.anonymous
+        return share.beside_others if self.has_active_neighbor(tenant) else share.alone
 
 
 class Ticket:
@@ -160,64 +167,32 @@ class Ticket:
     Args:
         scheduler: The process's scheduler.
         owner: The tenant and principal, or `ANONYMOUS` and a client address.
-        route: Requests of one owner to one route are expected to cost about the same.
-        kind: The lane to use, unless the request turns out to be bulk work.
-        bulk_seconds: The CPU time from which the owner's next request to the route is bulk work.
+        queue: The queue to wait in, unless the request turns out to have a large body.
     """
 
-    def __init__(
-        self,
-        scheduler: Scheduler,
-        owner: Owner,
-        route: Hashable,
-        kind: LaneKind = LaneKind.NORMAL,
-        bulk_seconds: float = BULK_CPU_SECONDS,
-    ) -> None:
-        self._scheduler, self.owner, self.kind = scheduler, owner, kind
-        self._cost_key = owner, route
-        may_be_bulk = kind in (LaneKind.NORMAL, LaneKind.SETTLE)
-        self._expected_cost = (scheduler.costs.get(self._cost_key) or 0.0) if may_be_bulk else 0.0
-        self._may_be_bulk, self._bulk_seconds = may_be_bulk, bulk_seconds
-        if self._expected_cost >= bulk_seconds and kind is LaneKind.NORMAL:
-            self.kind = LaneKind.BULK
-        self.lane = scheduler.get_lane(owner.tenant, self.kind)
-        self.group_size = 1  # The leader of a group commit does the work of several requests.
-        self.has_had_turn = self.is_running = self._is_refused = False
-        self._body_bytes = self._page_bytes = self._unpaid_bytes = 0
-        self._cost = self._database_seconds = 0.0
-        self._patience_seconds = MAX_WAIT_SECONDS
-        self._usage: CpuUsage = scheduler.cpu.read()
+    def __init__(self, scheduler: Scheduler, owner: Owner, queue: Queue = Queue.NORMAL) -> None:
+        self._scheduler, self.owner, self.queue = scheduler, owner, queue
+        self.needs_turn = True
+        self.has_had_turn = self.is_running = False
+        self._body_bytes = 0
 
     def take_turn(self) -> None:
         """Wait until the request may run, unless it is running. Raises Overloaded."""
-        if self.is_running or self._is_refused:
+        if self.is_running or not self.needs_turn:
             return
-        if self.kind is LaneKind.BULK and not self._body_bytes:  # The response may be large.
-            self._page_bytes = self._reserve(PAGE_BYTES)
-        if not self.lane.try_start():
-            self._wait(self.kind.value.label, partial(self.lane.wait_to_start, self.owner))
-        self._patience_seconds = MAX_WAIT_SECONDS
+        scheduler = self._scheduler
+        self._acquire(self.queue, scheduler.turns[self.queue])
         self.has_had_turn = self.is_running = True
+        # Requests that never wait would otherwise run one after another, and never form a queue.
+        time.sleep(YIELD_SECONDS)
+        if self.queue is not Queue.URGENT and scheduler.response_memory.is_overdrawn(self.owner):
+            raise Overloaded(_TOO_BUSY)
 
-    def end_turn(self, penalty_seconds: float = 0.0) -> None:
-        """Let the next request run, and charge the lane for what this one has used."""
-        if self._page_bytes:
-            self._scheduler.memory.release(self.owner, self._page_bytes)
-            self._page_bytes = 0
-        if not self.is_running:
-            return
-        before, usage = self._usage, self._scheduler.cpu.read()
-        stall_seconds = usage.stall_seconds - before.stall_seconds
-        if self._scheduler.is_exclusive:
-            stall_seconds = max(stall_seconds, self._database_seconds)
-        self._cost = max(self._cost, (usage.seconds - before.seconds) / self.group_size)
-        rest = stall_seconds * REST_PER_STALL_SECOND + self._unpaid_bytes * REST_PER_BYTE
-        rest += self._database_seconds * REST_PER_BULK_DATABASE_SECOND
-        self._usage, self._database_seconds, self._unpaid_bytes = usage, 0.0, 0
-        self.is_running = False
-        self.lane.finish(
-            usage.seconds - before.seconds + OVERHEAD_CPU_SECONDS, rest + penalty_seconds
-        )
+    def end_turn(self) -> None:
+        """Let the next request run."""
+        if self.is_running:
+            self.is_running = False
+            self._scheduler.turns[self.queue].release(self.owner)
 
     def read_body(self, read: Callable[[], bytes], max_bytes: int) -> bytes:
         """Call `read` without a turn, so that a slow client delays nobody, then take a turn.
@@ -226,19 +201,13 @@ class Ticket:
             Overloaded: The request got no memory for up to `max_bytes`, or no turn.
         """
         self.end_turn()
-        reserved = self._reserve(max_bytes) if max_bytes > LARGE_BYTES else 0
-        kept = 0
-        try:
-            body = read()
-            kept = min(len(body), reserved) if len(body) > LARGE_BYTES else 0
-        finally:
-            self._body_bytes += kept
-            if reserved > kept:
-                self._scheduler.memory.release(self.owner, reserved - kept)
-        self._unpaid_bytes = len(body)
-        if kept and self._may_be_bulk:
-            self.kind = LaneKind.BULK
-            self.lane = self._scheduler.get_lane(self.owner.tenant, self.kind)
+        if max_bytes > LARGE_BYTES:
+            self._acquire("memory", self._scheduler.request_memory, max_bytes)
+            self._body_bytes += max_bytes
+        body = read()
+        self._keep_memory(len(body))  # The size of a chunked body was not known.
+        if self._body_bytes > LARGE_BYTES:
+            self.queue = Queue.LARGE
         self.take_turn()
         return body
 
@@ -246,49 +215,27 @@ class Ticket:
     def use_connection(self) -> Iterator[None]:
         """Hold one of the process's database connections. Raises Overloaded."""
         self.take_turn()
-        scheduler = self._scheduler
-        # Each lane counts as a member, so a principal can settle while its other requests are stuck.
-        owner = Owner(self.owner.tenant, (self.owner.member, self.kind))
-        acquire = partial(scheduler.connections.acquire, owner)
-        if not scheduler.wait_for("connection", acquire, CONNECTION_WAIT_SECONDS):
+        connections = self._scheduler.connections
+        # Each queue counts as a member, so a principal can settle while its other requests are stuck.
+        owner = Owner(self.owner.tenant, (self.owner.member, self.queue))
+        if not self._scheduler.acquire("connection", connections, owner, CONNECTION_WAIT_SECONDS):
             raise Overloaded
-        started_at = scheduler.clock()
         try:
             yield
         finally:
-            scheduler.connections.release(owner)
-            if self.kind is LaneKind.BULK:
-                self._database_seconds += scheduler.clock() - started_at
+            connections.release(owner)
 
-    def record_write(self, size: int) -> None:
-        """Charge for storing `size` bytes, if that is more than the request's body."""
-        self._unpaid_bytes = max(self._unpaid_bytes, size)
-        self._cost = max(self._cost, size / BYTES_PER_CPU_SECOND)
-
-    def close(self, response_bytes: int = 0) -> None:
-        """Release everything that the request holds, and remember what it has cost."""
+    def close(self) -> None:
+        """Release everything that the request holds."""
         self.end_turn()
-        if self._body_bytes:
-            # A large body is recognized by its size, and says nothing about the next request.
-            self._scheduler.memory.release(self.owner, self._body_bytes)
-        elif self._may_be_bulk and not self._is_refused:
-            self._remember_cost(self._cost + response_bytes / BYTES_PER_CPU_SECOND)
+        self._keep_memory(0)
 
-    def _remember_cost(self, cost: float) -> None:
-        # The estimate falls gradually, so that a cheap request does not hide the next costly one.
-        if (cost := max(cost, self._expected_cost / 2)) >= self._bulk_seconds:
-            self._scheduler.costs.put(self._cost_key, cost)
-        elif self._expected_cost:
-            self._scheduler.costs.discard(self._cost_key)
+    def _keep_memory(self, size: int) -> None:
+        if self._body_bytes > size:
+            self._scheduler.request_memory.release(self.owner, self._body_bytes - size)
+            self._body_bytes = size
 
-    def _reserve(self, size: int) -> int:
-        self._wait("memory", partial(self._scheduler.memory.acquire, self.owner, size))
-        return size
-
-    def _wait(self, resource: str, acquire: Acquire) -> None:
-        started_at = self._scheduler.clock()
-        timeout = self._patience_seconds * random.uniform(1, 1 + MAX_WAIT_JITTER)  # noqa: S311 - jitter
-        if not self._scheduler.wait_for(resource, acquire, timeout):
-            self._is_refused = True  # The error handlers must not wait again.
+    def _acquire(self, name: str, pool: FairSemaphore, amount: int = 1) -> None:
+        if not self._scheduler.acquire(name, pool, self.owner, MAX_WAIT_SECONDS, amount):
+            self.needs_turn = False  # The error handlers must not wait again.
             raise Overloaded(_TOO_BUSY)
-        self._patience_seconds -= min(self._scheduler.clock() - started_at, self._patience_seconds)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
+from math import inf
 from typing import NamedTuple
 
 ANONYMOUS = b"anonymous"
@@ -32,20 +33,23 @@ class FairSemaphore:
     reserved for members that hold less than a tenth. Free units go to the waiting tenant that holds
     the fewest. Tenants that hold equally many take turns, and so do the members of a tenant.
     `ANONYMOUS` never holds more than a third.
+
+    Args:
+        capacity: The number of units.
+        get_share: Returns the number of units from which a tenant gets no more, even if some are free.
     """
 
-    def __init__(self, capacity: int) -> None:
-        self.capacity = capacity
+    def __init__(self, capacity: int, get_share: Callable[[bytes], float] = lambda _: inf) -> None:
+        self.capacity, self._get_share = capacity, get_share
         self._mutex = threading.Lock()
         self._used = 0
         self._held: dict[bytes | Owner, int] = {}
         self._waiting: dict[bytes, dict[Owner, deque[_Waiter]]] = {}
 
-    @property
-    def waiting(self) -> int:
-        """The number of calls that wait in `acquire`."""
+    def count_waiting(self, tenant: bytes) -> int:
+        """Return how many calls for this tenant wait in `acquire`."""
         with self._mutex:
-            return sum(len(q) for queues in self._waiting.values() for q in queues.values())
+            return sum(map(len, self._waiting.get(tenant, {}).values()))
 
     def is_waiting(self, owner: Owner) -> bool:
         """Return whether a call for this owner waits in `acquire`."""
@@ -54,9 +58,12 @@ class FairSemaphore:
     def acquire(self, owner: Owner, amount: int = 1, *, timeout: float) -> bool:
         """Take `amount` units. Return False if they were not granted within `timeout` seconds."""
         with self._mutex:
-            if not self.is_waiting(owner) and self._may_take(owner, amount):
+            is_next = self._is_below_share(owner.tenant) and not self.is_waiting(owner)
+            if is_next and self._may_take(owner, amount):
                 self._add(owner, amount)
                 return True
+            if not timeout:
+                return False
             waiter = _Waiter(amount)
             self._waiting.setdefault(owner.tenant, {}).setdefault(owner, deque()).append(waiter)
         try:
@@ -72,6 +79,10 @@ class FairSemaphore:
         with self._mutex:
             self._add(owner, amount)
 
+    def is_overdrawn(self, owner: Owner) -> bool:
+        """Return whether `force` has given the owner's tenant more than `acquire` would have."""
+        return self._held.get(owner.tenant, 0) > self.capacity // 5 and not self._may_take(owner, 0)
+
     def release(self, owner: Owner, amount: int = 1) -> None:
         """Return units, and pass them on to waiters."""
         with self._mutex:
@@ -79,9 +90,13 @@ class FairSemaphore:
             while self._waiting and self._grant_next():
                 pass
 
-    def _may_take(self, owner: Owner, amount: int) -> bool:
-        if owner.tenant == ANONYMOUS and self._held.get(ANONYMOUS, 0) >= max(1, self.capacity // 3):
+    def _is_below_share(self, tenant: bytes) -> bool:
+        held = self._held.get(tenant, 0)
+        if tenant == ANONYMOUS and held >= max(1, self.capacity // 3):
             return False
+        return held < self._get_share(tenant)
+
+    def _may_take(self, owner: Owner, amount: int) -> bool:
         reserved = 0
         tenant_reserve, member_reserve = max(1, self.capacity // 5), self.capacity // 10
         if self._held.get(owner.tenant, 0) >= tenant_reserve:
@@ -100,7 +115,8 @@ class FairSemaphore:
         """Serve the next waiter that may proceed, and return whether there was one."""
         if self._used >= self.capacity:
             return False
-        for tenant in sorted(self._waiting, key=lambda tenant: self._held.get(tenant, 0)):
+        tenants = filter(self._is_below_share, self._waiting)
+        for tenant in sorted(tenants, key=lambda tenant: self._held.get(tenant, 0)):
             for owner, queue in self._waiting[tenant].items():
                 if self._may_take(owner, queue[0].amount):
                     waiter = queue.popleft()

@@ -66,7 +66,6 @@ from restante_server.run_dir import HostLock
 from restante_server.tracing import flush_spans, make_tracer_provider
 
 LOCK_FILE = "maintenance.lock"
-LOADS_FILE = "tenant-loads"
 POLLING_LOCK_FILE = "polling.lock"
 LOCK_RETRY_SECONDS = 1.0
 READ_TIMEOUT_SECONDS = 10
@@ -209,7 +208,6 @@ class Runtime:
 
     def __init__(self, state: AppState, folder: Path, mark: SharedMark | None = None) -> None:
         self.state = state
-        state.scheduler.loads.share(folder / LOADS_FILE)
         self.hub = state.hub
         self.streams = state.streams
         self.database = make_jobs_database(state.database, state.settings)

@@ -38,8 +38,6 @@ os.environ["PROMETHEUS_MULTIPROC_DIR"] = str(metrics_folder(folder))
 from restante_server import metrics
 from restante_server.app_loader import import_app
 from restante_server.extensions import AppState
-from restante_server.fairness.lanes import LaneKind
-from restante_server.fairness.semaphore import ANONYMOUS
 from restante_server.jobs.runtime import Runtime
 from restante_server.logs import configure_logging, make_formatter
 from restante_server.serving.connections import OpenConnections
@@ -121,8 +119,7 @@ class GunicornApplication(BaseApplication):
             return max(limit - SPARE_CONNECTIONS, limit // 2)
 
         # A request that waits for its turn keeps its connection.
-        for kind in (LaneKind.ANONYMOUS, LaneKind.HEALTH):
-            state.scheduler.get_lane(ANONYMOUS, kind).max_queued = get_capacity() // 3
+        state.scheduler.max_queued = get_capacity() // 10
         anonymous_bytes = max(MIN_ANONYMOUS_BYTES, 8 * settings.payload_limit_bytes)
         on_evict = partial(state.metrics.record_wait, "client", 0, granted=False)
         return OpenConnections(get_capacity, anonymous_bytes, on_evict)

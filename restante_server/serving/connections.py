@@ -137,7 +137,7 @@ class ClientConnection:
     def measure_stall(self, now: float) -> float:
         """Return how many seconds the server has waited for the next `STREAM_PIECE_BYTES`.
 
-        A trickle of bytes does not reset this time, and the server's own pacing does not add to it.
+        A trickle of bytes does not reset this time, and a wait for a turn does not add to it.
         It is infinite for a body that is only being discarded.
         """
         since = self._connections.waiting[self.tenant].get(self, now)

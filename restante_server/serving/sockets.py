@@ -7,7 +7,6 @@ reading a request body, and `ErrorPageSocket` replaces gunicorn's HTML error pag
 from __future__ import annotations
 
 import re
-import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
@@ -16,14 +15,15 @@ import gevent
 from gunicorn.http.body import ChunkedReader
 from gunicorn.util import write_nonblock
 
-from restante.cooperation import checkpoint, cooperative
-
 BODY_TIMEOUT_SECONDS = 60.0
 """The time allowed for receiving a request body. It is enough for 8 MiB at 140 KB per second."""
 PIECE_BYTES = 256 * 1024
 DISCARD_SECONDS = 20.0
 DISCARD_PAUSE_SECONDS = 0.05
 """The pause after each discarded piece, so that rejected uploads cannot keep the process busy."""
+FREE_CHUNKS = 1_000
+MIN_CHUNK_BYTES = 256
+"""A chunked body may have `FREE_CHUNKS` chunks, and one more for each `MIN_CHUNK_BYTES`."""
 _STATUS_LINE = re.compile(rb"HTTP/1\.1 (\d{3}) ")
 
 
@@ -82,12 +82,12 @@ class DeadlineBody:
         self._body = body
         self._deadline = time.monotonic() + seconds
         reader = getattr(body, "reader", None)
-        if isinstance(reader, ChunkedReader):  # A body can consist of a million tiny chunks.
-            reader.parser = cooperative(reader.parser)
+        if isinstance(reader, ChunkedReader):
+            reader.parser = _limit_chunks(reader.parser)
 
     def read(self, size: int | None = None) -> bytes:
         """Read up to `size` bytes, or the rest of the body."""
-        data: bytes = self._read_before_deadline(self._read_in_pieces, size)
+        data: bytes = self._read_before_deadline(self._body.read, size)
         return data
 
     def discard(self) -> bool:
@@ -122,20 +122,20 @@ class DeadlineBody:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._body, name)
 
-    def _read_in_pieces(self, size: int | None) -> bytes:
-        remaining = sys.maxsize if size is None or size < 0 else size
-        pieces = []
-        while remaining and (piece := self._body.read(min(remaining, PIECE_BYTES))):
-            pieces.append(piece)
-            remaining -= len(piece)
-            if remaining:
-                checkpoint()
-        return b"".join(pieces)
-
     def _read_before_deadline(self, read: Any, size: int | None) -> Any:
         remaining = max(self._deadline - time.monotonic(), 0.0)
         with gevent.Timeout(remaining, BodyTooSlow()):
             return read(size)
+
+
+def _limit_chunks(chunks: Iterator[bytes]) -> Iterator[bytes]:
+    """Reject a body of very many tiny chunks, which would hold the event loop for seconds."""
+    size = 0
+    for count, chunk in enumerate(chunks):
+        size += len(chunk)
+        if count > FREE_CHUNKS + size // MIN_CHUNK_BYTES:
+            raise OSError("The request body has too many small chunks.")
+        yield chunk
 
 
 class ErrorPageSocket:

@@ -14,7 +14,6 @@ from gunicorn.http.errors import InvalidHeader
 from gunicorn.workers.ggevent import GeventWorker
 
 from restante.notifications.streams import EndReason
-from restante_server.fairness.cpu import CpuMeter
 from restante_server.jobs.runtime import Runtime
 from restante_server.serving.connections import ClientConnection, OpenConnections
 from restante_server.serving.sockets import BufferedSocket, DeadlineBody, ErrorPageSocket
@@ -22,8 +21,6 @@ from restante_server.serving.stream_handoff import with_detached_streams
 
 GC_THRESHOLD = 20_000
 """The net number of container allocations that triggers a young-generation collection."""
-MAX_RUN_SECONDS = 0.01
-"""The CPU time after which a connection lets others run before its next request."""
 DRAIN_SECONDS = 10.0
 SLICE_SECONDS = 0.25
 LAST_FRAMES_SECONDS = 2.0
@@ -65,7 +62,6 @@ class RestanteWorker(GeventWorker):
 
     runtime: Runtime
     connections: OpenConnections
-    cpu: CpuMeter
     wsgi: Any  # gunicorn does not declare a type for the application.
     _is_draining = False
 
@@ -75,7 +71,6 @@ class RestanteWorker(GeventWorker):
         # A failure here stops the server. After this point, gunicorn would restart workers forever.
         self.runtime = self.app.make_runtime()
         self.connections = self.app.make_connections()
-        self.cpu = self.app.state.scheduler.cpu
         self.runtime.start()
 
     def run(self) -> None:
@@ -101,9 +96,6 @@ class RestanteWorker(GeventWorker):
     def handle_request(
         self, listener_name: Any, req: Any, sock: ClientConnection, addr: Any
     ) -> None:
-        # A client whose next request has always arrived would otherwise keep the event loop.
-        if self.cpu.has_run_for(MAX_RUN_SECONDS):
-            gevent.sleep(0.001)
         sock.start_request()
         # HTTP/1.1 requires a Host header (RFC 9112, section 3.2), but gunicorn does not check.
         if req.version == (1, 1) and all(name != "HOST" for name, _ in req.headers):

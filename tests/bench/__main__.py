@@ -1,10 +1,9 @@
 """Run `make bench`: the scenarios in `bench/`, and those that need the tests' fixtures."""
 
 from bench import __main__ as bench
-from tests.bench.scenarios import awkward, console, console_data, listener, webhooks
+from tests.bench.scenarios import console, console_data, listener, webhooks
 
 SCENARIOS = bench.SCENARIOS | {
-    "awkward": awkward.run,
     "listener": listener.run,
     "webhooks": webhooks.run,
     "console": console.run,

@@ -10,15 +10,16 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 from itertools import product
-from math import inf
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
+from urllib.parse import urlencode
 
 import pytest
 
 from restante.permissions.roles import Role
-from restante_server.fairness.lanes import LaneKind
-from restante_server.fairness.semaphore import ANONYMOUS
+from restante_server.fairness.scheduler import SHARES, Queue, Ticket
+from restante_server.fairness.semaphore import ANONYMOUS, Owner
 from testkit.serving import Served
 from testkit.waiting import wait_until
 from tests.blueprints.console.support.browser import SESSION, signed_in
@@ -59,28 +60,33 @@ def routes(world: World, source_id: str) -> list[RouteCase]:
     return list(iter_routes(world.app, home.ids, values | {"source_id": source_id}))
 
 
-def take_charged_tenants(world: World) -> set[bytes]:
-    """Return the tenants whose lanes were used since the last call."""
-    lanes = world.state.scheduler._lanes
-    charged = {tenant for tenant, _ in lanes} & set(world.tenants.values())
-    lanes.clear()
-    return charged
+@pytest.fixture
+def charged(world: World, monkeypatch: pytest.MonkeyPatch) -> set[bytes]:
+    """The tenants whose turns have been used."""
+    tenants, take_turn = set[bytes](), Ticket.take_turn
+
+    def record(ticket: Ticket) -> None:
+        tenants.update({ticket.owner.tenant} & set(world.tenants.values()))
+        take_turn(ticket)
+
+    monkeypatch.setattr(Ticket, "take_turn", record)
+    return tenants
 
 
 @pytest.mark.slow
 def test_no_route_holds_a_shared_resource_while_it_waits_for_a_stranger(
-    world: World, routes: list[RouteCase]
+    world: World, routes: list[RouteCase], charged: set[bytes]
 ) -> None:
     scheduler, held = world.state.scheduler, []
 
     class MissingBody(io.RawIOBase):
         def readinto(self, _: Any) -> int:
-            turns = sum(lane.running for lane in scheduler._lanes.values())
-            held.append(scheduler.memory._used + scheduler.connections._used + turns)
+            turns = sum(pool._used for pool in scheduler.turns.values())
+            held.append(scheduler.request_memory._used + scheduler.connections._used + turns)
             return 0
 
     client = world.app.test_client(use_cookies=False)
-    take_charged_tenants(world)
+    charged.clear()
     # A chunked body passes the size check of every route.
     chunked = {"HTTP_TRANSFER_ENCODING": "chunked", "wsgi.input_terminated": True}
     for route, (headers, content_type) in product(routes, [({}, JSON), ({}, FORM), (FORGED, FORM)]):
@@ -94,9 +100,9 @@ def test_no_route_holds_a_shared_resource_while_it_waits_for_a_stranger(
         )
         with response:  # The client has read only the start of it.
             assert response.status_code < 500, str(route)
-            assert not scheduler.memory._used, str(route)
+            assert not scheduler.response_memory._used, str(route)
         assert not any(held), str(route)
-        assert not take_charged_tenants(world), str(route)
+        assert not charged, str(route)
     assert len(held) > len(routes)
 
 
@@ -104,8 +110,9 @@ def test_anonymous_request_without_a_turn_is_not_refused_at_once(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("restante_server.fairness.scheduler.MAX_WAIT_SECONDS", 0)
-    lane = world.state.scheduler.get_lane(ANONYMOUS, LaneKind.ANONYMOUS)
-    lane.rests_until, lane.is_paced = inf, lambda: True
+    world.state.scheduler.turns[Queue.NORMAL].force(
+        Owner(ANONYMOUS, 0), SHARES[Queue.NORMAL].anonymous
+    )
     pauses: list[float] = []
     environ = {"gunicorn.socket": SimpleNamespace(pause=pauses.append)}
     assert world.client.get("/docs", environ_overrides=environ).status_code == 503
@@ -113,34 +120,50 @@ def test_anonymous_request_without_a_turn_is_not_refused_at_once(
     assert len(pauses) == 1
 
 
+@pytest.mark.parametrize(("waiting", "is_active"), list(product([0, 1], [False, True])))
+def test_anonymous_request_is_delayed_only_in_a_flood_beside_a_tenant(
+    world: World, monkeypatch: pytest.MonkeyPatch, waiting: int, *, is_active: bool
+) -> None:
+    monkeypatch.setattr("blueprints.api.admission.time", clock := Mock())
+    world.state.scheduler.has_active_neighbor = lambda _: is_active
+    world.state.scheduler.turns[Queue.NORMAL].count_waiting = lambda _: waiting
+    assert world.client.get("/oauth/jwks.json").status_code == 200
+    assert clock.sleep.called == bool(waiting and is_active)
+
+
 def test_browser_login_gives_back_its_anonymous_turn(world: World, alice: Caller) -> None:
     McpClient(signed_in(world, role=Role.TENANT_ADMIN), register(world)).log_in(alice)
-    assert world.state.scheduler.get_lane(ANONYMOUS, LaneKind.ANONYMOUS).running == 0
+    assert world.state.scheduler.turns[Queue.NORMAL]._used == 0
 
 
-def test_signed_delivery_is_charged_to_its_tenant(world: World, alice: Caller) -> None:
+def test_signed_delivery_is_charged_to_its_tenant(
+    world: World, charged: set[bytes], alice: Caller
+) -> None:
     source_id = make_source(world, alice)
-    take_charged_tenants(world)
+    charged.clear()
     deliver(world, source_id)
-    assert take_charged_tenants(world) == {world.tenants["acme"]}
+    assert charged == {world.tenants["acme"]}
 
 
-def test_member_is_charged_to_the_tenant_until_the_session_ends(world: World) -> None:
+def test_member_is_charged_to_the_tenant_until_the_session_ends(
+    world: World, charged: set[bytes]
+) -> None:
     browser = signed_in(world)
+    browser.get("/overview")  # The process does not know the session before this.
     browser.get("/overview")
-    assert take_charged_tenants(world) == {world.tenants["acme"]}
+    assert charged == {world.tenants["acme"]}
     world.pass_time(90 * 86_400)
     assert browser.get("/overview").status_code == 303
-    take_charged_tenants(world)
+    charged.clear()
     browser.get("/overview")
-    assert not take_charged_tenants(world)
+    assert not charged
 
 
 class Strangers:
     """Connections to a real server that stay open until the end of the test."""
 
     def __init__(self, served: Served, host: str, stack: ExitStack) -> None:
-        self.port, self._host, self._stack = served.port, host, stack
+        self.port, self.host, self._stack = served.port, host, stack
 
     def send(self, data: bytes) -> socket.socket:
         connection = socket.create_connection(("127.0.0.1", self.port), timeout=60)
@@ -149,7 +172,7 @@ class Strangers:
         return connection
 
     def hold(self, target: str, announced: int, sent: int = 0) -> socket.socket:
-        head = f"{target} HTTP/1.1\r\nHost: {self._host}\r\nContent-Type: {FORM}\r\n"
+        head = f"{target} HTTP/1.1\r\nHost: {self.host}\r\nContent-Type: {FORM}\r\n"
         head += "X-Hub-Signature-256: sha256=0\r\n"
         return self.send(f"{head}Content-Length: {announced}\r\n\r\n".encode() + bytes(sent))
 
@@ -178,10 +201,13 @@ def is_closed(connection: socket.socket) -> bool:
 def test_tenant_is_served_while_strangers_hold_every_route_open(
     alice: Caller, source_id: str, routes: list[RouteCase], strangers: Strangers
 ) -> None:
-    def post(path: str, body: Any, headers: dict[str, str]) -> int:
+    def send(method: str, path: str, body: str | None, headers: dict[str, str]) -> int:
         with closing(HTTPConnection("127.0.0.1", strangers.port, timeout=60)) as connection:
-            connection.request("POST", path, json.dumps(body), {"Content-Type": JSON, **headers})
+            connection.request(method, path, body, {"Host": strangers.host, **headers})
             return connection.getresponse().status
+
+    def post(path: str, body: Any, headers: dict[str, str]) -> int:
+        return send("POST", path, json.dumps(body), {"Content-Type": JSON, **headers})
 
     def use_tenant() -> None:
         bearer = {"Authorization": f"Bearer {alice.token}"}
@@ -190,10 +216,18 @@ def test_tenant_is_served_while_strangers_hold_every_route_open(
         assert post("/api/v1/agents/me/inbox/claim", {"limit": 10}, bearer) == 200
         signature = sign("github", json.dumps(LARGE).encode(), SECRET, 0, "")
         assert post(f"/in/{source_id}", LARGE, signature | {"X-GitHub-Event": "push"}) == 200
+        form = {
+            "grant_type": "client_credentials",
+            "client_id": alice.id,
+            "client_secret": alice.secret,
+        }
+        assert send("POST", "/oauth/token", urlencode(form), {"Content-Type": FORM}) == 200
+        assert send("GET", "/sign-in", None, {}) == 200
 
     use_tenant()
     announced = [strangers.hold("POST /quarantine/redrive", 1_114_112) for _ in range(72)]
     announced += [strangers.hold(f"POST /in/{source_id}", 262_144) for _ in range(95)]
+    announced += [strangers.hold("POST /oauth/token", 1_000, 10) for _ in range(50)]
     for route in routes:
         strangers.hold(f"{route.method} {route.url}", 1_000, 10)
     use_tenant()

@@ -22,7 +22,6 @@ from blueprints.api.auth import build_signature_message
 from blueprints.api.problems import get_problem_type, render_raw_problem
 from restante.auth.signatures.verify import NonceUse, verify
 from restante.errors import RestanteError
-from restante_server.fairness.cpu import CpuMeter
 from restante_server.serving.connections import OpenConnections
 from restante_server.serving.worker import RestanteWorker
 from tests.vectors import rfc9421 as vectors
@@ -32,7 +31,6 @@ class Bare(RestanteWorker):
     """Restante's gunicorn worker without its background tasks."""
 
     connections = OpenConnections(lambda: 100, 2**20, lambda: None)
-    cpu = CpuMeter()
     load_wsgi = GeventWorker.load_wsgi
     run = GeventWorker.run
     handle_exit = GeventWorker.handle_exit

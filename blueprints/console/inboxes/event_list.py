@@ -21,7 +21,6 @@ from blueprints.console.responses import redirect
 from blueprints.console.sealed import seal, unseal
 from blueprints.console.user import current_user
 from restante.accounts.projects import load_projects
-from restante.cooperation import cooperative
 from restante.errors import NotFound
 from restante.inbox.search_index import TermKind
 from restante.lifecycle import Status
@@ -101,9 +100,7 @@ def show_payloads() -> Response:
         "text": text,
         "wanted": query.value,
         "results": results,
-        "previews": {
-            key: _build_preview(found, query.value) for key, found in cooperative(payloads.items())
-        },
+        "previews": {key: _build_preview(found, query.value) for key, found in payloads.items()},
         "view": request.args["view"],
     }
     return run_in_db_session(

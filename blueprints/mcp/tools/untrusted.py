@@ -14,11 +14,8 @@ from typing import Any
 
 import orjson
 
-from restante.cooperation import cooperative
-
 # In JSON text, a line break or a tab can only be white space between two tokens.
 _LAYOUT = re.compile(r"[\t\n\r][\t\n\r ]*")
-_PIECE_LENGTH = 64 * 1024
 _DELIMITERS = "`<>&~@$"  # A harness may attach the file after @, or the skill after $.
 
 
@@ -49,11 +46,7 @@ class Untrusted:
     def of(cls, content: Any, *, author: str, source: tuple[str, str] = ("", "")) -> Untrusted:
         """Encode a JSON value. The numbers in an `orjson.Fragment` keep their exact digits."""
         text = orjson.dumps(content).decode()
-        starts = cooperative(range(0, len(text), _PIECE_LENGTH))
-        pieces = (
-            escape_markup(_LAYOUT.sub("", text[start : start + _PIECE_LENGTH])) for start in starts
-        )
-        return cls("".join(pieces), author, source)
+        return cls(escape_markup(_LAYOUT.sub("", text)), author, source)
 
     def render(self, end: int) -> str:
         """Return the characters from `offset` to `end` as an untrusted block."""

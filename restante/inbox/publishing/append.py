@@ -14,7 +14,6 @@ from typing import NamedTuple
 
 from sqlalchemy import bindparam, select, update
 
-from restante.cooperation import cooperative
 from restante.inbox import indexes, ordering
 from restante.inbox.publishing.publication import NewEvent
 from restante.lifecycle import State
@@ -92,7 +91,7 @@ def append(
     key_ids = ordering.key_ids(events)
     keys = ordering.lock_or_create_keys(session, key_ids) if key_ids else {}
     new_heads, rows, contents = dict(heads), [], []
-    for event in cooperative(events):
+    for event in events:
         number = new_heads[event.recipient_id] = new_heads[event.recipient_id] + 1
         row = _build_row(event, number)
         if event.key_hash is not None:

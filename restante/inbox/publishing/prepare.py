@@ -8,7 +8,6 @@ from datetime import datetime
 from itertools import product
 from typing import NamedTuple
 
-from restante.cooperation import checkpoint
 from restante.inbox import provenance, retries
 from restante.inbox.delays import validate_times
 from restante.inbox.failures import Failure
@@ -105,7 +104,6 @@ def build_batch(
     event_ids = new_ids(sum(len(each.recipients) * len(each.payloads) for each in publications))
     builder = _EventBuilder(session, producer, parents, batch, iter(event_ids))
     for index, publication in enumerate_publications(publications):
-        checkpoint()
         existing = idempotency.load_existing(session, duplicates, publication)
         if existing and len(existing) == len(publication.recipients):
             # Do not validate a retry: its times were valid originally, but may have passed by now.

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 
 from sqlalchemy import bindparam, func, insert, or_, select
 
-from restante.cooperation import cooperative
 from restante.reporting.stats.counters import ActivityCounts, CounterKey, add_counts
 from restante.reporting.stats.slots import upsert
 from restante.session import Session
@@ -45,7 +44,7 @@ def count_arrivals(session: Session, after: bytes) -> ArrivalBatch:
     """Count up to 20,000 new events in the inboxes after an id. This takes no locks."""
     inboxes = session.execute(_WITH_NEW_EVENTS, {"after": after}).all()
     marks, ranges, budget = {}, [], EVENTS_PER_BATCH
-    for row in cooperative(inboxes):
+    for row in inboxes:
         numbering, start = Numbering(row.head, row.skips), row.mark or 0
         end = numbering.advance(start, budget)
         marks[row.recipient_id] = (row.mark, end)

@@ -12,7 +12,6 @@ from typing import Any
 from sqlalchemy import Table
 from sqlalchemy.dialects import mysql, sqlite
 
-from restante.cooperation import cooperative
 from restante.session import Session
 
 MINUTE, QUARTER_HOUR, TWO_HOURS = 60, 900, 7_200
@@ -22,8 +21,6 @@ RETENTION_BY_SPAN = {
     TWO_HOURS: timedelta(days=31),
 }
 """How long the slots of each length, in seconds, are kept."""
-UPSERT_BATCH_SIZE = 50
-"""The driver renders a statement without checkpoints, and needs about 2 ms for this many rows."""
 _EPOCH = datetime(1970, 1, 1)
 
 
@@ -62,5 +59,5 @@ def upsert(
     else:
         statement = statement.on_duplicate_key_update(changes)
     ordered = sorted(rows, key=lambda row: [row[name] for name in keys])
-    for start in cooperative(range(0, len(ordered), UPSERT_BATCH_SIZE)):
-        connection.execute(statement, ordered[start : start + UPSERT_BATCH_SIZE])
+    if ordered:
+        connection.execute(statement, ordered)

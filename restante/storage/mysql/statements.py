@@ -28,7 +28,6 @@ from sqlalchemy import (
     insert,
 )
 
-from restante.cooperation import cooperative
 from restante.session import Session
 from restante.storage.mysql.batch import (
     MAX_QUERY_BYTES,
@@ -51,7 +50,7 @@ A smaller saving does not pay for the two extra SET statements.
 MAX_DELETE_KEYS = 500
 """The number of keys at which a DELETE is split. MariaDB turns 1,000 IN values into a join."""
 
-_MAX_BYTES_WITHOUT_CHECKPOINT = 256 * 1024
+_MAX_BYTES_WITHOUT_DEDUPLICATION = 256 * 1024
 _PLAIN_TEXT = re.compile(r"[A-Za-z0-9_:*.-]*")
 
 Values = Mapping[str, Any]
@@ -285,11 +284,11 @@ class BulkInsert:
         prefix = self._prefix(connection.dialect)
         if len(rows) == 1:
             return [f"{prefix}({','.join([literal(value) for value in rows[0]])})"]
-        columns = [_render_column(column) for column in cooperative(zip(*rows, strict=True))]
+        columns = [_render_column(column) for column in zip(*rows, strict=True)]
         variables = _extract_variables(columns, len(rows))
         statements = [
             f"{prefix}({'),('.join(chunk)})"
-            for chunk in cooperative(split_by_size(_join_rows(columns, len(rows))))
+            for chunk in split_by_size(_join_rows(columns, len(rows)))
         ]
         if not variables:
             return statements
@@ -368,9 +367,9 @@ def _render_column(values: Sequence[Any]) -> str | list[str]:
     kinds = set(map(type, values))
     if kinds == {int}:
         return list(map(str, values))
-    if kinds == {bytes} and sum(map(len, values)) <= _MAX_BYTES_WITHOUT_CHECKPOINT:
+    if kinds == {bytes} and sum(map(len, values)) <= _MAX_BYTES_WITHOUT_DEDUPLICATION:
         return [f"X'{value.hex()}'" for value in values]
-    texts = {value: literal(value) for value in cooperative(set(values))}
+    texts = {value: literal(value) for value in set(values)}
     return [texts[value] for value in values]
 
 

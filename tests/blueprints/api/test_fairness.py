@@ -2,25 +2,21 @@
 
 from __future__ import annotations
 
-import math
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
-from unittest.mock import Mock
+from typing import Any
 
 import pytest
-from flask import request_finished
-from hypothesis import given
-from hypothesis import strategies as st
 
 from blueprints.agents import claim
-from blueprints.api.admission import LANES
-from restante.inbox import json_text
+from blueprints.api.admission import SETTLEMENT_ENDPOINTS
+from restante.inbox.publishing.append import lock_inboxes
 from restante.notifications.polls import MAX_CONCURRENT_ATTEMPTS
+from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 from restante_server.fairness import scheduler
-from restante_server.fairness.cpu import CpuUsage
-from restante_server.fairness.lanes import LaneKind
+from restante_server.fairness.scheduler import MAX_RUNNING, Queue
 from restante_server.fairness.semaphore import FairSemaphore, Owner
 from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.blueprints.support.world import Caller, World, verbs
@@ -35,12 +31,14 @@ def noisy(world: World, monkeypatch: pytest.MonkeyPatch) -> Caller:
     return world.agent("noisy", "agent", verbs("main", "read", "claim", "publish"))
 
 
-def test_paced_tenant_gets_503_but_can_settle(world: World, noisy: Caller, alice: Caller) -> None:
+def test_tenant_without_a_turn_gets_503_but_can_settle(
+    world: World, noisy: Caller, alice: Caller
+) -> None:
     noisy.publish(noisy)
     (event,) = noisy.claim()
     shared, tenant_id = world.state.scheduler, world.tenants["noisy"]
-    lane = shared.get_lane(tenant_id, LaneKind.NORMAL)
-    lane.rests_until, lane.is_paced = shared.clock() + 3_600, lambda: True
+    for member in range(MAX_RUNNING):
+        shared.turns[Queue.NORMAL].acquire(Owner(tenant_id, member), timeout=0)
 
     refused = noisy.get("A/inbox")
     assert (refused.status_code, refused.json["type"]) == (503, "/problems/overloaded")
@@ -70,12 +68,12 @@ def test_requests_return_their_turns_and_memory(world: World, noisy: Caller) -> 
     assert noisy.post("events", data=text, content_type="text/plain").status_code == 415
     assert replace(noisy, token="a.b.c").get("A/inbox").status_code == 401
     assert noisy.claim()[0]["payload"]["text"] == text
-    assert not any(lane.running or lane.queued for lane in shared._lanes.values())
-    assert shared.memory._used == shared.connections._used == 0
+    pools = shared.request_memory, shared.response_memory, shared.connections
+    assert not any(pool._used for pool in (*pools, *shared.turns.values()))
 
 
-def test_endpoints_with_their_own_lane_exist(world: World) -> None:
-    assert world.app.view_functions.keys() >= LANES.keys()
+def test_settlement_endpoints_exist(world: World) -> None:
+    assert world.app.view_functions.keys() >= SETTLEMENT_ENDPOINTS
 
 
 def test_one_event_does_not_make_every_held_poll_query(
@@ -118,33 +116,20 @@ def test_one_event_does_not_make_every_held_poll_query(
     assert len(attempts) <= 2 * MAX_CONCURRENT_ATTEMPTS + 1
 
 
-@given(
-    st.lists(
-        st.sampled_from(["[", "]", "{", "}", '"', "\\", ",", "text", '"a]"', "[" * 40, "]" * 40])
-    ),
-    st.integers(1, 20),
-)
-def test_scan_in_windows_agrees_with_one_scan(parts: list[str], window: int) -> None:
-    text = f" [{''.join(parts)}]".encode()
-    whole = json_text.NESTED.match(text, 1)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(json_text, "WINDOW_BYTES", window)
-        assert json_text.find_end(text, 1) == (whole and whole.end())
+@pytest.mark.servers_only
+@pytest.mark.usefixtures("database")
+def test_publish_to_a_locked_inbox_holds_no_turn(world: World, alice: Caller, bob: Caller) -> None:
+    state = world.state
 
+    def publish_while_locked(session: Session) -> Future[Any]:
+        lock_inboxes(session, {decode_id(Prefix.AGENT, alice.id)})
+        publish = threads.submit(bob.publish, alice)
+        queues = state.group_committer._queues
+        wait_until(lambda: any(inbox for _, inbox, _ in list(queues)), "the publish is postponed")
+        wait_until(lambda: state.scheduler.connections._used, "it waits for the lock")
+        assert not state.scheduler.turns[Queue.NORMAL]._used
+        return publish
 
-@pytest.mark.parametrize(
-    ("action", "seconds", "is_bulk"),
-    [("claim", 0.03, False), ("claim", 0.05, True), ("release", 0.03, True)],
-)
-def test_full_claim_of_a_default_worker_is_not_bulk_work(
-    world: World, noisy: Caller, action: str, seconds: float, *, is_bulk: bool
-) -> None:
-    shared, used = world.state.scheduler, list[float]()
-    shared.cpu.read = lambda: CpuUsage(sum(used), 0)
-    for kind in LaneKind:
-        lane = shared.get_lane(world.tenants["noisy"], kind)
-        lane.rests_until, lane.is_paced = math.inf, Mock(return_value=kind is LaneKind.BULK)
-    path, body = f"A/inbox/{action}", {"consumer": "a"}
-    with request_finished.connected_to(lambda *_, **__: used.append(seconds), world.app):
-        assert noisy.post(path, body).status_code == 200
-    assert noisy.post(path, body).status_code == (503 if is_bulk else 200)
+    with ThreadPoolExecutor(1) as threads:
+        state.database.run(publish_while_locked).result()
+    assert len(alice.claim()) == 1

@@ -192,7 +192,7 @@ def test_wrong_credentials_in_the_body_return_invalid_client(server: Server) -> 
             assert (response.status_code, response.json["error"]) == (401, "invalid_client")
 
 
-def test_secret_in_the_body_does_not_admit_strangers_to_the_tenants_lane(
+def test_secret_in_the_body_does_not_admit_strangers_to_the_tenants_share(
     world: World, bob: Caller
 ) -> None:
     form = {**FORM, "client_id": bob.id, "client_secret": bob.secret}

@@ -1,8 +1,8 @@
 """Count the work that events cause in a server process.
 
 The count runs in a new process, so that it does not depend on other tests. As in production, that
-process uses gevent, the fairness checkpoint and the check for lost commits. Its clocks and the
-database's clock stand still, so that no cache expires and no time slice ends.
+process uses gevent and the check for lost commits. Its clocks and the
+database's clock stand still, so that no cache expires.
 """
 
 from __future__ import annotations
@@ -27,7 +27,6 @@ import time_machine
 from werkzeug.test import create_environ
 
 from app import create_app
-from restante import cooperation
 from restante.notifications.hub import Deduplicator
 from restante.operations import incarnation
 from restante.reporting.stats import usage
@@ -116,7 +115,6 @@ class _Server:
         values: dict[str, Any] = {"database_url": url, "secret_key": secrets.token_hex(32)}
         self._settings = Settings(**values, instance=folder)
         self._app, self._shift_clock = create_app(self._settings), shift_clock
-        assert cooperation._handler is not None
         state = self._app.extensions["restante"]
         database = self._database = state.database
         self._work: Work | None = None

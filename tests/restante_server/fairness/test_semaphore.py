@@ -21,7 +21,7 @@ def test_principal_and_tenant_leave_a_reserve() -> None:
     assert take_all(semaphore, Owner(b"noisy", "second")) == 1
     assert take_all(semaphore, Owner(b"noisy", "third")) == 0
     assert take_all(semaphore, Owner(b"quiet", "first")) == 2
-    assert semaphore.waiting == 0
+    assert not semaphore._waiting
 
 
 def test_forced_units_block_until_they_are_released() -> None:
@@ -46,7 +46,10 @@ def test_tenants_and_their_members_take_turns() -> None:
     with ThreadPoolExecutor(6) as threads:
         for count, owner in enumerate([a1, a1, a1, a2, b1, b1], 1):
             threads.submit(use, owner)
-            wait_until(lambda count=count: semaphore.waiting == count, "the call waits")
+            wait_until(
+                lambda count=count: sum(map(semaphore.count_waiting, (b"a", b"b"))) == count,
+                "the call waits",
+            )
         semaphore.release(holder)
     assert served == [a1, b1, a2, b1, a1, a1]
 
@@ -56,9 +59,9 @@ def test_free_unit_goes_to_the_tenant_that_holds_fewest() -> None:
     semaphore.force(big, 2)
     with ThreadPoolExecutor(2) as threads:
         earlier = threads.submit(semaphore.acquire, big, timeout=PATIENCE_SECONDS)
-        wait_until(lambda: semaphore.waiting == 1, "the first call waits")
+        wait_until(lambda: semaphore.is_waiting(big), "the first call waits")
         later = threads.submit(semaphore.acquire, small, timeout=PATIENCE_SECONDS)
-        wait_until(lambda: semaphore.waiting == 2, "the second call waits")
+        wait_until(lambda: semaphore.is_waiting(small), "the second call waits")
         semaphore.release(big)
         assert later.result()
         assert not earlier.done()

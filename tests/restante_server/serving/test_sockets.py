@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import io
 import time
+from unittest.mock import Mock
 
 import pytest
 from gevent.event import Event
-from gunicorn.http.body import Body, LengthReader
+from gunicorn.http.body import Body, ChunkedReader, LengthReader
 from gunicorn.http.unreader import IterUnreader
 
 from restante_server.serving import sockets
@@ -61,3 +62,17 @@ def test_unread_body_is_discarded_up_to_the_next_request(monkeypatch: pytest.Mon
     assert body.read(3) == bytes(3)
     assert body.discard()
     assert connection.read() == b"GET /"
+
+
+def test_number_of_chunks_is_limited_by_their_size() -> None:
+    def read(count: int, size: int) -> bytes:
+        chunks = [b"%x\r\n%b\r\n" % (size, bytes(size))] * count + [b"0\r\n\r\n"]
+        request = Mock(
+            limit_request_line=4_094, limit_request_field_size=8_190, max_buffer_headers=8_190
+        )
+        return DeadlineBody(Body(ChunkedReader(request, IterUnreader(chunks)))).read()
+
+    assert len(read(1_000, 1)) == 1_000
+    assert len(read(2_000, 256)) == 2_000 * 256
+    with pytest.raises(OSError, match="too many small chunks"):
+        read(2_000, 1)

@@ -29,30 +29,30 @@ class Upload:
         self.connection = connections.add(Mock(recv=lambda _: bytes(test.switch())))
         self.connection.start_request()
         self.connection.stream_body(MIB - 4 * PIECE)
-        self.is_paced = False
+        self.is_queued = False
         self.send = greenlet(self._read).switch
         self.send()
         for _ in range(MIB // PIECE):
             self.send(PIECE)
 
     def _read(self) -> None:
-        while not self.is_paced:
+        while not self.is_queued:
             self.connection.recv(PIECE)
 
 
 @pytest.mark.parametrize("trickles", [False, True])
 def test_stalled_upload_is_closed_before_an_older_one(clock: Mock, *, trickles: bool) -> None:
     connections = OpenConnections(lambda: 100, 3 * MIB, lambda: None)
-    paced, receiving, stalled = (Upload(connections) for _ in range(3))
-    paced.is_paced = True
-    paced.send(PIECE)
+    queued, receiving, stalled = (Upload(connections) for _ in range(3))
+    queued.is_queued = True
+    queued.send(PIECE)
     for _ in range(10):
         receiving.send(PIECE // 2)
         clock.now += 1
         if trickles:
             stalled.send(1)
     newest = Upload(connections)
-    assert connections.all == {paced.connection, receiving.connection, newest.connection}
+    assert connections.all == {queued.connection, receiving.connection, newest.connection}
 
 
 def test_rejected_upload_is_closed_first_however_fast_it_is(clock: Mock) -> None:

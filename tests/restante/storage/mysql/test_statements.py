@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from unittest.mock import Mock
-
 import pytest
 
 from restante.storage.mysql import batch, statements
@@ -53,11 +51,7 @@ def test_an_insert_is_cut_where_it_would_be_too_long() -> None:
     assert [len(part) for part in parts] == [1, 2, 1, 1]
 
 
-@pytest.mark.parametrize(("size", "checkpoints"), [(16, 0), (100_000, 10)])
-def test_only_large_values_are_rendered_with_checkpoints(
-    monkeypatch: pytest.MonkeyPatch, size: int, checkpoints: int
-) -> None:
-    monkeypatch.setattr("restante.cooperation.checkpoint", checkpoint := Mock())
+@pytest.mark.parametrize("size", [16, 100_000])
+def test_repeated_values_are_rendered_in_order(size: int) -> None:
     values = [bytes([number]) * size for number in range(10)] * 2
     assert statements._render_column(values) == [literal(value) for value in values]
-    assert checkpoint.call_count == checkpoints
