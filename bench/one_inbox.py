@@ -15,7 +15,7 @@ from bench.harness.clients import HTTPClient
 from bench.harness.load import CLIENTS, PHASES, run_trial
 from bench.harness.servers import RestanteServer
 from bench.harness.system import MachineLoad, cpu_seconds
-from bench.harness.tables import ARCHIVE, CONTENT, EVENTS, SEARCH
+from bench.harness.tables import ARCHIVE, CONTENT, EVENTS
 from testkit.group import start_group
 from testkit.servers import Server, start
 from testkit.serving import RestanteCommand
@@ -92,7 +92,7 @@ def _print_empty_claim_cost(server: Server, app: RestanteServer) -> None:
 def _print_storage(server: Server, app: RestanteServer) -> None:
     """Print the bytes that an event with a 300-byte payload takes in tables and in the binary log."""
     body = b'{"text":"' + b"x" * 289 + b'"}'
-    tables, settings = (EVENTS, CONTENT, SEARCH), {"RESTANTE_PUBLIC_URL": app.served.url}
+    tables, settings = (EVENTS, CONTENT), {"RESTANTE_PUBLIC_URL": app.served.url}
 
     def maintain() -> None:
         RestanteCommand(app.url, settings=settings).run("maintain", "--once", timeout_seconds=300)
@@ -104,7 +104,6 @@ def _print_storage(server: Server, app: RestanteServer) -> None:
             for _ in range(0, STORAGE_EVENTS, 100):
                 client.publish([body] * 100)
                 client.ack(client.claim(100))
-            maintain()  # Complete the search index.
     table_bytes = (_table_bytes(server, *tables) - tables_before) / STORAGE_EVENTS
     log_bytes = (_log_bytes(server) - log_before) / STORAGE_EVENTS
     print(f"  bytes per completed event: tables {table_bytes:,.0f}, binary log {log_bytes:,.0f}")

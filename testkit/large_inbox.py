@@ -20,6 +20,7 @@ from testkit.factories import AgentInbox
 KEYS = 1_000
 DIGITS = 1_000
 CHUNK = 20_000
+_LABELS = {"tenant_id": ":tenant_id", "type": ":type", "sender": ":sender"}
 
 
 @dataclass(frozen=True)
@@ -68,6 +69,10 @@ def fill(
         )
     ).one()
     values = {"r": recipient_id, "p": project_id, "e": envelope, "y": payload}
+    labels = select(agent_inbox.c["tenant_id", "type", "sender"]).filter_by(
+        recipient_id=recipient_id, sequence_number=head
+    )
+    values |= connection.execute(labels).one()._asdict()
     connection.execute(text("CREATE TEMPORARY TABLE digit (d INT PRIMARY KEY)"))
     digits = ",".join(f"({d})" for d in range(DIGITS))
     connection.execute(text(f"INSERT INTO digit VALUES {digits}"))
@@ -126,6 +131,7 @@ def _events(
         "sequence_number": f"{head + 1} + n",
         "event_id": f"UNHEX(LPAD(HEX({head} + n), 32, '0'))",
         "project_id": ":p",
+        **_LABELS,
         "state": str(state.value),
         "`rank`": "n % 3 - 1",
         "payload_bytes": "300",
@@ -174,6 +180,7 @@ def _scheduled(connection: Connection, values: dict[str, Any], count: int) -> No
         "event_id": "UNHEX(CONCAT('EE', LPAD(HEX(n), 30, '0')))",
         "recipient_id": ":r",
         "project_id": ":p",
+        **_LABELS,
         "state": "0",
         "`rank`": "0",
         "payload_bytes": "300",

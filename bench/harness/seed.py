@@ -27,10 +27,10 @@ _CLONE_STATEMENTS = (
     SELECT {_ID}, tenant_id, created_at - INTERVAL n SECOND
     FROM clones JOIN {PRINCIPAL} ON principal_id = :source""",
     f"""INSERT INTO {EVENTS} (recipient_id, sequence_number, event_id, project_id, state, `rank`,
-        payload_bytes, max_attempts, available_at)
+        payload_bytes, max_attempts, available_at, tenant_id, type, sender)
     SELECT {_ID}, sequence_number,
         UNHEX(CONCAT('CC', LPAD(HEX(n * :events + sequence_number), 30, '0'))),
-        project_id, 1, `rank`, payload_bytes, max_attempts, available_at
+        project_id, 1, `rank`, payload_bytes, max_attempts, available_at, tenant_id, type, sender
     FROM clones JOIN {EVENTS} ON recipient_id = :source
     WHERE sequence_number <= :events ORDER BY n""",
     f"""INSERT INTO {QUEUE} (recipient_id, project_id, state, `rank`, sequence_number)

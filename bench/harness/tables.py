@@ -1,6 +1,6 @@
 """The names of Restante's tables, for hand-written SQL."""
 
-from restante.storage.tables import accounts, inbox, notifications, quarantine, search
+from restante.storage.tables import accounts, inbox, notifications, quarantine
 
 TENANT = accounts.tenant.name
 PROJECTS = accounts.project.name
@@ -13,7 +13,6 @@ QUEUE = inbox.queue_entry.name
 CONTENT = inbox.event_content.name
 SCHEDULED = inbox.scheduled_event.name
 ARCHIVE = inbox.archived_event.name
-SEARCH = search.search_entry.name
 FAILURES = quarantine.event_failure.name
 NOTIFICATIONS = notifications.notification.name
 STREAMS = notifications.open_stream.name

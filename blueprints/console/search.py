@@ -18,9 +18,8 @@ from blueprints.console.user import current_user
 from restante.permissions.roles import Permission
 from restante.reporting.error_search import ErrorMatch, find_errors
 from restante.reporting.event_filter import EventFilter, EventKey
-from restante.reporting.event_search import decode_position, encode_position
+from restante.reporting.event_search import SCAN_LIMIT, decode_position, encode_position
 from restante.reporting.id_search import Location, complete_event_id, locate
-from restante.reporting.key_scan import get_step_size
 from restante.reporting.name_search import find_by_name
 from restante.reporting.search_terms import EventValues, find_event_values
 from restante.session import Session
@@ -107,7 +106,7 @@ def index(session: Session) -> Response:
         q=query,
         groups=groups,
         limit=MAX_RESULTS,
-        scanned=get_step_size(is_first=token is None),
+        scanned=SCAN_LIMIT,
         scanned_to=scanned_to and scanned_to.available_at,
         next_page_token=encode_position(session, current_user.admin, EventFilter(), scanned_to),
     )
@@ -152,7 +151,7 @@ def _find_id(session: Session, text: str) -> tuple[str, Result] | None:
 def _find_groups(
     session: Session, query: str, limit: int, token: str | None = None
 ) -> tuple[dict[str, list[Result]], EventKey | None]:
-    """Return up to `limit` results of each kind by its title, and where the scan of keys ended."""
+    """Return up to `limit` results of each kind by its title, and where the search of events ended."""
     if not query:
         return {}, None
     after = decode_position(session, current_user.admin, EventFilter(), token)

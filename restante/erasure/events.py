@@ -27,7 +27,6 @@ from restante.inbox import (
     locks,
     reports,
     rows,
-    search_index,
     timeline,
     transitions,
 )
@@ -183,8 +182,6 @@ def _erase_content(session: Session, event: rows.LocatedEvent, *, payload: bytes
             )
         )
     session.execute(statement.values(values))
-    if event.table == "agent_inbox":
-        search_index.erase_keys(session, event.recipient_id, event_id)
     session.execute(delete(inbox_tables.kept_payload).filter_by(event_id=event_id))
     session.execute(delete(inbox_tables.event_run).filter_by(event_id=event_id))
     session.execute(delete(callback_response).filter_by(event_id=event_id))

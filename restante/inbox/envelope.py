@@ -99,6 +99,13 @@ def reset_hops(envelope: bytes) -> bytes:
     return orjson.dumps(orjson.loads(envelope) | {"hops": 0})
 
 
+def read_type_and_sender(envelope: bytes) -> tuple[str, str]:
+    """Return the values of an event's `type` and `sender` columns."""
+    fields = orjson.loads(envelope)
+    producer = fields["producer"]
+    return fields["type"], producer["name"] or producer["id"] or producer["kind"]
+
+
 def has_field(envelope: ColumnElement[bytes], name: str, value: str) -> ColumnElement[bool]:
     """Return the SQL condition that a stored envelope has a field with exactly this value.
 

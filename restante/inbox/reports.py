@@ -85,12 +85,12 @@ def write_follow_ups(session: Session) -> None:
     """Append the queued events now. This runs automatically before the commit."""
     if not (events := _FOLLOW_UPS.pop(session)):
         return
-    inboxes = lock_inboxes(session, {event.recipient_id for event in events})
-    heads = {recipient_id: row.head for recipient_id, row in inboxes.items() if not row.closed}
-    if any(event.claim_only and event.recipient_id not in heads for event in events):
+    locked = lock_inboxes(session, {event.recipient_id for event in events})
+    inboxes = {recipient_id: row for recipient_id, row in locked.items() if not row.closed}
+    if any(event.claim_only and event.recipient_id not in inboxes for event in events):
         raise RetryTransaction  # The chosen agent has just been removed. The retry chooses another.
-    if events := [event for event in events if event.recipient_id in heads]:
-        append(session, events, heads, max(event.available_at for event in events))
+    if events := [event for event in events if event.recipient_id in inboxes]:
+        append(session, events, inboxes, max(event.available_at for event in events))
 
 
 def report_outcome(

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from sqlalchemy import bindparam, delete, insert, or_, select, update
 
 from restante.context import context
-from restante.inbox import indexes, locks, ordering, page_size, search_index, transitions
+from restante.inbox import indexes, locks, ordering, page_size, transitions
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.rows import StoredEventRow, select_by_pk
 from restante.lifecycle import FINAL_STATES, PENDING_STATES, State, Trigger, effective_state
@@ -268,7 +268,6 @@ def _move_to_archive(
         ],
     )
     indexes.delete_entries(session, rows)
-    search_index.delete_entries(session, recipient_id, [row.event_id for row in rows])
     for table in (event_content, agent_inbox):
         session.execute(
             delete(table).where(
@@ -298,6 +297,8 @@ def _build_archive_row(
         "cancel_requested": getattr(row, "cancel_requested", False),
         "redriven": getattr(row, "redriven", False),
         "reason": REASON if expired_by_retention else None,
+        "type": row.type,
+        "sender": row.sender,
         "envelope": row.envelope,
         "payload": row.payload if expired_by_retention else None,
         "result": getattr(row, "result", None),

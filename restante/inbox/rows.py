@@ -49,6 +49,8 @@ class StoredEventRow(Protocol):
     event_id: bytes
     recipient_id: bytes
     project_id: bytes
+    type: str
+    sender: str
     state: int
     max_attempts: int
     available_at: datetime

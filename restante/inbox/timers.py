@@ -174,7 +174,7 @@ def _append_scheduled(session: Session, recipient_id: bytes, *, nowait: bool) ->
         )
         for row in rows
     ]
-    append(session, events, {recipient_id: inboxes[recipient_id].head}, now)
+    append(session, events, inboxes, now)
     return len(rows), len(rows) < len(locked)
 
 

@@ -30,7 +30,6 @@ from restante.inbox import (
     ordering,
     reports,
     rows,
-    search_index,
     timeline,
 )
 from restante.inbox.answers import AnsweredBy
@@ -187,7 +186,6 @@ def change_states(
     _write_timelines(session, changes, now)
     _tell_producers(session, changes, now)
     _wake_recipients(session, changes)
-    _update_search_index(session, changes)
     _update_counts(session, changes, now)
     _queue_for_followers(session, changes)
 
@@ -419,15 +417,6 @@ def _wake_recipients(session: Session, changes: Sequence[Change]) -> None:
         notify(session, change.row.recipient_id, change.row.project_id)
 
 
-def _update_search_index(session: Session, changes: Sequence[Change]) -> None:
-    """Store the changes that an operator looks for at once. The index's job finds the others."""
-    event_ids: dict[State, list[bytes]] = defaultdict(list)
-    for change in [change for change in changes if change.trigger not in _LEFT_TO_INDEX_JOB]:
-        if change.state in ENDED_STATES or change.row.state == State.QUARANTINED:
-            event_ids[change.state].append(change.row.event_id)
-    search_index.store_states(session, event_ids)
-
-
 def _update_counts(session: Session, changes: Sequence[Change], now: datetime) -> None:
     """Update the metrics, and the estimates of pending and claimed events."""
     groups: dict[tuple[bytes, bytes, Trigger], list[LockedEvent]] = defaultdict(list)
@@ -526,7 +515,6 @@ _TIMELINE_KINDS = {
     Trigger.DISCARD: TimelineKind.DISCARDED,
 }
 _SUPERSEDED = (State.CANCELLED, lifecycle.SUPERSEDED)
-_LEFT_TO_INDEX_JOB = {Trigger.CLAIM, Trigger.ACK, Trigger.COMMIT, Trigger.SUPERSEDE}
 
 _NO_LEASE = {"claim_expires_at": None, "consumer": None}
 _UPDATES: dict[type, CompiledStatement[tuple[Any, ...]]] = {

@@ -19,7 +19,7 @@ from restante.audit.entries import Actor, ActorKind
 from restante.errors import RestanteError
 from restante.inbox import failures, ordering, rows, transitions
 from restante.inbox.envelope import EventOptions
-from restante.inbox.publishing.append import append, lock_inboxes
+from restante.inbox.publishing.append import LockedInboxRow, append, lock_inboxes
 from restante.inbox.publishing.publication import NewEvent, hash_key
 from restante.inbox.retries import load_policy
 from restante.lifecycle import Trigger
@@ -63,7 +63,7 @@ def amend(
     """
     found = redrive.find_quarantined(session, tenant_id, event_id)
     # lock order: the inbox row, then the key, then the event
-    head = lock_inboxes(session, [found.recipient_id])[found.recipient_id].head
+    inbox = lock_inboxes(session, [found.recipient_id])[found.recipient_id]
     locked = redrive.lock_quarantined(session, found)
     row = locked.rows[event_id]
     if failures.get_superseded_by(session, event_id) is not None:
@@ -89,7 +89,7 @@ def amend(
         payload,
         event_id=copy_id,
         by=by,
-        head=head,
+        inbox=inbox,
         now=locked.now,
         position=position,
     )
@@ -104,7 +104,7 @@ def publish_correction(
     *,
     event_id: bytes,
     by: Actor,
-    head: int,
+    inbox: LockedInboxRow,
     now: datetime,
     position: int | None = None,
 ) -> None:
@@ -120,7 +120,7 @@ def publish_correction(
         payload: The JSON payload of the copy.
         event_id: The id of the copy.
         by: The producer of the copy.
-        head: The inbox's head, read under its lock.
+        inbox: The locked inbox.
         now: The database's time.
         position: The copy's `ordering_sequence`. By default, it joins the end of its key.
     """
@@ -160,7 +160,7 @@ def publish_correction(
                 "event_id": event_id,
             },
         )
-    append(session, [new_event], {found.recipient_id: head}, now)
+    append(session, [new_event], {found.recipient_id: inbox}, now)
 
 
 def _build_producer(session: Session, by: Actor) -> dict[str, Any]:

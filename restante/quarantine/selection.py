@@ -16,7 +16,6 @@ from typing import Any, Protocol
 from sqlalchemy import ColumnElement, Select, false, select
 
 from restante.errors import ValidationFailed
-from restante.inbox.envelope import has_field
 from restante.inbox.ordering import select_open_positions
 from restante.lifecycle import State
 from restante.quarantine.redrive import DEDUP_HORIZON
@@ -24,7 +23,7 @@ from restante.session import Session
 from restante.storage.clock import CLOCK_TOLERANCE, database_now
 from restante.storage.numbering import Numbering, count_positions
 from restante.storage.tables.accounts import principal
-from restante.storage.tables.inbox import agent_inbox, event_content, inbox, ordering_key
+from restante.storage.tables.inbox import agent_inbox, inbox, ordering_key
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.text import contains_text
 
@@ -42,18 +41,6 @@ _IS_ASSIGNED = (
     "belongs to an assignment and cannot be amended. Redrive the event or create a new assignment."
 )
 _EVENT = agent_inbox.alias("failed_event")
-_ENVELOPE = (
-    select(event_content.c.envelope)
-    .join_from(
-        _EVENT,
-        event_content,
-        (event_content.c.recipient_id == _EVENT.c.recipient_id)
-        & (event_content.c.sequence_number == _EVENT.c.sequence_number),
-    )
-    .where(_EVENT.c.event_id == event_failure.c.event_id)
-    .correlate(event_failure)
-    .scalar_subquery()
-)
 _OrderingKeyId = tuple[bytes, bytes, bytes]
 
 
@@ -132,8 +119,10 @@ class FailureFilter:
         found = [name == value for name, value in equal if value is not None]
         if text := self.error_text:
             found.append(contains_text(column.code, text) | contains_text(column.message, text))
-        fields = (("type", self.type), ("name", self.sender))
-        found += [has_field(_ENVELOPE, name, value) for name, value in fields if value]
+        for label, value in ((_EVENT.c.type, self.type), (_EVENT.c.sender, self.sender)):
+            if value:
+                stored = select(label).where(_EVENT.c.event_id == column.event_id)
+                found.append(stored.correlate(event_failure).scalar_subquery() == value)
         if self.since is not None:
             found.append(column.quarantined_at >= self.since)
         if self.until is not None:

@@ -6,20 +6,22 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import NamedTuple
 
-from sqlalchemy import JSON, ColumnElement, String, Table, and_, case, cast, select, type_coerce
+from sqlalchemy import ColumnElement, Table, case, select
 
 from restante.inbox.envelope import has_field
+from restante.inbox.indexes import is_event_of
+from restante.inbox.publishing.publication import hash_key
 from restante.lifecycle import PENDING_STATES, STATUS_BY_STATE, State, Status
 from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
 from restante.storage.tables.quarantine import event_failure
-from restante.storage.text import contains_text
 
 
 class EventKey(NamedTuple):
-    """An event's place in the order of a search."""
+    """An event's place in the order of a search. Only a search in one inbox needs the number."""
 
     available_at: datetime
     event_id: bytes
+    sequence_number: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,8 +34,6 @@ class EventFilter:
         cause: A failure signature, which selects quarantined events.
         since: The earliest `available_at`, in UTC.
         until: The exclusive end of the range, in UTC.
-        partial: The fields that match any part of a value, in any case. All others match exactly.
-            Only `correlation_id` and `ordering_key` can be listed.
     """
 
     recipient_id: bytes | None = None
@@ -46,33 +46,22 @@ class EventFilter:
     cause: str | None = None
     since: datetime | None = None
     until: datetime | None = None
-    partial: tuple[str, ...] = ()
 
-    def in_range(self, table: Table, after: EventKey | None) -> list[ColumnElement[bool]]:
-        """Return the conditions for the time range, and for the events that follow `after`.
+    @property
+    def table(self) -> Table:
+        """The table that holds the matching events."""
+        return scheduled_event if self.status is Status.SCHEDULED else agent_inbox
 
-        Scheduled events are listed soonest first, and all others newest first.
-        """
-        is_scheduled = table is scheduled_event
-        at, event_id = table.c["due_at" if is_scheduled else "available_at"], table.c.event_id
-        conditions = []
-        if self.since is not None:
-            conditions.append(at >= self.since)
-        if self.until is not None:
-            conditions.append(at < self.until)
-        if after is not None:
-            last_at, last_id = after
-            conditions += (
-                [at >= last_at, (at > last_at) | (event_id > last_id)]
-                if is_scheduled
-                else [at <= last_at, (at < last_at) | (event_id < last_id)]
-            )
-        return conditions
-
-    def conditions(self, table: Table, now: datetime) -> list[ColumnElement[bool]]:
-        """Return the other conditions, for `agent_inbox` or `scheduled_event`."""
-        ids = ((table.c.recipient_id, self.recipient_id), (table.c.project_id, self.project_id))
-        conditions = [column == value for column, value in ids if value is not None]
+    def conditions(self, now: datetime) -> list[ColumnElement[bool]]:
+        """Return the conditions on `table`, except for the inbox and the time range."""
+        table = self.table
+        equal = (
+            (table.c.project_id, self.project_id),
+            (table.c.type, self.type),
+            (table.c.sender, self.sender),
+            (table.c.key_hash, self.ordering_key and hash_key(self.ordering_key)),
+        )
+        conditions = [column == value for column, value in equal if value]
         if self.status is not None and table is agent_inbox:
             states = [s.value for s, status in STATUS_BY_STATE.items() if status is self.status]
             conditions.append(_effective_state(now).in_(states))
@@ -82,30 +71,18 @@ class EventFilter:
                 event_failure.c.quarantined_at.is_not(None),
             )
             conditions.append(signature.correlate(table).scalar_subquery() == self.cause)
-        envelope = event_content.c.envelope if table is agent_inbox else table.c.envelope
-        fields = {
-            "type": self.type,
-            "name": self.sender,
-            "correlation_id": self.correlation_id,
-            "ordering_key": self.ordering_key,
-        }
-        wanted = [
-            (envelope_contains if name in self.partial else has_field)(envelope, name, value)
-            for name, value in fields.items()
-            if value
-        ]
-        if wanted and table is agent_inbox:
-            content = select(and_(*wanted)).where(
-                event_content.c.recipient_id == table.c.recipient_id,
-                event_content.c.sequence_number == table.c.sequence_number,
-            )
-            return [*conditions, content.correlate(table).scalar_subquery()]
-        return [*conditions, *wanted]
+        if self.correlation_id:
+            envelope = _ENVELOPE if table is agent_inbox else table.c.envelope
+            conditions.append(has_field(envelope, "correlation_id", self.correlation_id))
+        return conditions
 
 
-def envelope_contains(envelope: ColumnElement[bytes], name: str, value: str) -> ColumnElement[bool]:
-    """Return the condition that a field of a stored envelope contains `value`, ignoring case."""
-    return contains_text(type_coerce(cast(envelope, String), JSON)[name].as_string(), value)
+_ENVELOPE = (
+    select(event_content.c.envelope)
+    .where(is_event_of(event_content))
+    .correlate(agent_inbox)
+    .scalar_subquery()
+)
 
 
 def _effective_state(now: datetime) -> ColumnElement[int]:

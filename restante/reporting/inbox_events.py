@@ -326,14 +326,14 @@ def _build_event(row: Any, now: datetime) -> InboxEvent:
     """Build an event from a row of `agent_inbox`, or of `scheduled_event` with fewer columns."""
     envelope = orjson.loads(row.envelope)
     state = effective_state(row, now)
-    is_claimed, producer = state is State.CLAIMED, envelope["producer"]
+    is_claimed = state is State.CLAIMED
     return InboxEvent(
         event_id=encode_id(Prefix.EVENT, row.event_id),
         sequence_number=getattr(row, "sequence_number", None),
         status=STATUS_BY_STATE[state],
-        type=envelope["type"],
+        type=row.type,
         project=envelope["project"],
-        producer=producer.get("name") or producer.get("id") or producer["kind"],
+        producer=row.sender,
         priority=-row.rank,
         key=envelope["ordering_key"],
         correlation_id=envelope["correlation_id"],

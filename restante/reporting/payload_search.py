@@ -126,8 +126,6 @@ def search_payloads(
             event_search.load_events(session, filters, keys),
             event_search.encode_position(session, administrator, filters, resume_after),
             None if resume_after is None else resume_after.available_at,
-            found.omits_recent,
-            found.may_lag,
         )
         is_redacted = bool(load_redacted_paths(session, administrator))
         return PayloadResults(page, payloads, searched, without_payload, is_redacted)

@@ -2,31 +2,30 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable
 from typing import NamedTuple
 
 import orjson
-from sqlalchemy import String, cast, func, select
+from sqlalchemy import String, cast, select
 
 from restante.accounts.operators import Administrator
-from restante.accounts.projects import load_projects
 from restante.inbox.publishing.publication import hash_key
-from restante.inbox.rows import iter_envelopes, join_content, select_by_pk
-from restante.inbox.search_index import TermKind, fold_key, read_sender, use_index
+from restante.inbox.rows import join_content
+from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.reporting.event_filter import EventFilter, EventKey
-from restante.reporting.key_scan import KEY_FIELDS, entry_contains, limit_to_step
-from restante.reporting.unindexed_events import find_unindexed
+from restante.reporting.event_search import limit_to_step, select_in_order
 from restante.session import Session
-from restante.storage.tables import inbox as inbox_tables
-from restante.storage.tables.search import search_entry, search_term
+from restante.storage.tables.inbox import (
+    agent_inbox,
+    event_content,
+    event_correlation,
+    scheduled_event,
+)
 from restante.storage.text import contains_text
 
-MAX_TERMS = 5_000
-"""The number of a tenant's event types, and of its senders, that are searched."""
-MAX_SCHEDULED = 500
-"""The number of scheduled events that are searched. The index does not have them."""
+SUGGESTION_SCAN_LIMIT = 500
+"""The number of newest events whose types and senders a filter suggests."""
 
 
 class EventValues(NamedTuple):
@@ -34,22 +33,22 @@ class EventValues(NamedTuple):
 
     Attributes:
         by_field: The matches for `type`, `sender`, `correlation_id` and `ordering_key`.
-        scanned_to: The oldest event whose keys were scanned, or None if there are no older ones.
+        scanned_to: The oldest event that was searched, or None if there are no older ones.
     """
 
     by_field: dict[str, list[str]]
     scanned_to: EventKey | None
 
 
-def list_terms(
-    session: Session, administrator: Administrator, kind: TermKind, *, limit: int
-) -> list[str]:
-    """Return up to `limit` of the event types or senders of the indexed events, sorted."""
+def list_recent_terms(
+    session: Session, administrator: Administrator, *, limit: int
+) -> dict[str, list[str]]:
+    """Return up to `limit` values of `type` and of `sender` from the newest events, sorted."""
     administrator.require(Permission.EVENTS_READ)
-    query = select(search_term.c.value).filter_by(
-        tenant_id=administrator.tenant_id, kind=kind.value
-    )
-    return sorted(session.scalars(query.limit(limit)))
+    events = select_in_order(administrator.tenant_id, EventFilter()).limit(SUGGESTION_SCAN_LIMIT)
+    newest = events.with_only_columns(agent_inbox.c.type, agent_inbox.c.sender).subquery()
+    rows = session.execute(select(newest).distinct()).mappings().all()
+    return {name: sorted({row[name] for row in rows})[:limit] for name in ("type", "sender")}
 
 
 def rank_matches(text: str, values: Iterable[str]) -> list[str]:
@@ -71,90 +70,31 @@ def find_event_values(
 ) -> EventValues:
     """Return up to `limit` matching values for each envelope field, ignoring case.
 
-    Correlation IDs and ordering keys are found by their start however old they are. Their other
-    parts are found in one step of a scan (see `key_scan`), which continues from `after`.
+    It searches one step of events that follow `after`, and the scheduled events that are due next.
+    A complete correlation ID is found however old its events are.
     """
     administrator.require(Permission.EVENTS_READ)
-    tenant_id = administrator.tenant_id
-    stored = _load_unindexed(session, tenant_id) | _load_scheduled(session, tenant_id, text)
-    envelopes = [orjson.loads(envelope) for envelope in stored]
-    values = {
-        kind.value: list_terms(session, administrator, kind, limit=MAX_TERMS) for kind in TermKind
+    tenant_id, later = administrator.tenant_id, EventFilter(status=Status.SCHEDULED)
+    newest = select_in_order(tenant_id, EventFilter(), after)
+    newest, scanned_to = limit_to_step(session, newest, EventFilter())
+    scheduled, _ = limit_to_step(session, select_in_order(tenant_id, later), later)
+    escaped = orjson.dumps(text)[1:-1].decode()
+    values: dict[str, set[str]] = {
+        field: set() for field in ("type", "sender", "correlation_id", "ordering_key")
     }
-    values["type"] += (envelope["type"] for envelope in envelopes)
-    values["sender"] += map(read_sender, envelopes)
-    entry = search_entry.c
-    newest = (
-        select(entry.event_id)
-        .with_hint(search_entry, use_index("time"), "mysql")
-        .where(entry.tenant_id == tenant_id, *EventFilter().in_range(search_entry, after))
-        .order_by(entry.available_at.desc(), entry.event_id.desc())
-    )
-    step, scanned_to = limit_to_step(session, newest, is_first=after is None)
-    for field in KEY_FIELDS:
-        scan = (
-            select(func.min(step.c.event_id))
-            .where(entry_contains(step, field, text))
-            .group_by(step.c[field])
-        )
-        ids = _find_by_prefix(session, tenant_id, field, text, limit)
-        ids = sorted({*ids, *session.scalars(scan.limit(limit))})
-        examples = [orjson.loads(row.envelope) for row in iter_envelopes(session, ids)]
-        values[field] = [envelope[field] or "" for envelope in (*examples, *envelopes)]
-    # This table also has the scheduled and archived events.
-    exact = select(inbox_tables.event_correlation.c.event_id).filter_by(
+    for query, sender, envelope in (
+        (join_content(newest), agent_inbox.c.sender, event_content.c.envelope),
+        (scheduled, scheduled_event.c.sender, scheduled_event.c.envelope),
+    ):
+        may_match = contains_text(cast(envelope, String), escaped)
+        for row in session.execute(query.with_only_columns(sender, envelope).where(may_match)):
+            fields = orjson.loads(row.envelope) | {"sender": row.sender}
+            for field, found in values.items():
+                found.add(fields[field] or "")
+    exact = select(event_correlation.c.event_id).filter_by(
         tenant_id=tenant_id, correlation_hash=hash_key(text)
     )
     if session.scalar(exact.limit(1)) is not None:
-        values["correlation_id"].append(text)
+        values["correlation_id"].add(text)
     ranked = {field: rank_matches(text, found)[:limit] for field, found in values.items()}
     return EventValues(ranked, scanned_to)
-
-
-def _load_unindexed(session: Session, tenant_id: bytes) -> set[bytes]:
-    query = join_content(
-        select_by_pk(inbox_tables.agent_inbox.c.recipient_id, inbox_tables.event_content.c.envelope)
-    )
-    return {
-        row.envelope
-        for condition in find_unindexed(session, tenant_id).conditions()
-        for row in session.execute(query.where(condition))
-    }
-
-
-def _load_scheduled(session: Session, tenant_id: bytes, text: str) -> set[bytes]:
-    """Return the envelopes that contain `text`, among those of MAX_SCHEDULED scheduled events."""
-    event = inbox_tables.scheduled_event.c
-    project_ids = [each.id for each in load_projects(session, tenant_id).values()]
-    hint = "FORCE INDEX (ix_restante_scheduled_event_project_id_due_at_event_id)"
-    soonest = (
-        select(cast(event.envelope, String).label("text"))
-        .with_hint(inbox_tables.scheduled_event, hint, "mysql")
-        .where(event.project_id.in_(project_ids), event.due_at.is_not(None))
-        .order_by(event.project_id, event.due_at)
-        .limit(MAX_SCHEDULED)
-        .subquery()
-    )
-    escaped = json.dumps(text, ensure_ascii=False)[1:-1]
-    query = select(soonest.c.text).where(contains_text(soonest.c.text, escaped))
-    return {envelope.encode() for envelope in session.scalars(query)}
-
-
-def _find_by_prefix(
-    session: Session, tenant_id: bytes, field: str, text: str, limit: int
-) -> list[bytes]:
-    """Return one event's id for each key that starts with `text`, with one index seek per key."""
-    column, prefix = search_entry.c[field], fold_key(text)
-    query = (
-        select(column, search_entry.c.event_id)
-        .with_hint(search_entry, use_index(field), "mysql")
-        .where(search_entry.c.tenant_id == tenant_id, column < prefix + b"\xff")  # Not in UTF-8.
-        .order_by(column)
-        .limit(1)
-    )
-    event_ids: list[bytes] = []
-    follows = column >= prefix
-    while len(event_ids) < limit and (row := session.execute(query.where(follows)).first()):
-        event_ids.append(row.event_id)
-        follows = column > row[0]
-    return event_ids

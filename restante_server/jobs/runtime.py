@@ -59,7 +59,6 @@ from restante_server.jobs.member_notifications import MemberNotificationJob
 from restante_server.jobs.notifications import HostPolling, NotificationPollJob
 from restante_server.jobs.occurrences import publish_due_occurrences
 from restante_server.jobs.retention import apply_retention
-from restante_server.jobs.search_index import INDEX_SECONDS, SearchIndexer
 from restante_server.jobs.webhooks import WebhookJob, make_relay
 from restante_server.metrics import Metrics
 from restante_server.run_dir import HostLock
@@ -75,7 +74,7 @@ def make_maintenance_jobs(
     database: Database, relay: Relay | None = None, notifier: MemberNotifier | None = None
 ) -> list[Job]:
     """Create the maintenance jobs. Those that send requests need `relay` or `notifier`."""
-    job, indexer, clock = partial(Job, database), SearchIndexer(), ClockChecker()
+    job, clock = partial(Job, database), ClockChecker()
     idle_seconds = min(IDLE_SECONDS, database.context.limits.retention_seconds / 10)
     on_change = partial(Job, database, idle_seconds=idle_seconds)
     sampled = partial(Job, database, idle_seconds=stats.SAMPLER_IDLE_SECONDS)
@@ -93,7 +92,6 @@ def make_maintenance_jobs(
         job("assignments", 1.0, passes.reroute_assignments, due_columns=[assignment.c.due_at]),
         job("schedules", 0.5, publish_due_occurrences, due_columns=[schedule.c.due_at]),
         job("throttles", 1.0, passes.end_throttles, due_columns=[principal.c.claim_hour_ends_at]),
-        on_change("search_index", INDEX_SECONDS, indexer.run, pace=indexer.pace),
     ]
     if relay is not None:
         jobs.append(WebhookJob(relay))

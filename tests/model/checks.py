@@ -8,7 +8,7 @@ from typing import Any
 from sqlalchemy import Table, select
 
 from restante.inbox.publishing.receipts import get_receipt
-from restante.lifecycle import STATUS_BY_STATE, State
+from restante.lifecycle import State
 from restante.session import Session
 from restante.storage.tables.a2a import a2a_message, a2a_task
 from restante.storage.tables.coordination import assignment
@@ -19,7 +19,6 @@ from restante.storage.tables.inbox import (
     ordering_key,
 )
 from restante.storage.tables.quarantine import event_failure
-from restante.storage.tables.search import search_entry
 from testkit.entries import find_wrong_entries
 from tests.model.driver import Driver
 from tests.model.reference.events import ACTIVE
@@ -56,7 +55,6 @@ class Comparison:
         self.check_ordering_keys()
         self.check_quarantine()
         self.check_counters()
-        self.check_search_index()
         self.check_assignments()
         self.check_tasks()
         assert_same("the entry tables", find_wrong_entries(self.session.connection()), [])
@@ -144,14 +142,6 @@ class Comparison:
             assert_same(f"the head of {agent}", row.head, self.model.agents[agent].head)
             assert_same(f"scheduled_total of {agent}", row.scheduled_total, len(delayed))
             assert row.unsettled_bound >= len(unsettled), f"unsettled_bound of {agent} is too low."
-
-    def check_search_index(self) -> None:
-        """Compare the indexed statuses. Claims, releases, acks and superseding may wait for the job."""
-        for row in self._load(search_entry):
-            event, indexed = self.model.events[self.names[row.event_id]], STATUS_BY_STATE[row.state]
-            may_lag = event.status in (*ACTIVE, "completed") or event.reason == "superseded"
-            if indexed not in ACTIVE or not may_lag:
-                assert_same(f"the search entry of {event.name}", indexed, event.status)
 
     def check_assignments(self) -> None:
         names = self.names

@@ -32,7 +32,6 @@ from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish
 from restante.inbox.read import ReadRequest, read_page
 from restante.inbox.stats import load_stats
-from restante.lifecycle import STATUS_BY_STATE
 from restante.operations.restore import restore_inboxes
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import TenantScope
@@ -41,7 +40,6 @@ from restante.quarantine.waiting_events import WaitingFilter
 from restante.session import Session
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
-from restante.storage.tables.search import search_entry
 from restante.storage.transaction import Database
 from restante_server.config import Settings
 from restante_server.engine_context import build_engine_context
@@ -67,7 +65,6 @@ from tests.restante.a2a.support import ASK_FOR_INPUT
 from tests.restante.coordination import memory_helpers
 from tests.restante.quarantine.factories import admin_of, work_off
 from tests.support.databases import TestDatabase, empty_tables
-from tests.support.jobs import make_job
 
 REASON = "test"
 CONSUMER = "laptop"
@@ -408,11 +405,6 @@ class Driver:
 
     def set_limit(self, agent: str, name: str, value: int | None) -> None:
         self._run(change_agent, self.admin, self.agents[agent].public_id, {name: value})
-
-    def update_search_index(self) -> dict[str, str]:
-        make_job("search_index", self.database).run_once()
-        rows = self._run(lambda s: s.execute(select(search_entry)).all())
-        return {self.names[row.event_id]: STATUS_BY_STATE[row.state] for row in rows}
 
 
 def _describe_result(result: Any) -> str:

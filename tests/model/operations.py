@@ -338,7 +338,6 @@ FEATURES: dict[str, Weights] = {
     "capacity": {set_capacity: 1},
     "removal": {remove_agent: 2},
     "restore": {lambda _: ("restore",): 1},
-    "search": {lambda _: ("update_search_index",): 1},
 }
 """The operations that each feature adds, with their weights. See also `Chooser.vary`."""
 

@@ -27,7 +27,6 @@ from restante.storage.clock import database_now
 from restante.storage.ids import new_id, new_ids
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.inbox import inbox, presence
-from restante.storage.tables.search import search_mark
 from restante.storage.tables.stats import inbox_depth
 from testkit.plans import cost_of, freeze_statistics, save_row_counts
 from tests.support.databases import TestDatabase
@@ -39,7 +38,7 @@ LINES = 30 * (PAGE + 1)
 """What the rows of a page touch, each with what lies in its inbox."""
 LIMITED = 20
 """Agents that have a limit of their own."""
-TABLES = (principal, inbox, inbox_depth, presence, granted_scope, search_mark)
+TABLES = (principal, inbox, inbox_depth, presence, granted_scope)
 ANALYSE = text(f"ANALYZE TABLE {', '.join(table.name for table in TABLES)}")
 
 
@@ -105,10 +104,7 @@ def administrator(database: TestDatabase, statistics_of_empty_tables: None) -> A
         {"principal_id": id_, "scope": f"agent:{'main' if number % 1_000 else 'rare'}:read"}
         for number, id_ in ids
     ]
-    marks = [
-        {"recipient_id": row["recipient_id"], "sequence_number": row["head"]} for row in inboxes
-    ]
-    contents: list[list[dict[str, Any]]] = [agents, inboxes, lying, seen, grants, marks]
+    contents: list[list[dict[str, Any]]] = [agents, inboxes, lying, seen, grants]
     with database.engine.begin() as connection:
         for table, rows in zip(TABLES, contents, strict=True):
             connection.execute(insert(table), rows)

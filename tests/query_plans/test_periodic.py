@@ -40,7 +40,6 @@ from testkit.plans import Cost, cost_of, cost_of_transactions
 from tests.blueprints.support.world import World, open_world
 from tests.query_plans.history import add_history
 from tests.support.databases import TestDatabase
-from tests.support.search_entries import index_with_sql
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]
 
@@ -108,7 +107,6 @@ def grow_history(inbox: AgentInbox, numbers: range) -> None:
     with inbox.database.engine.connect() as connection:
         amounts = Amounts(len(numbers), 0, 0, 0, 0, 0)
         fill(connection, inbox.id, amounts, project_id=project_id, elsewhere_id=project_id)
-        index_with_sql(connection)
         add_history(connection, inbox, numbers, now - timedelta(minutes=1))
         old = -numbers.start
         add_history(connection, inbox, range(old, old + 1), now - timedelta(days=400))

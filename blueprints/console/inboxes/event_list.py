@@ -22,7 +22,6 @@ from blueprints.console.sealed import seal, unseal
 from blueprints.console.user import current_user
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound
-from restante.inbox.search_index import TermKind
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.reporting.event_detail import inspect_event, read_content
@@ -31,13 +30,11 @@ from restante.reporting.event_search import (
     EventPage,
     find_matches,
     list_tenant_events,
-    widen_unknown_keys,
 )
-from restante.reporting.key_scan import get_step_size
 from restante.reporting.name_search import list_agent_names
 from restante.reporting.payload_query import PayloadQuery, decode_escapes
 from restante.reporting.payload_search import PayloadResults, read_payloads, search_payloads
-from restante.reporting.search_terms import MAX_SCHEDULED, list_terms
+from restante.reporting.search_terms import list_recent_terms
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante_server.extensions import app_state, run_in_db_session
@@ -136,9 +133,7 @@ def _build_list_url() -> str:
 
 
 def _parse_filter(session: Session) -> ParsedFilter:
-    admin = current_user.admin
-    parsed = parse_event_filter(session, admin.tenant_id, request.args)
-    return replace(parsed, filter=widen_unknown_keys(session, admin, parsed.filter))
+    return parse_event_filter(session, current_user.admin.tenant_id, request.args)
 
 
 def _list_events(session: Session, parsed: ParsedFilter) -> EventPage:
@@ -169,7 +164,6 @@ def _render(
     recipients = [event.recipient_id for event in (*page.events, selected) if event is not None]
     names = load_names(session, recipients)
     inbox_id = parsed.filter.recipient_id
-    scans_keys = parsed.filter.partial and parsed.filter.status is not Status.SCHEDULED
     return render_page(
         "inboxes/events.html",
         session,
@@ -188,8 +182,7 @@ def _render(
         if context.get("results")
         else [],
         choices=_list_choices(session, page),
-        partial=parsed.filter.partial,
-        scan_limit=get_step_size(is_first="page" not in request.args) if scans_keys else SCAN_LIMIT,
+        scan_limit=SCAN_LIMIT,
         **context,
     )
 
@@ -199,9 +192,7 @@ def _has_scheduled_matches(session: Session, parsed: ParsedFilter, page: EventPa
     if parsed.errors or parsed.filter.status or parsed.filter.cause or page.next_page_token:
         return False
     scheduled = replace(parsed.filter, status=Status.SCHEDULED)
-    found = find_matches(
-        session, current_user.admin, scheduled, limit=1, after=None, scan_limit=MAX_SCHEDULED
-    )
+    found = find_matches(session, current_user.admin, scheduled, limit=1, after=None)
     return bool(found.keys)
 
 
@@ -222,8 +213,8 @@ def _list_choices(session: Session, page: EventPage) -> dict[str, Any]:
         name: {value for event in page.events if (value := getattr(event, name))}
         for name in ("type", "sender", "correlation_id", "ordering_key")
     }
-    for kind in TermKind:
-        choices[kind.value].update(list_terms(session, admin, kind, limit=MAX_SUGGESTIONS))
+    for name, terms in list_recent_terms(session, admin, limit=MAX_SUGGESTIONS).items():
+        choices[name].update(terms)
     return {name: sorted(values) for name, values in choices.items()} | {
         "inbox": list_agent_names(session, admin, limit=MAX_SUGGESTIONS),
         "project": load_slugs(session),

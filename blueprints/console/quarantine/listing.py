@@ -15,7 +15,6 @@ from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names, load_slugs
 from blueprints.console.quarantine.filter import REASON_LABELS, TIME_RANGES, parse_filter
 from blueprints.console.user import current_user
-from restante.inbox.search_index import TermKind
 from restante.permissions.roles import Permission
 from restante.quarantine import causes
 from restante.quarantine.jobs import QUARANTINE_ACTIONS, list_jobs
@@ -26,7 +25,7 @@ from restante.reporting.cause_breakdown import load_breakdown
 from restante.reporting.event_detail import read_content
 from restante.reporting.inboxes import read_inbox
 from restante.reporting.name_search import list_agent_names
-from restante.reporting.search_terms import list_terms
+from restante.reporting.search_terms import list_recent_terms
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 
@@ -158,9 +157,7 @@ def _render_events(session: Session, *, cause: str | None) -> Response:
 
 def _filter_choices(session: Session) -> dict[str, Any]:
     admin = current_user.admin
-    terms = {
-        kind.value: list_terms(session, admin, kind, limit=MAX_SUGGESTIONS) for kind in TermKind
-    }
+    terms = list_recent_terms(session, admin, limit=MAX_SUGGESTIONS)
     return {
         "projects": load_slugs(session),
         "suggestions": {**terms, "inbox": list_agent_names(session, admin, limit=MAX_SUGGESTIONS)},

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from sqlalchemy import bindparam, select, update
 
 from restante.inbox import indexes, ordering
+from restante.inbox.envelope import read_type_and_sender
 from restante.inbox.publishing.publication import NewEvent
 from restante.lifecycle import State
 from restante.notifications.notify import NO_PROJECT, notify
@@ -28,6 +29,7 @@ class LockedInboxRow(NamedTuple):
     """The counters of a locked inbox. It is `closed` once its agent has been removed."""
 
     recipient_id: bytes
+    tenant_id: bytes
     head: int
     unsettled_bound: int
     scheduled_total: int
@@ -40,7 +42,10 @@ class _EventRow(NamedTuple):
     recipient_id: bytes
     sequence_number: int
     event_id: bytes
+    tenant_id: bytes
     project_id: bytes
+    type: str
+    sender: str
     state: State
     rank: int
     payload_bytes: int
@@ -76,7 +81,10 @@ def lock_inboxes(
 
 
 def append(
-    session: Session, events: Sequence[NewEvent], heads: Mapping[bytes, int], now: datetime
+    session: Session,
+    events: Sequence[NewEvent],
+    inboxes: Mapping[bytes, LockedInboxRow],
+    now: datetime,
 ) -> None:
     """Insert events into locked inboxes in the order given, and notify the recipients.
 
@@ -85,15 +93,20 @@ def append(
     Args:
         session: The open transaction, which holds the locks of the inbox rows.
         events: The events to insert.
-        heads: The last sequence number before these events, by recipient id.
+        inboxes: The result of `lock_inboxes`. Nothing may have been appended to them since.
         now: The database's time.
     """
     key_ids = ordering.key_ids(events)
     keys = ordering.lock_or_create_keys(session, key_ids) if key_ids else {}
+    heads = {recipient_id: locked.head for recipient_id, locked in inboxes.items()}
+    # The events of a batch often share an envelope.
+    labels = {each: read_type_and_sender(each) for each in {event.envelope for event in events}}
     new_heads, rows, contents = dict(heads), [], []
     for event in events:
         number = new_heads[event.recipient_id] = new_heads[event.recipient_id] + 1
-        row = _build_row(event, number)
+        row = _build_row(
+            event, number, inboxes[event.recipient_id].tenant_id, *labels[event.envelope]
+        )
         if event.key_hash is not None:
             row = _join_key(row, keys[ordering.key_id(event)])
         rows.append(row)
@@ -113,12 +126,17 @@ def append(
         notify(session, recipient_id, project_id, head=new_heads[recipient_id])
 
 
-def _build_row(event: NewEvent, sequence_number: int) -> _EventRow:
+def _build_row(
+    event: NewEvent, sequence_number: int, tenant_id: bytes, event_type: str, sender: str
+) -> _EventRow:
     return _EventRow(
         event.recipient_id,
         sequence_number,
         event.event_id,
+        tenant_id,
         event.project_id,
+        event_type,
+        sender,
         State.QUARANTINED if event.quarantined else State.CLAIMABLE,
         event.rank,
         len(event.payload),

@@ -16,6 +16,7 @@ from collections.abc import Collection, Mapping, Sequence
 from sqlalchemy import insert
 
 from restante.inbox import failures
+from restante.inbox.envelope import read_type_and_sender
 from restante.inbox.publishing import capacity, idempotency, prepare, supersede
 from restante.inbox.publishing.append import LockedInboxRow, append, lock_inboxes
 from restante.inbox.publishing.hops import LOOP_REASON
@@ -119,9 +120,9 @@ def write_batches(
     idempotency.insert_keys(session, [row for batch in batches for row in batch.key_rows])
     _INSERT_CORRELATIONS.defer(session, [row for batch in batches for row in batch.correlations])
     if due := [event for event in events if event.available_at <= now]:
-        append(session, due, {inbox.recipient_id: inbox.head for inbox in inboxes.values()}, now)
+        append(session, due, inboxes, now)
     if scheduled := [event for event in events if event.available_at > now]:
-        _schedule(session, scheduled)
+        _schedule(session, scheduled, inboxes)
     if superseding:  # New events may share a key.
         supersede.cancel_within_transaction(session, superseding)
     for batch in batches:
@@ -129,15 +130,21 @@ def write_batches(
             failures.record_quarantined(session, batch.loops, now, LOOP_REASON)
 
 
-def _schedule(session: Session, events: Sequence[NewEvent]) -> None:
+def _schedule(
+    session: Session, events: Sequence[NewEvent], inboxes: Mapping[bytes, LockedInboxRow]
+) -> None:
     """Store events that are not due yet. `timers` appends them to their inboxes later."""
+    labels = [read_type_and_sender(event.envelope) for event in events]
     session.execute(
         insert(scheduled_event),
         [
             {
                 "event_id": event.event_id,
                 "recipient_id": event.recipient_id,
+                "tenant_id": inboxes[event.recipient_id].tenant_id,
                 "project_id": event.project_id,
+                "type": event_type,
+                "sender": sender,
                 "state": State.SCHEDULED,
                 "rank": event.rank,
                 "payload_bytes": len(event.payload),
@@ -150,7 +157,7 @@ def _schedule(session: Session, events: Sequence[NewEvent]) -> None:
                 "options": event.options,
                 "payload": event.payload,
             }
-            for event in events
+            for event, (event_type, sender) in zip(events, labels, strict=True)
         ],
     )
     capacity.add_scheduled(session, Counter(event.recipient_id for event in events))

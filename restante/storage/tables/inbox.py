@@ -75,12 +75,19 @@ agent_inbox = Table(
     Column("has_task", Boolean, nullable=False, server_default="0"),
     # The last claim said that its worker resumes a lapsed lease.
     Column("resumable", Boolean, nullable=False, server_default="0"),
+    # Copies of the envelope's type and its producer's name, for filters.
+    Column("type", String(320), nullable=False, server_default=""),
+    Column("sender", String(320), nullable=False, server_default=""),
+    # Always set. It allows NULL because SQLite cannot add a required column without a default.
+    Column("tenant_id", types.Id, nullable=True),
     CheckConstraint("state BETWEEN 1 AND 8", name="state"),
     CheckConstraint("(state = 4) = (claim_expires_at IS NOT NULL)", name="claimed_has_deadline"),
     CheckConstraint("(state = 4) = (consumer IS NOT NULL)", name="claimed_has_consumer"),
     CheckConstraint("state < 5 OR due_at IS NULL", name="ended_has_no_timer"),
     CheckConstraint("(state > 5) = (finished_at IS NOT NULL)", name="finished_has_time"),
     CheckConstraint("state <> 2 OR key_hash IS NOT NULL", name="waiting_has_key"),
+    # Lists a tenant's newest events.
+    Index(None, "tenant_id", "available_at", "event_id"),
     # No index has a column that changes. The next three tables take the place of such indexes, and
     # restante/inbox/indexes.py writes them.
     **types.TABLE_OPTIONS,
@@ -165,6 +172,9 @@ scheduled_event = Table(
     # Its initial claim_generation. A restore raises it, because the event may have been claimed
     # after the backup.
     Column("first_generation", types.Number, nullable=False, server_default="0"),
+    Column("type", String(320), nullable=False, server_default=""),
+    Column("sender", String(320), nullable=False, server_default=""),
+    Column("tenant_id", types.Id, nullable=True),
     CheckConstraint("state IN (0, 7)", name="state"),
     CheckConstraint("(state = 0) = (due_at IS NOT NULL)", name="scheduled_has_timer"),
     CheckConstraint("(state = 7) = (finished_at IS NOT NULL)", name="finished_has_time"),
@@ -172,8 +182,8 @@ scheduled_event = Table(
     Index(None, "recipient_id", "due_at", "event_id"),
     # Counts them in one project of an inbox, for max_pending.
     Index(None, "project_id", "recipient_id", "due_at"),
-    # Lists the scheduled events of a tenant, one project at a time.
-    Index(None, "project_id", "due_at", "event_id"),
+    # Lists the scheduled events of a tenant.
+    Index(None, "tenant_id", "due_at", "event_id"),
     # Finds due events across all inboxes.
     Index(None, "due_at"),
     # Finds cancelled events to archive.
@@ -210,6 +220,8 @@ archived_event = Table(
     Column("progress", types.Blob, nullable=True),
     # The id of the new event, if this one was published again.
     Column("republished_as", types.Id, nullable=True),
+    Column("type", String(320), nullable=False, server_default=""),
+    Column("sender", String(320), nullable=False, server_default=""),
     CheckConstraint("state BETWEEN 6 AND 8", name="state"),
     # Lists the archive of one inbox.
     Index(None, "recipient_id", "sequence_number"),
@@ -298,8 +310,6 @@ inbox = Table(
     CheckConstraint("oldest_cursor <= head", name="oldest_cursor_in_range"),
     # Lists a tenant's inboxes.
     Index(None, "tenant_id"),
-    # Finds the inboxes that received events most recently.
-    Index(None, "tenant_id", "changed_at"),
     **types.TABLE_OPTIONS,
 )
 

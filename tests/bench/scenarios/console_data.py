@@ -39,7 +39,6 @@ from tests.blueprints.support.resources import Resources
 from tests.blueprints.support.route_requests import ALL_VERBS
 from tests.blueprints.support.world import Caller, World, verbs
 from tests.support.sample_history import write_sample_history
-from tests.support.search_entries import index_with_sql
 
 AGENTS = 300
 INSERT_BATCH = 5_000
@@ -66,12 +65,13 @@ _MESSAGE = (
     "ELT(cause, 'E_SCHEMA: no currency', 'E_TIMEOUT: no answer', 'E_LIMIT', 'E_MODEL', 'E_X')"
 )
 _IS_RARE = ":agent = 0 AND sequence_number BETWEEN 40 AND 69"
+_TYPE = f"IF({_IS_RARE}, 'rare.type', CONCAT('type.', sequence_number % 8))"
+_SENDER = f"IF({_IS_RARE}, 'rare-sender', CONCAT('sender-', sequence_number % 3))"
 _ENVELOPE = (
-    "REPLACE(REPLACE(REPLACE(REPLACE(:e, '@type', IF({rare}, 'rare.type', CONCAT('type.', {n} % 8))),"
-    " '@sender', IF({rare}, 'rare-sender', CONCAT('sender-', {n} % 3))), '@correlation',"
+    "REPLACE(REPLACE(REPLACE(REPLACE(:e, '@type', {type}), '@sender', {sender}), '@correlation',"
     " IF({rare}, 'rare-thread', CONCAT('order-', :agent, '-', {n} DIV 4))), '@key',"
     " IF({rare}, 'rare-key', CONCAT('account-', {n} % 5)))"
-).format(rare=_IS_RARE, n="sequence_number")
+).format(rare=_IS_RARE, type=_TYPE, sender=_SENDER, n="sequence_number")
 """Fills the placeholders of an envelope. Thirty old events have rare values, in a tenant of any size."""
 _EVENT_FILTERS = (
     *("type=rare.type", "type=type.1", "type=none", "sender=rare-sender", "sender=sender-1"),
@@ -118,7 +118,7 @@ def seed_tenant(world: World, home: Resources, events: int, *, agents: int = AGE
         # The sample history stands for these arrivals, so the sampler need not count them.
         counted = f"REPLACE INTO {arrival_mark.name} SELECT recipient_id, head FROM {INBOX}"
         connection.execute(text(counted))
-        index_with_sql(connection)
+        connection.commit()
     engine.dispose()
     _insert(run, callback_attempt, _attempt_rows(run(database_now), home, counts["attempts"]))
     _insert(run, assignment, _assignment_rows(run, home, counts["assignments"]))
@@ -190,7 +190,8 @@ def _insert_events(
         text(
             f"INSERT INTO {EVENTS} (recipient_id, sequence_number, event_id, project_id, state,"
             " `rank`, payload_bytes, max_attempts, attempts, claim_generation, consumer, claimed_at,"
-            " first_claimed_at, claim_expires_at, available_at, not_before, due_at, finished_at)"
+            " first_claimed_at, claim_expires_at, available_at, not_before, due_at, finished_at,"
+            " tenant_id, type, sender)"
             f" SELECT :r, {head + 1} + n, UNHEX(CONCAT(LPAD(HEX(FLOOR("
             f"UNIX_TIMESTAMP(created) * 1000)), 12, '0'), LPAD(HEX({0x7000 + number}), 4, '0'), '8',"
             " LPAD(HEX(n), 15, '0'))), project_id, state, IF(n % 50 = 0, -5, 0), 300, 5,"
@@ -198,8 +199,10 @@ def _insert_events(
             f" IF(state = 4, {_NOW}, NULL), IF(state IN (4, 5, 6), created, NULL),"
             f" IF(state = 4, {_NOW} + INTERVAL 12 HOUR, NULL), created,"
             f" IF(state = 3, {_NOW} + INTERVAL 1 DAY, NULL), IF(state IN (3, 4),"
-            f" {_NOW} + INTERVAL IF(state = 3, 24, 12) HOUR, NULL), IF(state > 5, {_NOW}, NULL) FROM"
-            f" (SELECT n, {_STATE} AS state, {_NOW} - INTERVAL FLOOR((:count - n) / :count * 2500000)"
+            f" {_NOW} + INTERVAL IF(state = 3, 24, 12) HOUR, NULL), IF(state > 5, {_NOW}, NULL),"
+            f" tenant_id, {_TYPE}, {_SENDER} FROM"
+            f" (SELECT n, i.tenant_id, {head + 1} + n AS sequence_number,"
+            f" {_STATE} AS state, {_NOW} - INTERVAL FLOOR((:count - n) / :count * 2500000)"
             " SECOND AS created, IF(n % 4, p.project_id, o.project_id) AS project_id FROM numbers"
             f" JOIN {INBOX} i ON i.recipient_id = :r"
             f" JOIN {PROJECTS} p ON p.tenant_id = i.tenant_id AND p.slug = 'main'"
@@ -266,9 +269,11 @@ def _insert_scheduled(connection: Connection, recipient_id: bytes, count: int) -
     connection.execute(
         text(
             f"INSERT INTO {SCHEDULED} (event_id, recipient_id, project_id, state, `rank`,"
-            " payload_bytes, max_attempts, available_at, due_at, envelope, payload)"
+            " payload_bytes, max_attempts, available_at, due_at, envelope, payload,"
+            " tenant_id, type, sender)"
             " SELECT UNHEX(CONCAT('EE', LPAD(HEX(n), 30, '0'))), :r, a.project_id, 0, 0, 2, 5,"
-            f" {_NOW} + INTERVAL 1 + n % 20 DAY, {_NOW} + INTERVAL 1 + n % 20 DAY, c.envelope, '{{}}'"
+            f" {_NOW} + INTERVAL 1 + n % 20 DAY, {_NOW} + INTERVAL 1 + n % 20 DAY, c.envelope,"
+            " '{}', a.tenant_id, a.type, a.sender"
             f" FROM numbers JOIN {EVENTS} a ON a.recipient_id = :r AND a.sequence_number = 1"
             f" JOIN {CONTENT} c ON c.recipient_id = :r AND c.sequence_number = 1"
             f" WHERE n < {count}"

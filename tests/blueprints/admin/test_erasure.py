@@ -59,7 +59,7 @@ ERASED_COLUMNS = {
 
 OTHER_TEXT_TABLES = {
     "names, settings and ids": "assignment_routing granted_scope project room "
-    "search_term source source_count tenant oauth_client",
+    "source source_count tenant oauth_client",
     "operators and their sessions": "oidc_transaction operator operator_session passkey",
     "keys and tokens": "authorization_code callback_secret server_key signing_key source_secret "
     "member_channel subscribe_ticket",
@@ -72,13 +72,15 @@ OTHER_TEXT_TABLES = {
 """The other tables with long text or binary columns, by the reason why the marker is not in them."""
 
 OTHER_COLUMNS = {
+    "agent_inbox": "sender type",
+    "archived_event": "sender type",
     "assignment": "candidates capability",
     "callback": "challenge_certificate_names projects status_reason",
     "event_content": "options",
     "inbox": "skips",
     "principal": "name",
     "schedule": "cron delayed_reason event_type name paused_reason",
-    "scheduled_event": "options",
+    "scheduled_event": "options sender type",
     "triage_job": "actor_id position reason",
 }
 """Columns of the erased tables that hold names, settings or an operator's own input."""

@@ -5,12 +5,11 @@ from __future__ import annotations
 import pytest
 
 from restante.permissions.roles import Role
-from restante.reporting import key_scan
+from restante.reporting import event_search
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.world import Caller, World, verbs
-from tests.support.jobs import make_job
 
 
 def search(browser: Browser, text: str) -> dict[str, list[str]]:
@@ -20,15 +19,12 @@ def search(browser: Browser, text: str) -> dict[str, list[str]]:
     return {group.one("h2").text: [item.text for item in group.all("li")] for group in groups}
 
 
-@pytest.mark.parametrize("is_indexed", [False, True])
 def test_search_finds_parts_of_names_and_event_fields(
-    world: World, alice: Caller, bob: Caller, *, is_indexed: bool
+    world: World, alice: Caller, bob: Caller
 ) -> None:
     world.agent("acme", "Übernight-batch", verbs("main"))
     quarantine_events(alice, bob, "E_SCHEMA: no currency")
     bob.publish(alice, type="invoice.reconcile", correlation_id="Order-77", ordering_key="acct/9")
-    if is_indexed:
-        make_job("search_index", world.state.database).run_once()
     browser = signed_in(world)
     for text, expected in (
         ("üBERnight", {"Agents": ["Übernight-batch"]}),
@@ -92,54 +88,23 @@ def find_older_url(browser: Browser) -> str:
     return link.attributes["href"]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("is_indexed", [False, True])
-def test_event_filter_matches_part_of_a_key_unless_it_is_a_whole_key(
-    world: World, alice: Caller, bob: Caller, *, is_indexed: bool
-) -> None:
-    (long,) = bob.publish(alice, correlation_id="Über-7707-eu", ordering_key="ü" * 70 + "end")
-    (short,) = bob.publish(alice, correlation_id="7707-eu")
-    bob.publish(alice, type="7707")
-    (later,) = bob.publish(alice, correlation_id="a-7707", delay_seconds=600)
-    if is_indexed:
-        make_job("search_index", world.state.database).run_once()
-    browser = signed_in(world)
-    for query, expected in (
-        ("correlation_id=7707-eu", [short]),
-        ("correlation_id=7707&state=scheduled", [later]),
-        ("correlation_id=7707&state=pending&inbox=alice", [short, long]),
-        ("correlation_id=null", []),
-        ("correlation_id=%25%00", []),
-        ("correlation_id=üBER", [long]),
-        ("ordering_key=END", [long]),
-    ):
-        assert filter_events(browser, f"/events?{query}") == [e["event_id"] for e in expected], (
-            query
-        )
-    assert 'whose ordering key contains "END"' in browser.page.text
-    assert "Cancel all" not in browser.page.text
-    assert list(search(browser, "üend")) == ["Ordering keys"]
-    world.tenant("rival", "main")
-    rival = signed_in(world, tenant="rival", email="rival@example.com")
-    assert search(rival, "707") == {}
-    assert filter_events(rival, f"/events?correlation_id=707&inbox={alice.id}") == []
-
-
-def test_key_scan_says_how_far_it_looked_and_continues(
+def test_search_says_how_far_it_looked_and_continues(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(key_scan, "FIRST_STEP", 2)
+    monkeypatch.setattr(event_search, "SCAN_LIMIT", 2)
     (event,) = bob.publish(alice, correlation_id="checkout-7707-eu")
     for _ in range(2):
         bob.publish(alice)
-    make_job("search_index", world.state.database).run_once()
     browser = signed_in(world)
     assert search(browser, "7707") == {}
-    assert "of 2 events, back to" in browser.page.text
+    assert "of 5,000 events, back to" in browser.page.text
     browser.get(find_older_url(browser))
     assert browser.page.one("main").one("li").text == "checkout-7707-eu"
     assert "Search older events" not in browser.page.text
+    assert search(browser, "checkout-7707-eu") == {"Conversations": ["checkout-7707-eu"]}
+    assert filter_events(browser, "/events?correlation_id=checkout-7707-eu") == [event["event_id"]]
     assert filter_events(browser, "/events?correlation_id=7707") == []
-    assert "Searched 2 events, back to" in browser.page.text
-    assert filter_events(browser, find_older_url(browser)) == [event["event_id"]]
-    assert filter_events(browser, "/events?correlation_id=checkout-77") == [event["event_id"]]
+    assert "Search for similar values" in browser.page.text
+    world.tenant("rival", "main")
+    rival = signed_in(world, tenant="rival", email="rival@example.com")
+    assert search(rival, "checkout-7707-eu") == search(rival, "bo") == {}

@@ -23,7 +23,6 @@ from tests.blueprints.support import a2a, mcp
 from tests.blueprints.support.all_routes import RouteCase, iter_routes
 from tests.blueprints.support.route_requests import CALLS, LEAP_DAY, Route
 from tests.blueprints.support.world import Caller, World, verbs
-from tests.support.jobs import make_job
 
 SIZE_BYTES = 250_000
 ROWS = 25
@@ -88,7 +87,6 @@ class AwkwardTenant:
         self._add_events()
         self._questions = self._add_questions()[: len(payloads)]
         self._add_other_content()
-        make_job("search_index", world.state.database).run_once()
 
     def iter_requests(self) -> Iterator[tuple[str, Request]]:
         """Yield named requests for all routes. Send each one before taking the next."""

@@ -139,6 +139,3 @@ class Model(Coordination):
         setattr(self.agents[agent], name, value)
         if self.agents[agent].max_claims_per_hour is None:
             self.agents[agent].hour_ends = 0
-
-    def update_search_index(self) -> dict[str, str]:
-        return {name: event.status for name, event in self.events.items() if event.sequence}

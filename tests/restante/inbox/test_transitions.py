@@ -17,7 +17,7 @@ from restante.accounts.clients import find_client
 from restante.coordination.assignments import AssignmentRequest, assign
 from restante.erasure.events import erase_event
 from restante.errors import RestanteError
-from restante.inbox import locks, rows, search_index, transitions, waiting
+from restante.inbox import locks, rows, transitions, waiting
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.operator_release import release_leases
@@ -29,7 +29,6 @@ from restante.storage.tables.coordination import assignment
 from restante.storage.tables.inbox import agent_inbox
 from restante.storage.tables.notifications import notification
 from restante.storage.tables.quarantine import event_failure
-from restante.storage.tables.search import search_entry
 from testkit.entries import find_wrong_entries
 from testkit.factories import AgentInbox, Event, Tenant, pass_time
 from tests.restante.a2a.support import A2ATasks
@@ -232,11 +231,6 @@ def cause_trigger(event: PlainEvent, target: Status) -> None:
     actions[event.trigger]()
 
 
-def index_all(session: Any) -> None:
-    for unindexed in search_index.list_unindexed(session, limit=100):
-        search_index.index_events(session, unindexed, limit=100)
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(("source", "trigger", "target"), sorted(STATUS_CHANGES))
 def test_transition_has_all_its_consequences(
@@ -246,7 +240,6 @@ def test_transition_has_all_its_consequences(
         event = kind(tenant, source, trigger)
         (let_lease_lapse if trigger is Trigger.RESUME else prepare)(event, target)
         assert STATUS_BY_STATE[event.inbox.state(event.id)] is source
-        tenant.database.run(index_all)
         cause_trigger(event, target)
         check_derived_rows(event, target)
         event.check(target)
@@ -258,12 +251,6 @@ def check_derived_rows(event: PlainEvent, target: Status) -> None:
     assert event.inbox.run(lambda session: find_wrong_entries(session.connection())) == []
     since = event.read(select(event_failure.c.quarantined_at).filter_by(event_id=event.id))
     assert any(since) is (target is Status.QUARANTINED)
-    is_rare = target in ENDED - {Status.COMPLETED} or event.trigger is Trigger.REDRIVE
-    if not is_rare or event.trigger is Trigger.SUPERSEDE:
-        event.inbox.run(lambda session: search_index.refresh_states(session, None, limit=100))
-    indexed = event.read(select(search_entry.c.state).filter_by(event_id=event.id))
-    has_entry = event.source is not Status.SCHEDULED and event.trigger is not Trigger.RETENTION
-    assert [STATUS_BY_STATE[state] for state in indexed] == [target] * has_entry
 
 
 def test_change_outside_the_table_is_refused(inbox: AgentInbox) -> None:

@@ -20,7 +20,6 @@ from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.policies import POLICIES, Owner
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox, make_tenant, pass_time
-from tests.support.jobs import make_job
 
 Dump = dict[Table, set[tuple[Any, ...]]]
 
@@ -31,7 +30,7 @@ _REAL_TABLES = {
         *("tenant", "project", "principal", "granted_scope", "inbox", "audit_chain", "audit_entry"),
         *("agent_inbox", "event_content", "scheduled_event", "archived_event", "event_failure"),
         *("queue_entry", "lease_entry", "timer_entry", "ordering_key", "blocked_event"),
-        *("event_correlation", "notification", "search_entry", "search_term", "search_mark"),
+        *("event_correlation", "notification"),
     )
 }
 # Every other table gets one generated row for each entry here, or else one.
@@ -174,7 +173,6 @@ def _add_events(full: FullTenant) -> None:
     inbox.publish(ordering_key=marker)
     inbox.publish(type="expiring", expires_in_seconds=3_600, **fields)
     scheduled = inbox.publish(delay_seconds=3_600, **fields)
-    make_job("search_index", full.database).run_once()
     for name, column, value in (
         ("tenant", "tenant_id", full.id),
         ("project", "project_id", inbox.tenant.projects["p"].id),

@@ -1,10 +1,9 @@
-"""Test the event search together with the index that a background job maintains for it."""
+"""Test the event search."""
 
 from __future__ import annotations
 
 from functools import partial
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 from sqlalchemy import select
@@ -12,20 +11,17 @@ from sqlalchemy import select
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
 from restante.erasure.events import erase
-from restante.inbox.search_index import index_events, list_unindexed
+from restante.inbox.publishing.publish import publish
 from restante.lifecycle import Status
 from restante.operations.restore import restore_inboxes
 from restante.permissions.roles import Role
-from restante.quarantine.redrive import redrive
 from restante.reporting import event_search
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.search_terms import find_event_values
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.tables.search import search_entry, search_term
-from restante_server.jobs import search_index
+from restante.storage.tables.inbox import archived_event
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.support.databases import TestDatabase
-from tests.support.jobs import make_job
 
 
 @pytest.fixture
@@ -48,102 +44,56 @@ def find(inbox: AgentInbox, **filters: Any) -> list[bytes | None]:
             return found
 
 
-def read_column(inbox: AgentInbox, column: Any) -> list[Any]:
-    return inbox.run(lambda session: list(session.scalars(select(column))))
-
-
-def test_indexed_and_new_events_are_each_listed_once(
-    database: TestDatabase, inbox: AgentInbox
+@pytest.mark.parametrize("scan_limit", [1, 3, 100])
+@pytest.mark.parametrize("status", [None, Status.PENDING, Status.SCHEDULED])
+def test_steps_list_each_match_once(
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch, scan_limit: int, status: Status | None
 ) -> None:
-    inboxes = [inbox.tenant.agent() for _ in range(35)]
-    ids = [each.publish(type="rare", correlation_id="C").event_id for each in inboxes]
-    make_tenant(database).agent().publish(type="rare", correlation_id="C")
-    inbox.publish(type="common", correlation_id="c")
-    assert make_job("search_index", database).run_once()["indexed"] == 37
-    ids += [each.publish(type="rare", correlation_id="C").event_id for each in inboxes[:9]]
-    for filters in ({"type": "rare"}, {"correlation_id": "C", "status": Status.PENDING}):
-        assert find(inbox, **filters) == ids[::-1]
+    monkeypatch.setattr(event_search, "SCAN_LIMIT", scan_limit)
+    delay: dict[str, Any] = {"delay_seconds": 3_600} if status is Status.SCHEDULED else {}
+    rare: dict[str, Any] = {"type": "rare", "correlation_id": "C", "ordering_key": "K"}
+    pair = [inbox.publication(**rare, **delay), inbox.publication(correlation_id="c", **delay)]
+    ids = [event.event_id for event in inbox.publish_many(pair * 9)][::2]
+    stranger = make_tenant(inbox.database).agent()
+    stranger.publish(**rare, **delay)
+    for name, value in rare.items():
+        for recipient_id in (None, inbox.id):
+            found = find(inbox, status=status, recipient_id=recipient_id, **{name: value})
+            assert found == (ids if delay else ids[::-1])
+    assert find(inbox, status=status, recipient_id=stranger.id) == []
 
 
-def test_two_jobs_index_an_event_once(inbox: AgentInbox) -> None:
-    inbox.publish()
-    (unindexed,) = inbox.run(lambda s: list_unindexed(s, limit=5))
-    results = [inbox.run(lambda s: index_events(s, unindexed, limit=5)) for _ in range(2)]
-    assert results == [(1, True), (0, True)]
-
-
-def test_status_filter_sees_changes_after_indexing(
-    database: TestDatabase, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(search_index, "BATCH_SIZE", 1)
-    statuses = (Status.COMPLETED, Status.QUARANTINED, Status.CLAIMED, Status.CANCELLED)
-    expected = {status: [inbox.publish().event_id] for status in (*statuses, Status.PENDING)}
-    expected[Status.EXPIRED] = [inbox.publish(expires_in_seconds=60).event_id]
-    make_job("search_index", database).run_once()
-    pass_time(database, 61)
+def test_status_filter_sees_changes_at_once(database: TestDatabase, inbox: AgentInbox) -> None:
+    statuses = (Status.PENDING, Status.COMPLETED, Status.QUARANTINED, Status.CLAIMED)
+    expected = {status: [inbox.publish().event_id] for status in (*statuses, Status.CANCELLED)}
+    expected[Status.EXPIRED] = [inbox.publish(expires_in_seconds=600).event_id]
+    inbox.take(limit=1, lease_seconds=600)
     inbox.ack(inbox.take_one())
     inbox.reject(inbox.take_one())
-    inbox.take_one()
+    inbox.take(limit=1, lease_seconds=3_600)
     inbox.cancel(expected[Status.CANCELLED][0])
-    assert {status: find(inbox, status=status) for status in expected} == expected
-    inbox.run_due()
-    assert make_job("search_index", database).run_once() == {"indexed": 0, "updated": 2}
-    monkeypatch.setattr(event_search, "RECENT_CHANGES", 0)
-    monkeypatch.setattr(event_search, "RECENT_FAILURES", 0)
+    pass_time(database, 601)
     assert {status: find(inbox, status=status) for status in expected} == expected
 
 
-def test_rare_transitions_reach_the_index_without_the_job(
-    database: TestDatabase, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
+def test_old_unfinished_events_are_on_the_first_page(
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(event_search, "RECENT_CHANGES", 0)
-    monkeypatch.setattr(event_search, "RECENT_FAILURES", 0)
-    rejected, cancelled = (inbox.publish().event_id for _ in range(2))
-    expired = inbox.publish(expires_in_seconds=60).event_id
-    make_job("search_index", database).run_once()
-    pass_time(database, 61)
-    inbox.run_due()
+    monkeypatch.setattr(event_search, "SCAN_LIMIT", 2)
+    statuses = (Status.QUARANTINED, Status.CLAIMED, Status.PENDING)
+    expected = {status: inbox.publish().event_id for status in statuses}
     inbox.reject(inbox.take_one())
-    inbox.cancel(cancelled)
-    assert find(inbox, status=Status.QUARANTINED) == [rejected]
-    assert find(inbox, status=Status.CANCELLED) == [cancelled]
-    assert find(inbox, status=Status.EXPIRED) == [expired]
-    inbox.run(lambda s: redrive(s, inbox.tenant.id, rejected, actor="test", reason="fixed"))
-    assert find(inbox, status=Status.PENDING) == [rejected]
-
-
-def test_completions_in_a_large_backlog_are_found_or_announced(
-    database: TestDatabase, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(event_search, "RECENT_CHANGES", 2)
-    oldest, rare, *_ = (inbox.publish(type=name).event_id for name in ("a", "rare", "a", "a"))
-    make_job("search_index", database).run_once()
-    for _ in range(2):
-        inbox.ack(inbox.take_one())
-    assert find(inbox, status=Status.COMPLETED, type="rare") == [rare]
-    assert find(inbox, status=Status.COMPLETED) == [oldest]
+    inbox.take(limit=1, lease_seconds=3_600)
+    for _ in range(3):
+        inbox.cancel(inbox.publish().event_id)
     administrator = Administrator(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
-    completed = EventFilter(status=Status.COMPLETED)
     search = partial(event_search.list_tenant_events, administrator=administrator, limit=7)
-    assert inbox.run(partial(search, filters=completed)).may_lag
-    make_job("search_index", database).run_once()
-    assert find(inbox, status=Status.COMPLETED) == [rare, oldest]
-    assert not inbox.run(partial(search, filters=completed)).may_lag
-
-
-def test_combined_filters_skip_a_backlog(
-    database: TestDatabase, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for name in ("COUNT_CAP", "SCAN_LIMIT"):
-        monkeypatch.setattr(event_search, name, 2)
-    ids = [inbox.publish().event_id for _ in range(5)]
-    for _ in range(2):
-        inbox.ack(inbox.take_one())
-    make_job("search_index", database).run_once()
-    administrator = Administrator(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
-    filters = EventFilter(recipient_id=inbox.id, status=Status.COMPLETED)
-    page = inbox.run(lambda s: event_search.list_tenant_events(s, administrator, filters, limit=7))
-    assert [event.key.event_id for event in page.events] == [ids[1], ids[0]]
+    for status, event_id in expected.items():
+        page = inbox.run(partial(search, filters=EventFilter(status=status)))
+        assert ([event.key.event_id for event in page.events], page.searched_to) == (
+            [event_id],
+            None,
+        )
 
 
 def test_values_of_scheduled_events_are_found(database: TestDatabase, inbox: AgentInbox) -> None:
@@ -155,18 +105,25 @@ def test_values_of_scheduled_events_are_found(database: TestDatabase, inbox: Age
     assert inbox.run(partial(search, text='yearly "ü')).by_field["ordering_key"] == ['Yearly "ü"']
 
 
-def test_erasing_and_archiving_clear_the_index(database: TestDatabase, inbox: AgentInbox) -> None:
-    keys = {"correlation_id": "person", "ordering_key": "person"}
-    erased = inbox.publish(type="old", **keys).event_id
-    make_job("search_index", database).run_once()
+def test_erased_keys_are_not_found(inbox: AgentInbox) -> None:
+    keys: dict[str, Any] = {"correlation_id": "person", "ordering_key": "person"}
+    erased = inbox.publish(**keys).event_id
     inbox.run(lambda s: erase(s, inbox.tenant.id, "test", event_ids=[erased]))
-    assert [read_column(inbox, search_entry.c[name]) for name in keys] == [[None], [None]]
+    assert find(inbox, correlation_id="person") == find(inbox, ordering_key="person") == []
+    administrator = Administrator(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    values = inbox.run(lambda s: find_event_values(s, administrator, "person", limit=5))
+    assert not any(values.by_field.values())
+
+
+def test_type_and_sender_move_with_the_event(database: TestDatabase, inbox: AgentInbox) -> None:
+    event_id, sender = inbox.publish(type="a", delay_seconds=60).event_id, inbox.tenant.service.name
+    pass_time(database, 61)
+    inbox.run_due()
+    assert find(inbox, type="a", sender=sender) == [event_id]
     pass_time(database, days=31)
-    kept = inbox.publish(type="new").event_id
-    make_job("search_index", database).run_once()
     inbox.retain()
-    assert read_column(inbox, search_entry.c.event_id) == [kept]
-    assert set(read_column(inbox, search_term.c.value)) & {"old", "new"} == {"new"}
+    archived = select(archived_event.c.type, archived_event.c.sender)
+    assert tuple(inbox.run(lambda s: s.execute(archived).one())) == ("a", sender)
 
 
 def test_events_on_both_sides_of_a_restore_are_found(
@@ -176,34 +133,12 @@ def test_events_on_both_sides_of_a_restore_are_found(
     inbox.run(lambda session: restore_inboxes(session, b""))
     after = inbox.publish().event_id
     assert find(inbox) == [after, before]
-    assert make_job("search_index", database).run_once()["indexed"] == 2
-    assert find(inbox) == [after, before]
+    assert find(inbox, recipient_id=inbox.id) == [after, before]
 
 
-def test_indexer_pauses_less_the_further_it_is_behind(
-    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    clock = Mock(return_value=100.0)
-    monkeypatch.setattr(search_index, "time", Mock(monotonic=clock, process_time=clock))
-    monkeypatch.setattr(search_index, "BATCH_SIZE", 1)
-    inbox.publish_many([inbox.publication()] * 2)
-    indexer = search_index.SearchIndexer()
-    indexer.run(Mock(database=inbox.database, is_looping=True))
-    for age, pause in ((60, 2.4), (360, 0.9), (7_200, 0)):
-        clock.return_value = 100.0 + age
-        assert indexer.pace(0.1, 5) == pytest.approx(pause)
-
-
-def test_indexer_updates_states_while_it_is_behind(
-    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(search_index, "BATCH_SIZE", 1)
-    monkeypatch.setattr(search_index, "INDEX_SECONDS", -1)
-    inbox.publish_many([inbox.publication()] * 4)
-    make_job("search_index", inbox.database).run_once()
-    inbox.take(limit=4)
-    indexer, job = search_index.SearchIndexer(), Mock(database=inbox.database, is_looping=True)
-    assert indexer.run(job)["updated"] == 2
-    inbox.publish_many([inbox.publication()] * 4)
-    counts = indexer.run(job)
-    assert (counts["indexed"], counts["updated"]) == (1, 2)
+def test_correlation_id_finds_delivery_reports(inbox: AgentInbox) -> None:
+    sender = inbox.tenant.agent()
+    publication = inbox.publication(correlation_id="C", report=frozenset({"completed"}))
+    inbox.run(lambda session: publish(session, sender.agent, [publication]))
+    inbox.ack(original := inbox.take_one())
+    assert find(inbox, correlation_id="C") == [sender.take_one().id, original.id]

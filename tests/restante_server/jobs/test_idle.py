@@ -24,7 +24,7 @@ from sqlalchemy import event
 from restante.audit.chain import record_entry
 from restante.audit.entries import SERVER, Action, AuditEntry
 from restante.auth.access_tokens import Claims
-from restante.inbox import retention, search_index
+from restante.inbox import retention
 from restante.member_notifications import notifier
 from restante.member_notifications.items import Item
 from restante.notifications.notify import notify_maintenance
@@ -244,23 +244,6 @@ def test_alert_that_appears_without_a_change_is_sent_within_75_seconds(
     assert server.time.run(45, lambda: typical.team.receiver.titles)
 
 
-def test_change_during_a_round_of_the_search_index_causes_another_round(
-    server: Server, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def check_page(_session: object, after: int | None, limit: int) -> tuple[int, int | None]:
-        pages.append(page := after or 0)
-        return 0, page + 1 if page < 5 else None
-
-    pages: list[int] = []
-    server.get_job("search_index").pace = lambda *_: 3
-    monkeypatch.setattr(search_index, "refresh_states", check_page)
-    inbox.run(notify_maintenance)
-    assert server.time.run(10, lambda: 1 in pages)
-    inbox.run(notify_maintenance)
-    server.time.run(60)
-    assert pages.count(0) == 2
-
-
 def test_retention_does_not_rest_while_it_finds_rows(
     server: Server, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -277,7 +260,7 @@ def test_every_kind_of_change_wakes_maintenance(server: Server, inbox: AgentInbo
         "command": lambda: inbox.run(lambda session: record_entry(session, entry)),
         "clock": lambda: setattr(server, "clock_step_seconds", -10),
     }
-    jobs = ("clock", "retention", "pruner", "search_index")
+    jobs = ("clock", "retention", "pruner")
     for name, change in changes.items():
         assert not server.runs("retention", within=11), name
         change()

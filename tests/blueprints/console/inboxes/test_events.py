@@ -5,11 +5,10 @@ from __future__ import annotations
 import pytest
 
 from restante.permissions.roles import Role
-from restante.reporting import event_search, unindexed_events
+from restante.reporting import event_search
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.support.world import Caller, World
-from tests.support.jobs import make_job
 
 
 def list_event_ids(browser: Browser, path: str = "/events") -> list[str]:
@@ -114,12 +113,11 @@ def test_page_reports_when_scan_limit_is_reached(
     monkeypatch.setattr(event_search, "SCAN_LIMIT", 2)
     (wanted,) = bob.publish(alice, type="a")
     for _ in range(3):
-        bob.publish(bob, type="a")
         bob.publish(alice, type="b")
-    make_job("search_index", world.state.database).run_once()
     browser = signed_in(world)
-    assert list_event_ids(browser, "/events?type=a&inbox=alice") == []
-    assert "events, back to" in browser.page.text
+    assert list_event_ids(browser, "/events?type=a&inbox=alice") == [wanted["event_id"]]
+    assert list_event_ids(browser, "/events?type=a") == []
+    assert "Searched 5,000 events, back to" in browser.page.text
     (more,) = [a for a in browser.page.all("a") if a.text == "Search older events"]
     assert list_event_ids(browser, more.attributes["href"]) == [wanted["event_id"]]
 
@@ -136,16 +134,3 @@ def test_wu_039_list_excludes_other_tenants(world: World, alice: Caller, bob: Ca
     token = mine.page.one("a", rel="next").attributes["href"]
     assert list_event_ids(rival) == list_event_ids(rival, "/events?inbox=alice") == []
     assert rival.get(token).status_code == 404
-
-
-def test_list_reports_when_the_index_is_far_behind(
-    world: World, alice: Caller, bob: Caller, monkeypatch
-) -> None:
-    monkeypatch.setattr(unindexed_events, "MAX_EVENTS", 2)
-    ids = [bob.publish(alice)[0]["event_id"] for _ in range(3)]
-    browser = signed_in(world)
-    assert list_event_ids(browser) == ids[:0:-1]
-    assert "some recent events may be missing" in browser.page.text
-    make_job("search_index", world.state.database).run_once()
-    assert list_event_ids(browser) == ids[::-1]
-    assert "may be missing" not in browser.page.text
