@@ -125,7 +125,7 @@ ASSIGNMENT_EXAMPLE: dict[str, Any] = {
 }
 
 
-def render_assignment(
+def _render_assignment(
     session: Session, principal: Principal, assignment_id: bytes | None
 ) -> dict[str, Any]:
     """Load and serialize an assignment. Raises NotFound if the principal may not see it."""
@@ -281,7 +281,7 @@ def create_assignment(
             return assignments.assign(session, call.principal, work).hex()
 
     raw_id = bytes.fromhex(run_once(session, call, create, ignored_field="causation_id"))
-    return ApiResponse(render_assignment(session, call.principal, raw_id), 201)
+    return ApiResponse(_render_assignment(session, call.principal, raw_id), 201)
 
 
 @router.get(
@@ -302,7 +302,7 @@ def get_assignment(
     raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
     if call.may_wait and (waiting := assignments.watch_assignment(session, call.principal, raw_id)):
         return ApiResponse.no_outcome(waiting.recheck_seconds)
-    return ApiResponse(render_assignment(session, call.principal, raw_id))
+    return ApiResponse(_render_assignment(session, call.principal, raw_id))
 
 
 @router.post(
@@ -326,5 +326,5 @@ def cancel_assignment(
     """Cancel an assignment, or request its cancellation if its event is claimed."""
     raw_id = decode_id(Prefix.ASSIGNMENT, assignment_id)
     cancelled = assignments.cancel(session, call.principal, raw_id, body.reason)
-    content = render_assignment(session, call.principal, raw_id)
+    content = _render_assignment(session, call.principal, raw_id)
     return ApiResponse(content, 200 if cancelled else 202)

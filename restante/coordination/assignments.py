@@ -269,12 +269,8 @@ def cancel(session: Session, caller: Principal, assignment_id: bytes | None, rea
 
 def cancel_assignment(
     session: Session, administrator: Administrator, assignment_id: bytes | None, reason: str
-) -> bool:
-    """Cancel an assignment on behalf of an administrator, and audit it.
-
-    Returns:
-        True if the assignment has ended. False if its holder was asked to stop, in which case an
-        ack still completes it.
+) -> None:
+    """Cancel an assignment like `cancel`, on behalf of an administrator, and audit it.
 
     Raises:
         NotFound: The tenant has no such assignment.
@@ -282,11 +278,9 @@ def cancel_assignment(
     """
     administrator.require(Permission.EVENTS_CANCEL)
     row = _get_assignment(session, administrator.tenant_id, assignment_id)
-    actor = administrator.audit.actor
-    has_ended = _cancel_unchecked(session, row, by=actor.label, reason=reason)
+    _cancel_unchecked(session, row, by=administrator.audit.actor.label, reason=reason)
     target = encode_id(Prefix.ASSIGNMENT, row.assignment_id)
     administrator.record(session, Action.EVENT_CANCEL, target, reason=reason)
-    return has_ended
 
 
 def _cancel_unchecked(session: Session, row: Assignment, *, by: str, reason: str) -> bool:
@@ -323,8 +317,8 @@ def _cancel_unchecked(session: Session, row: Assignment, *, by: str, reason: str
     return has_ended
 
 
-def list_open_assignments(session: Session, agent: Principal, *, limit: int = 1000) -> list[Any]:
-    """Return the assignments that the agent currently holds, oldest first."""
+def list_open_assignments(session: Session, agent: Principal) -> list[Any]:
+    """Return up to 1,000 assignments that the agent currently holds, oldest first."""
     projects = [project.id for project in agent.allowed_projects(ScopeAction.READ)]
     return list(
         session.execute(
@@ -341,7 +335,7 @@ def list_open_assignments(session: Session, agent: Principal, *, limit: int = 10
                 assignment.c.project_id.in_(projects),
             )
             .order_by(assignment.c.assignment_id)
-            .limit(limit)
+            .limit(1_000)
         )
     )
 

@@ -149,6 +149,7 @@ def _erase_from_notice(session: Session, notice: rows.LocatedEvent) -> None:
     """Erase what a delivery report has copied, but still let it reach its recipient."""
     payload = rows.find_event(session, notice.event_id).row.payload
     envelope = orjson.loads(notice.row.envelope)
+    # The `unread_escalation` events of older versions are notices too, but have no outcome.
     if payload is not None and envelope["type"] == reports.EVENT_TYPE:
         payload = reports.without_outcome(payload, reason=ERASED)
     _erase_content(session, notice, payload=payload)

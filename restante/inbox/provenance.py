@@ -46,7 +46,7 @@ def is_server_type(name: str) -> bool:
     return name in SERVER_TYPES or name.startswith(SERVER_TYPE_PREFIX)
 
 
-def _check_type(name: object, pointer: str, *, server_type: str | None = None) -> None:
+def _check_type(name: object, pointer: str, *, server_type: str | None) -> None:
     """Raise ValidationFailed at `pointer` if `name` is a reserved type other than `server_type`."""
     if not isinstance(name, str) or name == server_type:
         return
@@ -58,7 +58,7 @@ def _check_type(name: object, pointer: str, *, server_type: str | None = None) -
         )
 
 
-def check_payload_type(payload: bytes, pointer: str, *, server_type: str | None = None) -> None:
+def check_payload_type(payload: bytes, pointer: str, *, server_type: str | None) -> None:
     """Apply `_check_type` to a payload's `type`. `pointer` leads to the publication."""
     if _RESERVED_TYPE.search(payload) or _ESCAPED_CHARACTER.search(payload):
         for member in iter_members(payload):  # all of them: parsers disagree about repeated names

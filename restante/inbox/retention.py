@@ -143,7 +143,7 @@ def archive(session: Session, recipient_id: bytes) -> int:
     return len(moved)
 
 
-def prune_scheduled(session: Session, *, limit: int = BATCH_SIZE) -> int:
+def prune_scheduled(session: Session) -> int:
     """Archive old scheduled events that were cancelled and so never entered an inbox."""
     now = database_now(session)
     cutoff = now - timedelta(seconds=context(session).limits.retention_seconds)
@@ -151,7 +151,7 @@ def prune_scheduled(session: Session, *, limit: int = BATCH_SIZE) -> int:
         page_size.without_columns(select(scheduled_event), page_size.CONTENT_COLUMNS)
         .where(scheduled_event.c.finished_at < cutoff, not_suspended(scheduled_event))
         .order_by(scheduled_event.c.finished_at)
-        .limit(limit)
+        .limit(BATCH_SIZE)
         .with_for_update(skip_locked=True)
     ).all()
     if rows:

@@ -157,7 +157,10 @@ def find_event(session: Session, event_id: bytes, *, without: tuple[str, ...] = 
     for table, query in _lookups(without):
         row = session.execute(query, {"event": event_id}).first()
         if row is not None:
-            return _to_located_event(table, row, getattr(row, "sequence_number", None))
+            number = getattr(row, "sequence_number", None)
+            return LocatedEvent(
+                event_id, row.recipient_id, row.project_id, number, State(row.state), table, row
+            )
     raise NotFound
 
 
@@ -189,15 +192,3 @@ def iter_envelopes(session: Session, event_ids: Sequence[bytes]) -> Iterator[Pro
     """Yield a row with `event_id`, `project_id` and `envelope` for each of these events that exists."""
     for query in _ENVELOPES:
         yield from session.execute(query.where(query.selected_columns.event_id.in_(event_ids)))
-
-
-def _to_located_event(table: str, row: StoredEventRow, sequence_number: int | None) -> LocatedEvent:
-    return LocatedEvent(
-        row.event_id,
-        row.recipient_id,
-        row.project_id,
-        sequence_number,
-        State(row.state),
-        table,
-        row,
-    )

@@ -9,8 +9,9 @@ from typing import Any, NamedTuple
 from sqlalchemy import bindparam, case, func, literal, select, union_all
 
 from restante.inbox.indexes import SCHEDULED_INDEX_HINT
-from restante.inbox.summary import STREAM_TIMEOUT, refresh_summary
+from restante.inbox.summary import refresh_summary
 from restante.lifecycle import PENDING_STATES, ClaimEnd, State
+from restante.notifications.registry import NODE_TIMEOUT
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
@@ -186,7 +187,7 @@ def _load_presence(
         select(func.count())
         .select_from(open_stream)
         .join(node, node.c.node_id == open_stream.c.node_id)
-        .where(open_stream.c.recipient_id == recipient_id, node.c.seen_at > now - STREAM_TIMEOUT)
+        .where(open_stream.c.recipient_id == recipient_id, node.c.seen_at > now - NODE_TIMEOUT)
     ).scalar_one()
     last_seen_at = session.execute(
         select(inbox_tables.presence.c.last_seen_at).where(

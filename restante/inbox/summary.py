@@ -43,8 +43,6 @@ BUSY_POLL_MS = 1_000
 MIN_TIMER_POLL_MS = 100
 """Keeps an agent from spinning while an overdue timer is locked."""
 BUSY_WINDOW = timedelta(seconds=10)
-STREAM_TIMEOUT = timedelta(seconds=30)
-"""A stream counts as open while the process that serves it was seen within this time."""
 
 
 class InboxStateRow(NamedTuple):

@@ -37,7 +37,6 @@ class TimelineKind(StrEnum):
     CANCELLED = "cancelled"
     EXPIRED = "expired"
     REPUBLISHED = "republished"
-    DELIVERY_FAILED = "delivery_failed"
     ERASED = "erased"
 
 

@@ -19,6 +19,7 @@ from restante.storage.clock import clock_offset, database_now, utc_now_plus
 from restante.storage.tables.notifications import node, open_stream
 
 NODE_TIMEOUT = timedelta(seconds=30)
+"""A stream counts as open while the process that serves it was seen within this time."""
 NODE_RETENTION = timedelta(seconds=60)
 
 

@@ -48,8 +48,8 @@ from restante.inbox.indexes import select_in_states
 from restante.inbox.outages import MAX_REPORT_GAP
 from restante.inbox.publishing.capacity import select_inbox_limit
 from restante.inbox.publishing.reachability import has_active_callback
-from restante.inbox.summary import STREAM_TIMEOUT
 from restante.lifecycle import PENDING_STATES, State, Status
+from restante.notifications.registry import NODE_TIMEOUT
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ProjectScope, ScopeAction
@@ -141,7 +141,7 @@ def load_inbox_overview(
     session: Session, agent: Client, now: datetime, sampled: Mapping[bytes, Depth]
 ) -> InboxOverview:
     """Count the events in an agent's inbox. `sampled` is the result of `load_fresh_depths`."""
-    values = {"recipient": agent.id, "alive": now - STREAM_TIMEOUT, "limit": LIVE_COUNT_CAP + 1}
+    values = {"recipient": agent.id, "alive": now - NODE_TIMEOUT, "limit": LIVE_COUNT_CAP + 1}
     row = session.execute(_OVERVIEW, values).one()
     counts = {status: getattr(row, status) for status in _COUNTED_STATUSES}
     oldest_at = row.oldest_at
@@ -409,7 +409,7 @@ def _has_open_stream(now: datetime) -> ColumnElement[bool]:
         .select_from(open_stream.join(node, node.c.node_id == open_stream.c.node_id))
         .where(
             open_stream.c.recipient_id == principal.c.principal_id,
-            node.c.seen_at > now - STREAM_TIMEOUT,
+            node.c.seen_at > now - NODE_TIMEOUT,
         )
     )
 
@@ -595,7 +595,7 @@ def list_streams(session: Session, administrator: Administrator, agent: Client) 
         .join(node, node.c.node_id == open_stream.c.node_id)
         .where(
             open_stream.c.recipient_id == agent.id,
-            node.c.seen_at > database_now(session) - STREAM_TIMEOUT,
+            node.c.seen_at > database_now(session) - NODE_TIMEOUT,
         )
         .order_by(open_stream.c.opened_at)
         .limit(MAX_STREAMS)

@@ -32,7 +32,6 @@ _ICON_AND_TITLE = {
     "cancelled": ("cancelled", "Cancelled"),
     "expired": ("expired", "Expired"),
     "republished": ("back", "Republished"),
-    "delivery_failed": ("failed", "Delivery failed"),
     "erased": ("cancelled", "Erased"),
 }
 QUARANTINE_REASONS = {

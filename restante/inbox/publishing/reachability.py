@@ -15,8 +15,9 @@ from sqlalchemy import ColumnElement, bindparam, exists, func, select
 
 from restante.cache import LRUCache
 from restante.inbox.indexes import select_in_states
-from restante.inbox.summary import MAX_POLL_MS, STREAM_TIMEOUT
+from restante.inbox.summary import MAX_POLL_MS
 from restante.lifecycle import PENDING_STATES
+from restante.notifications.registry import NODE_TIMEOUT
 from restante.session import Session
 from restante.storage.clock import clock_offset, format_timestamp, utc_now
 from restante.storage.mysql.statements import CompiledStatement
@@ -155,7 +156,7 @@ def _mode(row: PresenceRow | ReachabilityRow, now: datetime) -> str:
     """Return the fastest way in which the agent currently learns of new events."""
     if row.answered_by_people:
         return "people"
-    if row.stream_seen_at is not None and now - row.stream_seen_at < STREAM_TIMEOUT:
+    if row.stream_seen_at is not None and now - row.stream_seen_at < NODE_TIMEOUT:
         return "stream"
     if row.has_callback:
         return "callback"

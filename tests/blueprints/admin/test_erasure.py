@@ -147,6 +147,7 @@ def fill_every_column(world: World, tenant: str, marker: str) -> tuple[Caller, C
     cancelled = assign(peer, agent, payload={"text": marker})["assignment_id"]
     assert peer.post(f"assignments/{cancelled}/cancel", {"reason": marker}).status_code == 200
     assign(agent, capability="nobody", payload={"text": marker})
+    assign(agent, peer, payload={"text": marker})
     turn_on_a2a(world, agent)
     A2AClient(peer, agent.id).send(marker, contextId=marker)
     settle(agent, claim_one(agent, marker), result=marker)

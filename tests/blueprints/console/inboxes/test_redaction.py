@@ -97,8 +97,7 @@ def test_redaction_applies_to_room_posts(world: World, alice: Caller, bob: Calle
     bob.post(f"rooms/{created['room_id']}/posts", {"content": {"iban": IBAN, "n": 1}})
     path = f"/events/{alice.claim()[0]['event_id']}"
     browser = signed_in(world)
-    browser.get(path)
-    browser.send(f"{path}/payload")
+    browser.post(f"{path}/payload", {"csrf": browser.token()})
     browser.follow()
     assert '{"iban":"[redacted: /content/iban]","n":1}' in browser.page.json_texts()[0]
     assert IBAN not in browser.answer.text
