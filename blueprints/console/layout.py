@@ -24,6 +24,7 @@ from restante.questions.listing import COUNT_CAP as QUESTION_COUNT_CAP
 from restante.questions.listing import count_open
 from restante.reporting.assignments import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.reporting.assignments import count_unroutable
+from restante.reporting.used_features import list_unused_features
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.webhooks.callbacks import COUNT_CAP as APPROVAL_COUNT_CAP
@@ -187,6 +188,7 @@ def load_badges(session: Session, cap: int) -> dict[str, Any]:
         },
         "quarantined_count": min(quarantined, cap),
         "quarantined_capped": quarantined > cap,
+        "unused_features": list_unused_features(session, admin.tenant_id),
         "spike": spike,
         "is_spike_acknowledged": spike is not None and is_acknowledged(session, spike),
     }

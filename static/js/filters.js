@@ -2,7 +2,7 @@
 "use strict";
 (() => {
   const inBar = (event, selector) => event.target.closest?.("[data-filters]") && event.target.matches(selector);
-  const closeChips = (except) => document.querySelectorAll(".filter details[open]")
+  const closeChips = (except) => document.querySelectorAll(":is(.filter, .tabs) details[open]")
     .forEach((chip) => { if (!chip.contains(except)) chip.open = false; });
 
   document.addEventListener("input", (event) => {

@@ -28,6 +28,7 @@ from restante.reporting.assignments import COUNT_CAP, count_held
 from restante.reporting.inbox_events import list_events
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, list_streams, read_inbox
 from restante.reporting.memory import list_memory, read_value
+from restante.reporting.used_features import has_memory
 from restante.session import Session
 from restante.webhooks.callbacks import list_for_review
 from restante.webhooks.health import load_health
@@ -59,27 +60,33 @@ TABS = (
     Tab("in-flight", "In progress", "console.agent.in_flight", Permission.EVENTS_READ),
     Tab("connect", "Connect", "console.connect.show", Permission.AGENTS_READ),
     Tab("metrics", "Metrics", "console.metrics.show", Permission.EVENTS_READ),
-    Tab("streams", "Open streams", "console.agent.streams", Permission.EVENTS_READ),
     Tab("grants", "Scopes", "console.agent.grants", Permission.AGENTS_READ),
     Tab("credentials", "Credentials", "console.credentials.index", Permission.AGENTS_READ),
     Tab("callbacks", "Outbound webhooks", "console.agent.callbacks", Permission.CALLBACKS_READ),
-    Tab("a2a", "A2A", "console.a2a.show", Permission.AGENTS_READ),
-    Tab("memory", "Memory", "console.agent.memory", Permission.EVENTS_READ),
     Tab("settings", "Settings", "console.agent_settings.show", Permission.AGENTS_READ),
     Tab("history", "Audit log", "console.agent.history", Permission.AUDIT_READ),
+    Tab("a2a", "A2A", "console.a2a.show", Permission.AGENTS_READ),
+    Tab("memory", "Memory", "console.agent.memory", Permission.EVENTS_READ),
+    Tab("streams", "Open streams", "console.agent.streams", Permission.EVENTS_READ),
 )
 
 
 def render_agent_page(
     template: str, session: Session, inbox: InboxOverview, *, tab: str, **context: Any
 ) -> Response:
-    """Render a template with the agent's header and tabs."""
+    """Render a template with the agent's header and tabs. Unused tabs go under "More"."""
+    usage = {
+        "a2a": inbox.agent.a2a,
+        "memory": has_memory(session, inbox.agent.id),
+        "streams": inbox.streams > 0,
+    }
     return render_page(
         template,
         session,
         section="inboxes",
         inbox=inbox,
         tab=tab,
+        unused_tabs=[name for name, is_used in usage.items() if not is_used and name != tab],
         tabs=[item for item in TABS if current_user.can(item.permission)],
         count_cap=INBOX_COUNT_CAP,
         may_erase=current_user.can(Permission.DATA_ERASE)

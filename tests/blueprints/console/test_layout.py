@@ -12,7 +12,7 @@ from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html_checks import STATIC, check_markup, check_style_size
 from tests.blueprints.console.test_headers import parse_csp
-from tests.blueprints.support.world import World
+from tests.blueprints.support.world import Caller, World
 
 PAGES = (
     "/overview",
@@ -143,3 +143,25 @@ def test_root_redirects_signed_in_user_to_overview(world: World) -> None:
     assert browser.get("/").headers["Location"] == "/overview"
     assert "no-store" in browser.answer.headers["Cache-Control"]
     assert Browser(world).get("/").status_code == 200
+
+
+def list_more(browser: Browser, path: str, nav_id: str) -> list[str]:
+    """Open a page, and return the links that one of its navigations has under "More"."""
+    browser.get(path)
+    return [link.text for link in browser.page.one("nav", id=nav_id).one("details").all("a")]
+
+
+def test_sidebar_shows_a_feature_once_the_tenant_uses_it(world: World) -> None:
+    browser = signed_in(world)
+    assert list_more(browser, "/overview", "main-nav") == ["Assignments", "Rooms", "Services"]
+    assert list_more(browser, "/rooms", "main-nav") == ["Assignments", "Services"]
+    world.service("acme", "billing", ["tenant:agents:read"])
+    assert list_more(browser, "/overview", "main-nav") == ["Assignments", "Rooms"]
+
+
+def test_agent_shows_a_tab_once_it_uses_the_feature(world: World, alice: Caller) -> None:
+    browser, path = signed_in(world, role=Role.TENANT_ADMIN), f"/inboxes/{alice.id}"
+    assert list_more(browser, path, "tabs") == ["A2A", "Memory", "Open streams"]
+    assert list_more(browser, f"{path}/a2a", "tabs") == ["Memory", "Open streams"]
+    browser.send(f"{path}/a2a/on")
+    assert list_more(browser, path, "tabs") == ["Memory", "Open streams"]
