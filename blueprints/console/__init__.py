@@ -8,7 +8,16 @@ from __future__ import annotations
 
 from flask import Blueprint, Flask
 
-from blueprints.console import errors, filter_bar, filters, incident, layout, overview, search
+from blueprints.console import (
+    errors,
+    filter_bar,
+    filters,
+    incident,
+    layout,
+    overview,
+    responses,
+    search,
+)
 from blueprints.console.access import (
     callback_attempts,
     callback_health,
@@ -60,6 +69,7 @@ from restante.inbox.error_text import summarize_error
 __all__ = ["install"]
 
 blueprint = Blueprint("console", __name__)
+blueprint.after_request(responses.redirect_whole_page)
 errors.register_error_pages(blueprint)
 for _module in (
     *(overview, search, event_list, layout, incident),

@@ -77,7 +77,7 @@ _METHOD_NOT_ALLOWED = _ErrorPage(
 _SERVER_ERROR = _ErrorPage(
     500,
     "Server error",
-    "An unexpected error occurred. Search the server log for the request ID below.",
+    "An unexpected error occurred. Search the server log for the request ID.",
 )
 _BY_STATUS = {
     400: _ErrorPage(400, "Bad request", "The server could not read the form. Nothing was changed."),
@@ -121,6 +121,9 @@ def _render_error(error: Exception) -> Response:
             exc_info=error,
         )
     text = f"{error} {page.text}" if isinstance(error, PermissionDenied) else page.text
+    if htmx and request.method == "POST":
+        message = f"{page.title}. {text} Request ID: {request_id(request)}"
+        return responses.render_form_error(message, page.status)
     home = app_state().settings.public_url if isinstance(error, WrongHost) else None
     back = error.back_url if isinstance(error, InvalidInput) else None
     sign_in = responses.sign_in_url() if isinstance(error, SignedOut) else None

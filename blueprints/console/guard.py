@@ -281,7 +281,7 @@ def _handle_invalid_session() -> Response:
 
 def _save_interrupted_form(session: Session, operator: Operator) -> str | None:
     """Save the form, and return the URL that resumes it. Return None if nothing was saved."""
-    if (submitted := _find_submitted_sudo_form()) and not htmx:
+    if submitted := _find_submitted_sudo_form():
         draft_id = save_form(session, operator, submitted.form)
         return None if draft_id is None else url_for("console.sudo.show_draft", draft_id=draft_id)
     if request.method == "POST" or responses.safe_next_url(request.full_path) is None:

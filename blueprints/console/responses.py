@@ -21,7 +21,7 @@ from blueprints.api.auth import get_access
 from blueprints.api.call import request_id
 from blueprints.console import cookies
 from blueprints.console.user import current_user
-from restante_server.extensions import app_state
+from restante_server.extensions import app_state, htmx
 
 SECURITY_HEADERS = {
     "Cache-Control": "no-store",
@@ -102,6 +102,19 @@ def redirect(url: str) -> Response:
 def htmx_redirect(url: str) -> Response:
     """Return a 401 that makes htmx load `url` as a whole page instead of swapping a fragment."""
     return add_security_headers(flask_htmx.make_response("", 401, redirect=url))
+
+
+def render_form_error(message: str, status: int = 422) -> Response:
+    """Answer an `hx-post` with only an alert, so that the form keeps its input."""
+    alert = render_template("console/_form_error.html", error=message)
+    return add_security_headers(flask_htmx.make_response(alert, status, reswap="none"))
+
+
+def redirect_whole_page(response: Response) -> Response:
+    """Make htmx open the target of a redirect as a page, instead of swapping it into this one."""
+    if htmx and request.method == "POST" and response.status_code == 303:
+        return flask_htmx.make_response(response, 200, redirect=response.headers.pop("Location"))
+    return response
 
 
 def json_response(data: dict[str, Any]) -> Response:

@@ -23,7 +23,7 @@
 
   const IN_USE = [
     ":is(input:not([type=checkbox]), textarea, select):focus",
-    "details.confirm[open], details[open] :is(form, .popover)",
+    "details[open]:is(.confirm, [data-menu]), details[open] :is(form, .popover)",
     ":active, tbody :is(button, input):hover", // A click must not land on another row.
   ].join();
   const isInUse = (region) => hasEdits(region) || region.querySelector(IN_USE) !== null ||
@@ -75,18 +75,20 @@
   });
   htmx.on("htmx:beforeOnLoad", (event) => {
     isPollResponse = isPoll(event);
+    if (!isPollResponse) for (const id of lastMarkup.keys()) lastMarkup.set(id, ""); // A form may replace them.
     // A 401 leads to the sign-in page, which would lose unsent input.
     const isSignedOut = isPollResponse && event.detail.xhr.status === 401;
     if (isSignedOut && all(document, "main form[method=post]").some(hasEdits)) event.preventDefault();
   });
   htmx.on("htmx:oobBeforeSwap", ({ detail }) => {
+    if (!isPollResponse) return;
     const region = detail.target;
     const incoming = markup(detail.fragment.firstElementChild);
     const hasChanged = lastMarkup.has(region.id) && lastMarkup.get(region.id) !== incoming;
-    detail.shouldSwap = !isPollResponse || (hasChanged && !isInUse(region));
+    detail.shouldSwap = hasChanged && !isInUse(region);
     if (!detail.shouldSwap) return;
     lastMarkup.set(region.id, incoming);
-    if (isPollResponse) restoreState = saveState(region);
+    restoreState = saveState(region);
   });
   htmx.on("htmx:oobAfterSwap", () => {
     document.dispatchEvent(new Event("restante:swapped"));

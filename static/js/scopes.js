@@ -116,7 +116,10 @@
     if (undo) discardChanges([undo.dataset.undo.slice(1)].filter((name) => changes.has(name)));
   });
   document.getElementById("drop").addEventListener("click", () => discardChanges([...changes.keys()]));
-  let submitting = false;
-  form.addEventListener("submit", () => { submitting = true; });
-  addEventListener("beforeunload", (event) => { if (changes.size && !submitting) event.preventDefault(); });
+  let isRedirected = false;
+  // The changes are still unsaved if the response is an error.
+  form.addEventListener("htmx:beforeOnLoad", ({ detail }) => {
+    isRedirected = detail.xhr.getResponseHeader("HX-Redirect") !== null;
+  });
+  addEventListener("beforeunload", (event) => { if (changes.size && form.isConnected && !isRedirected) event.preventDefault(); });
 })();

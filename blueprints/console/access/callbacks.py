@@ -13,11 +13,11 @@ from flask import Response, request, url_for
 from blueprints.console import forms
 from blueprints.console.access import callback_status
 from blueprints.console.filters import duration
-from blueprints.console.guard import is_background_request, permission_required
+from blueprints.console.guard import permission_required
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
 from blueprints.console.new_secrets import create_secret_once, take_secret
-from blueprints.console.responses import redirect
+from blueprints.console.responses import redirect, render_form_error
 from blueprints.console.user import current_user
 from restante import errors
 from restante.audit.listing import list_entries
@@ -42,7 +42,7 @@ from restante.webhooks.diagnostics import read_attempt
 from restante.webhooks.health import load_health
 from restante.webhooks.manual import PreparedTest, prepare_test, retry_now, send_test
 from restante.webhooks.secrets import rotate_secret
-from restante_server.extensions import app_state, run_in_db_session
+from restante_server.extensions import app_state, htmx, run_in_db_session
 
 blueprint = SectionBlueprint("callbacks", __name__, section="callbacks")
 
@@ -126,7 +126,7 @@ def _render_callback(
         error=error,
         callback=callback,
         health=health,
-        notice=None if is_background_request() else _NOTICES.get(request.args.get("notice", "")),
+        notice=_NOTICES.get(request.args.get("notice", "")),
         agent_id=agent_id,
         inbox=inbox,
         pending=inbox.counts[EventStatus.PENDING],
@@ -144,7 +144,7 @@ def _render_callback(
         next_pending_id=_next_pending_id(session, callback),
         max_reason_length=MAX_REASON_LENGTH,
         secret=secret,
-        reason=forms.read_typed_reason()[:_MAX_ECHOED_LENGTH],
+        reason=forms.read_typed_reason()[:_MAX_ECHOED_LENGTH] if error else "",
     )
 
 
@@ -279,6 +279,8 @@ def _decide(session: Session, callback_id: str, step: CallbackTransition) -> Res
         apply_decision(session, admin, callback_id, step, reason=reason)
     except (errors.ValidationFailed, errors.CallbackConflict) as error:
         return _render_failure(session, callback_id, error)
+    if htmx:
+        return _render_callback(session, callback_id)
     return redirect(url_for(".show", callback_id=callback_id))
 
 
@@ -301,6 +303,8 @@ def _run_outbound(callback_id: str, operation: Callable[[], Callback]) -> Respon
         errors.RateLimited,
     ) as error:
         return _report_failure(callback_id, error)
+    if htmx:
+        return run_in_db_session(lambda session: _render_callback(session, callback_id))
     return redirect(url_for(".show", callback_id=callback_id))
 
 
@@ -310,6 +314,8 @@ def _report_failure(callback_id: str, error: errors.RestanteError) -> Response:
 
 def _render_failure(session: Session, callback_id: str, error: errors.RestanteError) -> Response:
     status = 422 if isinstance(error, errors.ValidationFailed) else 409
+    if htmx:
+        return render_form_error(_describe_failure(error), status)
     return _render_callback(
         session, callback_id, forms.FormError(_describe_failure(error), status=status)
     )

@@ -14,7 +14,7 @@ from blueprints.console.forms import FormError, check_reason, parse_count, read_
 from blueprints.console.guard import permission_required, require_sudo
 from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_grants, load_live_agent, load_names, load_slugs
-from blueprints.console.responses import redirect
+from blueprints.console.responses import redirect, render_form_error
 from blueprints.console.user import current_user
 from restante.accounts import grants
 from restante.accounts.clients import find_client
@@ -186,7 +186,7 @@ def apply(session: Session) -> Response | SudoRequired:
     if len(changes) > grants.MAX_CHANGES:
         return _render_preview(session, changes)
     if message := check_reason(grants.MAX_REASON_LENGTH):
-        return _render_preview(session, changes, FormError(f"{message} Nothing was changed."))
+        return _reject(session, changes, message)
     if not current_user.in_sudo_mode and any(change.given for change in changes):
         return require_sudo(session)
     try:
@@ -194,12 +194,18 @@ def apply(session: Session) -> Response | SudoRequired:
     except ValidationFailed as exc:
         errors = exc.members.get("errors") or [{}]
         detail = str(errors[0].get("detail", exc.detail)).rstrip(".")
-        error = f"{detail[:1].upper()}{detail[1:]}. Nothing was changed."
-        return _render_preview(session, changes, FormError(error))
+        return _reject(session, changes, f"{detail[:1].upper()}{detail[1:]}.")
     if stale:
         remaining = [change for change in changes if change not in stale]
         return _render_preview(session, remaining, FormError(GRANTS_CHANGED, status=409))
     return redirect(url_for(".index", applied=len(changes)))
+
+
+def _reject(session: Session, changes: Sequence[grants.ScopeChange], problem: str) -> Response:
+    message = f"{problem} Nothing was changed."
+    if htmx:
+        return render_form_error(message)
+    return _render_preview(session, changes, FormError(message))
 
 
 def _render_preview(
@@ -209,7 +215,7 @@ def _render_preview(
     if len(changes) > grants.MAX_CHANGES:
         changes, error = changes[: grants.MAX_CHANGES], FormError(TOO_MANY_CHANGES)
     agents = [load_live_agent(session, agent) for agent in {change.agent for change in changes}]
-    is_fragment = bool(htmx)
+    is_fragment = htmx.target == "change-list"
     return render_page(
         "access/_scope_changes.html" if is_fragment else "access/scope_preview.html",
         session,

@@ -17,7 +17,7 @@ from blueprints.console.lookups import load_names
 from blueprints.console.quarantine import filter as quarantine_filter
 from blueprints.console.quarantine.jobs import start_job_once
 from blueprints.console.quarantine.listing import CAUSE_COUNT_CAP
-from blueprints.console.responses import redirect
+from blueprints.console.responses import redirect, render_form_error
 from blueprints.console.user import current_user
 from restante.errors import ValidationFailed
 from restante.permissions.roles import Permission
@@ -31,6 +31,7 @@ from restante.reporting.inboxes import read_inbox
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
+from restante_server.extensions import htmx
 
 blueprint = SectionBlueprint("redrive", __name__, section="quarantine")
 
@@ -136,8 +137,10 @@ def _redirect_to_form(
     return redirect(url_for(TRIAGE_FORMS[action]) + selection.query(**overrides))
 
 
-def _redirect_with_error(session: Session, action: str, error: str, field: str = "") -> Response:
-    """Save the input and the error as a draft, and redirect to the form for the same events."""
+def _show_error(session: Session, action: str, error: str, field: str = "") -> Response:
+    """Show an error in place, or redirect to the form with the input and the error in a draft."""
+    if htmx and error != SELECTION_CHANGED:
+        return render_form_error(error)
     saved = {"fault": error, "field": field}
     return _redirect_to_form(session, action, saved, recount=error == SELECTION_CHANGED)
 
@@ -185,7 +188,7 @@ def _start_job(session: Session, action: TriageAction) -> Response:
     if form.get("to") in TRIAGE_FORMS:  # Switch the action or refresh the counts.
         return _redirect_to_form(session, form["to"], {}, recount=True)
     if forms.check_reason():
-        return _redirect_with_error(session, action, INVALID_REASON, "why")
+        return _show_error(session, action, INVALID_REASON, "why")
     force = action is TriageAction.REDRIVE and form.get("force") == "yes"
     expected = forms.parse_count(form.get("matched" if force else "total", ""))
     if not force and expected == 0:
@@ -193,10 +196,10 @@ def _start_job(session: Session, action: TriageAction) -> Response:
             "All of these events might run twice or in the wrong order. Select the checkbox to "
             "include them. Nothing was changed."
         )
-        return _redirect_with_error(session, action, error, "force")
+        return _show_error(session, action, error, "force")
     if action is TriageAction.DISCARD and forms.parse_count(form.get("typed", "")) != expected:
         error = "The number you typed does not match the number of events. Nothing was changed."
-        return _redirect_with_error(session, action, error, "typed")
+        return _show_error(session, action, error, "typed")
     order = TriageRequest(
         action=action,
         chosen=quarantine_filter.parse_selection(session, form).target,
@@ -208,6 +211,6 @@ def _start_job(session: Session, action: TriageAction) -> Response:
     try:
         return start_job_once(session, order)
     except SelectionChanged:
-        return _redirect_with_error(session, action, SELECTION_CHANGED)
+        return _show_error(session, action, SELECTION_CHANGED)
     except ValidationFailed:
         return _render_no_matches(session, action, status=404)

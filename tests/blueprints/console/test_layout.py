@@ -128,6 +128,7 @@ def test_wu_053_htmx_config_disables_unsafe_features(world: World) -> None:
         "includeIndicatorStyles": False,
         "selfRequestsOnly": True,
         "historyCacheSize": 0,
+        "disableInheritance": True,
     }
 
 

@@ -118,7 +118,8 @@ def test_htmx_preview_returns_a_fragment(setup: ScopeSetup) -> None:
     response = setup.sends(PREVIEW, setup.change("-", "agent:main:read"))
     assert response.text.lstrip().startswith("<!doctype html>")
     form = {"csrf": setup.admin.token(), "change": [setup.change("-", "agent:main:read")]}
-    part = setup.admin.post(PREVIEW, form, headers={"HX-Request": "true"})  # type: ignore[arg-type]  # repeated field
+    headers = {"HX-Request": "true", "HX-Target": "change-list"}
+    part = setup.admin.post(PREVIEW, form, headers=headers)  # type: ignore[arg-type]  # repeated field
     assert "<html" not in part.text
     assert "HX-Request" in part.headers["Vary"]
     undo = setup.admin.page.one("button", type="button")

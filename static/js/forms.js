@@ -1,0 +1,29 @@
+/* Forms with hx-post. The server answers with the page's new content, with a redirect, or with an
+   alert for #form-error, which leaves the input as it is. */
+"use strict";
+(() => {
+  const isPost = ({ detail }) => detail.requestConfig.verb === "post";
+  const showNoResponse = () => {
+    const slot = document.getElementById("form-error");
+    slot.replaceChildren(document.getElementById("no-response").content.cloneNode(true));
+    slot.focus();
+  };
+
+  htmx.on("htmx:beforeSwap", (event) => {
+    // Only a poll takes the hx-swap-oob regions out of a page.
+    htmx.config.allowNestedOobSwaps = !isPost(event);
+    const { xhr, isError } = event.detail;
+    if (!isPost(event) || !isError) return;
+    // htmx ignores error responses. Show the console's own, but not those of a proxy.
+    const isOwnPage = xhr.getResponseHeader("Restante-Version") && xhr.getResponseHeader("Content-Type")?.startsWith("text/html");
+    if (isOwnPage) event.detail.shouldSwap = true;
+    else showNoResponse();
+  });
+  htmx.on("htmx:sendError", (event) => { if (isPost(event)) showNoResponse(); });
+  htmx.on("htmx:afterSwap", ({ target }) => {
+    if (target.id !== "page") return;
+    document.dispatchEvent(new Event("restante:swapped"));
+    document.dispatchEvent(new Event("restante:render-times"));
+    document.getElementById("form-error")?.focus();
+  });
+})();
