@@ -51,10 +51,6 @@ class MemberNotifier:
     """Sends members' notifications. Its methods run their own transactions.
 
     Call `check` from one thread only. `send` may run in many.
-
-    Attributes:
-        alerts_valid_for: How long the reused alerts remained valid at the last `list_due`.
-        is_waiting: Whether a check since then found that a message can become due without a change.
     """
 
     def __init__(
@@ -64,7 +60,6 @@ class MemberNotifier:
         self._post = partial(messages.post_message, egress, secret_keys=secret_keys)
         self._public_url = public_url
         self._alerts: dict[tuple[bytes | None, Role], tuple[datetime, list[Item]]] = {}
-        self.alerts_valid_for, self.is_waiting = ALERT_INTERVAL, False
 
     def list_due(self, limit: int) -> list[Operator]:
         """Return the members whose check is most overdue, and drop outdated alerts."""
@@ -76,8 +71,6 @@ class MemberNotifier:
                 for key, entry in self._alerts.items()
                 if abs(now - entry[0]) < ALERT_INTERVAL
             }
-            oldest = min((loaded_at for loaded_at, _ in self._alerts.values()), default=now)
-            self.alerts_valid_for, self.is_waiting = oldest + ALERT_INTERVAL - now, False
             due = select(member_channel.c.operator_id).order_by(due_at).limit(limit)
             ids = session.scalars(due.where(due_at <= now, not_suspended(member_channel))).all()
             return OPERATORS.all(session, select_operators().where(operator.c.operator_id.in_(ids)))
@@ -136,7 +129,6 @@ class MemberNotifier:
         history = ItemHistory.parse(channel.history)
         not_due = {item.key for item in items if not item.is_due}
         is_ready = history.observe({item.key for item in items}, to_unix_time(now), not_due)
-        self.is_waiting |= bool(history.pending) or len(items) > len(alerts)  # Questions expire.
         save = partial(channels.update_channel, session, member.id, history=orjson.dumps(history))
         if not is_ready or get_operator(session, member.id).is_locked_out:
             save(due_at=now + (QUIET_PERIOD if history.pending else CHECK_INTERVAL))

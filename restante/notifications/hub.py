@@ -122,7 +122,6 @@ class Hub:
     Attributes:
         forward: Called with this process's own notifications, to pass them to other processes.
         on_wake: Called with each subscription that a notification wakes.
-        on_subscribe: Called after a subscription has been added.
         draining: Whether the process is shutting down.
         polls: The groups of equal long polls.
     """
@@ -132,7 +131,6 @@ class Hub:
         self._subscriptions: dict[bytes, tuple[Subscription, ...]] = {}
         self.forward: Callable[[Sequence[Notification]], None] | None = None
         self.on_wake: Callable[[Subscription], None] | None = None
-        self.on_subscribe: Callable[[], None] | None = None
         self.draining = False
         self.polls = PollGroups()
         self.wake_count = 0
@@ -151,8 +149,6 @@ class Hub:
                 *self._subscriptions.get(subscription.recipient_id, ()),
                 subscription,
             )
-        if self.on_subscribe is not None:
-            self.on_subscribe()
 
     def remove(self, subscription: Subscription) -> None:
         """Remove a subscription if it is still present."""

@@ -56,11 +56,6 @@ def notify_outcome(session: Session, subject_id: bytes) -> None:
     notify(session, subject_id, OUTCOME)
 
 
-def notify_maintenance(session: Session) -> None:
-    """Wake the idle maintenance jobs of all hosts, as any notification does, but no subscriber."""
-    _INSERT.defer(session, [(NO_PROJECT, NO_PROJECT, None)])
-
-
 def _write_pending(session: Session) -> None:
     notifications = list((_PENDING.pop(session) or {}).values())
     _INSERT.defer(

@@ -43,10 +43,6 @@ class PresenceBuffer:
         with self._lock:
             self._seen[recipient_id] = is_request or self._seen.get(recipient_id, False)
 
-    def has_pending(self) -> bool:
-        """Return whether an agent waits to be written."""
-        return bool(self._seen)
-
     def take(self) -> dict[bytes, bool]:
         """Remove and return up to `MAX_ROWS` due agents, each with whether it made a request."""
         now = self._clock()

@@ -58,10 +58,6 @@ class RefusalCounter:
                 extra={"verb": "refusal_not_counted", "cause": type(error).__name__},
             )
 
-    def has_pending(self) -> bool:
-        """Return whether a refusal waits to be written."""
-        return bool(self._unsaved)
-
     def save(self, database: Database) -> int:
         """Write the sums that are in memory, and return how many counts changed."""
         with self._lock:

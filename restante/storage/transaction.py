@@ -265,11 +265,6 @@ class Database:
         if self.engine.dialect.name != "sqlite":
             self._marks_commits, self._rewind_detector = True, detector
 
-    def read_newest_mark(self, session: Session) -> str | None:
-        """Return the newest commit mark, or None without `detect_rewinds`. It adds no statement."""
-        session.connection()  # This sends the check.
-        return self._rewind_detector.newest_mark if self._rewind_detector else None
-
     def run(
         self,
         work: Callable[[Session], T],

@@ -213,16 +213,14 @@ class AcquiredLeases:
 
     Attributes:
         has_more: Whether more callbacks may be due.
-        has_claimable: Whether a due callback has claimable events, even if it was not leased.
     """
 
     leases: list[CallbackLease]
     has_more: bool
-    has_claimable: bool = False
 
 
 def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
-    """Lease due callbacks as far as `capacity` allows. Idle ones are checked again in one second."""
+    """Lease due callbacks as far as `capacity` allows."""
     now = database_now(session)
     locked = session.execute(
         select(callback.c.callback_id)
@@ -253,7 +251,7 @@ def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
             unauthorized.append(hook.id)
         elif _has_work(hook, hook_backlogs, now):
             candidates.append(_build_lease(hook, hook_backlogs[0].head))
-        else:
+        elif len(ids) == SCAN_LIMIT:  # Otherwise it blocks no other, so save the write.
             idle.append(hook.id)
     chosen, over_share = capacity.choose(candidates)
     # Postpone callbacks that are over their share, so that they do not block the queue.
@@ -264,7 +262,7 @@ def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
         values = {"lease_generation": callback.c.lease_generation + 1, "circuit": circuit.value}
         _set_due(session, in_state, now + LEASE_DURATION, **values)
     has_more = len(ids) == SCAN_LIMIT and len(chosen) < capacity.free
-    return AcquiredLeases(chosen, has_more, any(each.has_work for each in backlogs.values()))
+    return AcquiredLeases(chosen, has_more)
 
 
 def is_current(session: Session, lease: CallbackLease, *, locked: bool = False) -> bool:

@@ -7,46 +7,30 @@ can run at the same time.
 from __future__ import annotations
 
 import logging
-import math
 import random
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any
 
-from sqlalchemy import Column
 from sqlalchemy.exc import SQLAlchemyError
 
 from restante.errors import DatabaseRewound, RestanteError
+from restante.storage.due import DueQuery
 from restante.storage.transaction import Database
 
 log = logging.getLogger("restante.workers")
 
 MAX_BACKOFF_SECONDS = 5.0
 """The maximum backoff after a failure. It is short so that notifications resume soon after an outage."""
-IDLE_SECONDS = 300.0
-"""The usual `Job.idle_seconds`."""
+MAX_RETRY_SECONDS = 60.0
+"""The time after which even an hourly job repeats a failed pass."""
 TRANSIENT_ERRORS = (RestanteError, SQLAlchemyError, OSError)
 """Errors caused by an unavailable or busy database. Any other error is a bug."""
 
 
 JobResult = Mapping[str, int]
-Pace = Callable[[float, float], float]
-"""Takes the duration of a pass and the usual pause, and returns the pause to make, all in seconds."""
-
-
-@dataclass
-class Recheck:
-    """A due column whose rows come due every `interval` only to look for changes.
-
-    While nothing changes, `DueWorkPoller` lets these checks run `delay` later.
-    """
-
-    column: Column[Any]
-    interval: timedelta
-    delay: timedelta
 
 
 @dataclass(eq=False)
@@ -62,16 +46,10 @@ class Job:
             pass, up to five seconds.
         run: Takes the job and does one pass. See `run_once`.
         on_stop: Takes the job and cleans up after the loop has ended.
-        idle_seconds: The longer interval that applies unless `wake` is called or `has_work` is true.
-        has_work: Returns whether a pass is needed. It is polled, so it must only read memory.
-        due_columns: Indexed timestamp columns. `DueWorkPoller` wakes the job when a time in one of
-            them has passed.
-        recheck: Describes one of `due_columns` whose times may be delayed.
-        pace: Adjusts the pause after a pass.
+        due: Finds the time of the job's next work. Until then, a pass runs only this query. While
+            there is work, passes are at most a second apart.
         cursors: The ids after which the next pass continues, by a key that `run` chooses.
         failures: The number of consecutive failed passes.
-        has_changed_data: Set by a pass to make `DueWorkPoller` wake the other maintenance jobs.
-        active_at: The monotonic time of the last call to `mark_active`.
     """
 
     database: Database
@@ -79,19 +57,12 @@ class Job:
     pause_seconds: float
     run: Callable[[Job], JobResult] | None = None
     on_stop: Callable[[Job], None] | None = None
-    idle_seconds: float = 0.0
-    has_work: Callable[[], object] = lambda: False
-    due_columns: Sequence[Column[Any]] = ()
-    recheck: Recheck | None = None
-    pace: Pace | None = None
+    due: DueQuery | None = None
 
     def __post_init__(self) -> None:
         self.cursors: dict[bytes, bytes] = {}
         self.failures = 0
-        self.has_changed_data = False
-        self.active_at = -math.inf
         self._stopping = threading.Event()
-        self._woken = threading.Event()
         self._thread: threading.Thread | None = None
 
     @property
@@ -124,15 +95,6 @@ class Job:
     def request_stop(self) -> None:
         """Ask the loop to end after its current pass."""
         self._stopping.set()
-        self.wake()
-
-    def wake(self) -> None:
-        """Request another pass as soon as the usual pause is over. A pass may call this itself."""
-        self._woken.set()
-
-    def mark_active(self) -> None:
-        """Record that data has changed or work is waiting, so that no recheck is delayed for now."""
-        self.active_at = time.monotonic()
 
     def stop(self, *, timeout_seconds: float = 5.0) -> None:
         """Stop the loop, wait for it to end, and call `finish`."""
@@ -142,54 +104,40 @@ class Job:
         self.finish()
 
     def _loop(self) -> None:
+        retry_seconds = min(self.pause_seconds, MAX_RETRY_SECONDS)
         # A random first pause spreads out copies that start at the same time.
         pause = random.uniform(0, min(self.pause_seconds, 1.0))  # noqa: S311 - jitter
-        is_done = False
-        while self._wait_for_next_pass(pause, may_idle=is_done):
-            started_at, is_done = time.monotonic(), False
+        while not self._stopping.wait(pause):
             try:
-                result = self.run_once()
+                pause = self._run_if_due()
             except DatabaseRewound:  # It has been logged once.
-                pause = self.pause_seconds
+                pause = retry_seconds
                 continue
             except Exception as error:  # noqa: BLE001 - Even a bug must not end the loop.
                 self.failures += 1
-                max_pause = max(self.pause_seconds, MAX_BACKOFF_SECONDS)
-                pause = min(self.pause_seconds * 2 ** min(self.failures, 10), max_pause)
+                max_pause = max(retry_seconds, MAX_BACKOFF_SECONDS)
+                pause = min(retry_seconds * 2 ** min(self.failures, 10), max_pause)
                 message = "A background job failed and will be retried."
                 log_failure(message, "service_failed", error, name_=self.name, times=self.failures)
                 continue
             self.failures = 0
-            is_done = not result.get("more")
-            pause = self.next_pause(time.monotonic() - started_at) if is_done else 0.0
 
-    def _wait_for_next_pass(self, pause_seconds: float, *, may_idle: bool) -> bool:
-        """Wait until the next pass is due. Return False if the job must stop instead."""
-        if self._stopping.wait(pause_seconds):
-            return False
-        if may_idle and self.idle_seconds > pause_seconds and not self.has_work():
-            self._woken.wait(self.idle_seconds - pause_seconds)
-        self._woken.clear()
-        return not self.is_stopping
+    def _run_if_due(self) -> float:
+        """Do one pass unless its work is not due yet, and return the seconds to pause."""
+        started_at = time.monotonic()
+        if self.due is not None:
+            age = max(self.database.run(self.due.load_ages).values(), default=timedelta.min)
+            if age < timedelta(0):
+                return min(-age.total_seconds(), self.next_pause(0))
+        if self.run_once().get("more"):
+            return 0.0
+        pause = self.next_pause(time.monotonic() - started_at)
+        return pause if self.due is None else min(pause, 1.0)
 
     def next_pause(self, took_seconds: float) -> float:
         """Return the seconds to wait after a pass that took `took_seconds`."""
         pause = max(self.pause_seconds - took_seconds, self.pause_seconds / 5)
-        pause *= random.uniform(0.8, 1.2)  # noqa: S311 - jitter
-        return pause if self.pace is None else self.pace(took_seconds, pause)
-
-
-def wake_jobs_with_work(jobs: Sequence[Job]) -> JobResult:
-    """Wake the jobs whose `has_work` is true. One timer for all of them costs less than one each."""
-    woken = [job for job in jobs if job.has_work()]
-    for job in woken:
-        job.wake()
-    return {"woken": len(woken)}
-
-
-def pace_by_duration(factor: float, max_seconds: float = math.inf) -> Pace:
-    """Return a pace that extends a pause to `factor` times the pass's duration, up to a maximum."""
-    return lambda took_seconds, usual: max(usual, min(factor * took_seconds, max_seconds))
+        return pause * random.uniform(0.8, 1.2)  # noqa: S311 - jitter
 
 
 def log_failure(message: str, verb: str, error: Exception, **fields: object) -> None:

@@ -80,24 +80,19 @@ _WITH_DEPENDENT_ROWS = {
 }
 """Further such columns, each with a function that also takes care of the rows in other tables."""
 
-_WAKING_TABLES = ("kept_payload", "room_post", "a2a_task", "room", "callback", "self_test")
-"""These are pruned in small batches that may leave rows for the next pass."""
-
 _DUE = DueQuery(
-    [
-        *(column for column, _ in EXPIRY_COLUMNS),
-        *EVENT_RETENTION_COLUMNS,
-        *_WITH_DEPENDENT_ROWS,
-        triage_job.c.finished_at,
-        inbox_tables.lease_lapse.c.report_at,
-    ]
+    *(column for column, _ in EXPIRY_COLUMNS),
+    *EVENT_RETENTION_COLUMNS,
+    *_WITH_DEPENDENT_ROWS,
+    triage_job.c.finished_at,
+    inbox_tables.lease_lapse.c.report_at,
 )
 
 
 def delete_expired_rows(job: Job, notifications: NotificationPruner) -> JobResult:
     """Delete one bounded batch from each table, and report the quarantines that have lasted."""
     retention = timedelta(seconds=job.database.context.limits.retention_seconds)
-    ages = job.database.run(_DUE.run).ages
+    ages = job.database.run(_DUE.load_ages)
     deleted: dict[str, int] = {}
     for column, kept in (*EXPIRY_COLUMNS, *((c, retention) for c in EVENT_RETENTION_COLUMNS)):
         name = column.table.name.removeprefix(TABLE_PREFIX)
@@ -118,9 +113,7 @@ def delete_expired_rows(job: Job, notifications: NotificationPruner) -> JobResul
     deleted["self_test"] = job.database.run(prune_self_tests)
     if ages.get(inbox_tables.lease_lapse.c.report_at, timedelta.min) >= timedelta(0):
         job.database.run(report_overdue_quarantines)
-        job.has_changed_data = True
     deleted["node"] = job.database.run(prune_nodes)
-    job.has_changed_data |= any(deleted[name] for name in _WAKING_TABLES)
     deleted["more"] = int(
         max(deleted.values()) >= BATCH_SIZE
         or assignments >= PRUNE_BATCH_SIZE

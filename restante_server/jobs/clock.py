@@ -54,10 +54,6 @@ class ClockChecker:
             log.warning(message, extra={"verb": "clock_corrected", "reason": wrong})
         return {"corrected": sum(counts.values()), "more": int(any(counts.values()))}
 
-    def has_work(self) -> bool:
-        """Return whether schedules remain to be checked, or the other repairs are due."""
-        return bool(self._after) or time.monotonic() >= self._repair_at
-
     def _is_repair_due(self, session: Session) -> bool:
         """Postpone the repairs if the database's clock has stepped, and return whether they are due."""
         origin = database_now(session) - timedelta(seconds=time.monotonic())

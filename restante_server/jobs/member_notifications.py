@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from datetime import timedelta
 
 from restante.errors import DatabaseRewound
-from restante.member_notifications.notifier import CHECK_INTERVAL, Attempt, MemberNotifier
+from restante.member_notifications.notifier import Attempt, MemberNotifier
+from restante.storage.due import DueQuery
 from restante.storage.tables.accounts import member_channel
-from restante_server.jobs.base import Job, JobResult, Recheck, log_failure
+from restante_server.jobs.base import Job, JobResult, log_failure
 
 MEMBERS_PER_PASS = 20
 """The job always pauses after a pass, so this limits its load on the database."""
@@ -24,9 +24,8 @@ class MemberNotificationJob(Job):
     """
 
     def __init__(self, notifier: MemberNotifier) -> None:
-        due_columns = [member_channel.c.due_at]
-        super().__init__(notifier.database, "member_notifications", 0.5, due_columns=due_columns)
-        self.recheck = self._recheck = Recheck(member_channel.c.due_at, CHECK_INTERVAL, timedelta())
+        due = DueQuery(member_channel.c.due_at)
+        super().__init__(notifier.database, "member_notifications", 5.0, due=due)
         self._notifier = notifier
         self._threads = ThreadPoolExecutor(MAX_THREADS, thread_name_prefix="restante-notify")
         self._sending: list[Future[None]] = []
@@ -39,8 +38,6 @@ class MemberNotificationJob(Job):
         self._sending = [future for future in self._sending if not future.done()]
         result = {"messages": 0, "failed": 0}
         members = self._notifier.list_due(MEMBERS_PER_PASS)
-        # Alerts appear without a change, so the members are checked whenever those are outdated.
-        self._recheck.delay = max(self._notifier.alerts_valid_for - CHECK_INTERVAL, timedelta())
         for member in members:
             try:
                 attempt = self._notifier.check(member)
@@ -55,10 +52,6 @@ class MemberNotificationJob(Job):
             if attempt is not None:
                 result["messages"] += 1
                 self._sending.append(self._threads.submit(self._send, attempt))
-        if self._notifier.is_waiting:
-            self.mark_active()
-        if len(members) == MEMBERS_PER_PASS:
-            self.wake()
         if not self.is_looping:
             wait(self._sending)
         return result

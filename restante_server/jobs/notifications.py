@@ -16,7 +16,7 @@ from restante.notifications.notify import Notification
 from restante.notifications.tailer import MAX_ROWS, Tailer
 from restante.session import Session
 from restante.storage.transaction import Database
-from restante_server.jobs.base import IDLE_SECONDS, Job, JobResult
+from restante_server.jobs.base import Job, JobResult
 from restante_server.run_dir import HostLock
 
 FAST_POLL_SECONDS = 0.025
@@ -55,9 +55,7 @@ class NotificationPollJob(Job):
         clock: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
-        super().__init__(database, "tailing", 0.25, idle_seconds=IDLE_SECONDS)
-        self.has_work = lambda: not hub.is_empty or clock() < self._poll_until
-        hub.on_subscribe = self.wake
+        super().__init__(database, "tailing", 0.25)
         self._hub = hub
         self._deduplicator = deduplicator
         self._host = host
@@ -74,6 +72,9 @@ class NotificationPollJob(Job):
             self._tailer.is_stale, self._slow_poll_at = True, now
         if not self._hub.is_empty:
             self._poll_until = now + LINGER_SECONDS
+        elif self.is_looping and now >= self._poll_until:
+            self._stop_fast_polling()
+            return {}
         if self._host is None:
             return self.database.run(self._poll_once)
         if now < self._poll_until and self._host.lock.try_acquire():

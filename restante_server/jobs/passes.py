@@ -36,8 +36,6 @@ BATCH_SIZE = 100
 """Inboxes, assignments or quarantined events per pass."""
 
 MAX_SWEPT_STREAMS = 2_000
-REWIND_CHECK_SECONDS = 1.25
-"""The longest time between two checks. With one retry, a loss is noticed within two seconds."""
 
 
 def run_inbox_timers(job: Job) -> JobResult:
@@ -61,7 +59,6 @@ def run_inbox_timers(job: Job) -> JobResult:
             failed += 1
             message = "Could not process an inbox's expired leases and due events."
             log_failure(message, "timers_failed", error, recipient=recipient_id.hex())
-    job.has_changed_data |= moved > 0
     more = moved > 0 if len(due) == BATCH_SIZE else bool(after)
     more |= turns.is_cut_short and moved > 0
     return {"inboxes": len(due), "moved": moved, "failed": failed, "more": int(more)}
@@ -131,7 +128,6 @@ def advance_triage_job(job: Job) -> JobResult:
             break
     if processed:
         job.database.run(partial(runner.release_job, job_id=job_id))
-    job.has_changed_data |= total > 0
     return {"events": total, "more": 1}
 
 
@@ -212,19 +208,13 @@ def advance_checkpoint(job: Job, settings: Settings) -> JobResult:
     return {"checkpoint": current.checkpoint}
 
 
-def get_time_to_check(detector: RewindDetector) -> float:
-    """Return the seconds within which this process must check for lost commits again."""
-    return detector.checked_at + REWIND_CHECK_SECONDS - time.monotonic()
-
-
 def check_for_rewind(job: Job, detector: RewindDetector) -> JobResult:
     """Check that the database has not lost commits, even while no request arrives.
 
     An empty transaction is enough, because every transaction includes the check. The other
     processes depend on this one to report its lost commits, so the job never backs off.
     """
-    if get_time_to_check(detector) < job.pause_seconds:
-        with suppress(*TRANSIENT_ERRORS):
-            job.database.run(lambda _: None, wait=False)
+    with suppress(*TRANSIENT_ERRORS):
+        job.database.run(lambda _: None, wait=False)
     metrics.DATABASE_REWOUND.set(detector.is_rewound)
     return {"rewound": int(detector.is_rewound)}

@@ -28,28 +28,32 @@ def apply_retention(job: Job) -> JobResult:
     """Apply retention to the next inboxes, in a cycle through all of them.
 
     An inbox's oldest valid cursor is committed before the events below it are removed, so a reader
-    gets an error instead of silently missing events.
+    gets an error instead of silently missing events. The job pauses only when nothing is left.
     """
     after = job.cursors.get(b"", b"")
     recipients = job.database.run(
         partial(retention.list_used_inboxes, after=after, limit=INBOXES_PER_PASS)
     )
     archived = failed = 0
+    has_backlog = False
     # Archiving takes two transactions per inbox, so skip inboxes with nothing to archive.
     due = job.database.run(lambda session: retention.inboxes_due_for_retention(session, recipients))
     for recipient_id in due:
         try:
-            archived += _archive_inbox(job, recipient_id)
+            moved, is_finished = _archive_inbox(job, recipient_id)
+            archived += moved
+            has_backlog |= not is_finished
         except (RestanteError, SQLAlchemyError) as error:
             failed += 1
             _log_failure(recipient_id, error)
     pruned = _prune_archive(job, recipients)
     is_last_page = len(recipients) < INBOXES_PER_PASS
-    job.cursors[b""] = b"" if is_last_page else recipients[-1]
     scheduled = job.database.run(retention.prune_scheduled) if is_last_page else 0
     deleted_tombstones = _delete_tombstones(job) if is_last_page else 0
-    # This also wakes this job, which may have left rows for its next pass.
-    job.has_changed_data |= any((archived, pruned, scheduled, deleted_tombstones))
+    has_backlog |= pruned >= MAX_PRUNED_PER_PASS or scheduled >= retention.BATCH_SIZE
+    has_backlog |= deleted_tombstones >= INBOXES_PER_PASS
+    if not has_backlog:
+        job.cursors[b""] = b"" if is_last_page else recipients[-1]
     return {
         "inboxes": len(recipients),
         "archived": archived,
@@ -57,7 +61,7 @@ def apply_retention(job: Job) -> JobResult:
         "scheduled": scheduled,
         "tombstones": deleted_tombstones,
         "failed": failed,
-        "more": int(not is_last_page or pruned >= MAX_PRUNED_PER_PASS),
+        "more": int(has_backlog or not is_last_page),
     }
 
 
@@ -81,7 +85,8 @@ def _delete_tombstones(job: Job) -> int:
     return deleted_tombstones
 
 
-def _archive_inbox(job: Job, recipient_id: bytes) -> int:
+def _archive_inbox(job: Job, recipient_id: bytes) -> tuple[int, bool]:
+    """Return the number of archived events, and whether none is left to archive."""
     archived = 0
     for _ in range(MAX_BATCHES_PER_INBOX):
         oldest_cursor = job.database.run(
@@ -90,8 +95,8 @@ def _archive_inbox(job: Job, recipient_id: bytes) -> int:
         moved = job.database.run(lambda session: retention.archive(session, recipient_id))
         archived += moved
         if oldest_cursor is None and not moved:
-            break
-    return archived
+            return archived, True
+    return archived, False
 
 
 def _log_failure(recipient_id: bytes, error: Exception) -> None:

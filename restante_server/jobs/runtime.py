@@ -9,8 +9,7 @@ To add a job, write a function that takes a `Job` and returns counts. List it in
 `make_maintenance_jobs` to run it once per host, or in `make_process_jobs` to run it in every web
 process. A pass does a bounded amount of work, and returns `"more": 1` to run again without a pause.
 
-Give the job `idle_seconds`, so that it runs less often while nothing happens. In a web process,
-`has_work` then wakes it. For maintenance jobs, see `DueWorkPoller`.
+A job runs at a fixed interval, so give it `due` if an indexed column says when it has work.
 """
 
 from __future__ import annotations
@@ -31,11 +30,11 @@ from restante.notifications.peers import LocalPeers
 from restante.notifications.tailer import NotificationPruner
 from restante.reporting.stats.counters import CounterBuffer
 from restante.reporting.stats.samples import SLOT_SECONDS
+from restante.storage.due import DueQuery
 from restante.storage.engine import make_engine
 from restante.storage.mysql.rewind import RewindDetector, SharedMark
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.coordination import assignment
-from restante.storage.tables.inbox import kept_payload, lease_lapse
 from restante.storage.tables.quarantine import triage_job
 from restante.storage.tables.schedules import schedule
 from restante.storage.transaction import Database
@@ -45,21 +44,18 @@ from restante_server.engine_context import build_engine_context
 from restante_server.extensions import AppState, make_egress, make_member_notifier
 from restante_server.jobs import passes, stats, streams
 from restante_server.jobs.base import (
-    IDLE_SECONDS,
     Job,
     JobGroup,
     JobResult,
     log,
-    wake_jobs_with_work,
 )
 from restante_server.jobs.cleanup import delete_expired_rows
 from restante_server.jobs.clock import ClockChecker
-from restante_server.jobs.due_work import DueWorkPoller
 from restante_server.jobs.member_notifications import MemberNotificationJob
 from restante_server.jobs.notifications import HostPolling, NotificationPollJob
 from restante_server.jobs.occurrences import publish_due_occurrences
 from restante_server.jobs.retention import apply_retention
-from restante_server.jobs.webhooks import WebhookJob, make_relay
+from restante_server.jobs.webhooks import WebhookJob, make_relay, send_challenges
 from restante_server.metrics import Metrics
 from restante_server.run_dir import HostLock
 from restante_server.tracing import flush_spans, make_tracer_provider
@@ -74,48 +70,43 @@ def make_maintenance_jobs(
     database: Database, relay: Relay | None = None, notifier: MemberNotifier | None = None
 ) -> list[Job]:
     """Create the maintenance jobs. Those that send requests need `relay` or `notifier`."""
-    job, clock = partial(Job, database), ClockChecker()
-    idle_seconds = min(IDLE_SECONDS, database.context.limits.retention_seconds / 10)
-    on_change = partial(Job, database, idle_seconds=idle_seconds)
-    sampled = partial(Job, database, idle_seconds=stats.SAMPLER_IDLE_SECONDS)
+    job = partial(Job, database)
+    tenth_of_retention = max(1, database.context.limits.retention_seconds / 10)
     prune = partial(delete_expired_rows, notifications=NotificationPruner())
     jobs = [
-        on_change("clock", 10.0, clock.run, has_work=clock.has_work),
-        job("timers", 1.0, passes.run_inbox_timers, due_columns=TIMER_COLUMNS),
-        on_change("retention", 5.0, apply_retention),
-        on_change(
-            "pruner", 10.0, prune, due_columns=[kept_payload.c.expires_at, lease_lapse.c.report_at]
-        ),
-        sampled("sampler", SLOT_SECONDS / 3, stats.write_sample, pace=stats.SAMPLER_PACE),
+        job("clock", 10.0, ClockChecker().run),
+        job("timers", 1.0, passes.run_inbox_timers, due=DueQuery(*TIMER_COLUMNS)),
+        job("retention", min(3_600.0, tenth_of_retention), apply_retention),
+        job("pruner", min(60.0, tenth_of_retention), prune),
+        job("sampler", stats.SAMPLE_SECONDS, stats.write_sample),
         job("key_rotation", 60.0, passes.rotate_server_keys),
-        job("triage", 0.5, passes.advance_triage_job, due_columns=[triage_job.c.due_at]),
-        job("assignments", 1.0, passes.reroute_assignments, due_columns=[assignment.c.due_at]),
-        job("schedules", 0.5, publish_due_occurrences, due_columns=[schedule.c.due_at]),
-        job("throttles", 1.0, passes.end_throttles, due_columns=[principal.c.claim_hour_ends_at]),
+        job("triage", 2.0, passes.advance_triage_job, due=DueQuery(triage_job.c.due_at)),
+        job("assignments", 5.0, passes.reroute_assignments, due=DueQuery(assignment.c.due_at)),
+        job("schedules", 5.0, publish_due_occurrences, due=DueQuery(schedule.c.due_at)),
+        job("throttles", 60.0, passes.end_throttles, due=DueQuery(principal.c.claim_hour_ends_at)),
     ]
     if relay is not None:
-        jobs.append(WebhookJob(relay))
+        jobs += [WebhookJob(relay), job("challenges", 60.0, partial(send_challenges, relay=relay))]
     if notifier is not None:
         jobs.append(MemberNotificationJob(notifier))
-    return [*jobs, job("due_work", 0.5, DueWorkPoller(jobs).run)]
+    return jobs
 
 
 def make_process_jobs(database: Database, state: AppState) -> list[Job]:
     """Create the jobs that every web process runs on its own buffers and counters."""
-    job, on_demand = partial(Job, database), partial(Job, database, idle_seconds=IDLE_SECONDS)
+    job = partial(Job, database)
     sweep = partial(passes.sweep_streams, streams=state.streams)
     save_presence = partial(passes.save_presence, presence=state.presence)
     databases = [state.database, database]
     updater = stats.MetricsUpdater(state.metrics, databases, state.streams)
     return [
-        on_demand("sweeper", 0.5, sweep, has_work=lambda: len(state.streams)),
+        job("sweeper", 0.5, sweep),
         _make_history_job(database, state.counters),
-        on_demand("presence", 1.0, save_presence, has_work=state.presence.has_pending),
-        on_demand(
+        job("presence", 1.0, save_presence),
+        job(
             "source_refusals",
             1.0,
             partial(passes.save_refusals, refusals=state.source_refusals),
-            has_work=state.source_refusals.has_pending,
             on_stop=partial(passes.flush_refusals, refusals=state.source_refusals),
         ),
         job(
@@ -132,7 +123,7 @@ def make_process_jobs(database: Database, state: AppState) -> list[Job]:
 def _make_history_job(database: Database, counters: CounterBuffer) -> Job:
     save = partial(stats.save_history, counters=counters)
     flush = partial(stats.flush_history, counters=counters)
-    return Job(database, "history", SLOT_SECONDS, save, on_stop=flush, pace=stats.HISTORY_PACE)
+    return Job(database, "history", SLOT_SECONDS, save, on_stop=flush)
 
 
 def _make_metrics_job(database: Database, updater: stats.MetricsUpdater) -> Job:
@@ -144,8 +135,7 @@ def _detect_rewinds(detector: RewindDetector, *databases: Database) -> list[Job]
     for database in databases:
         database.detect_rewinds(detector)
     check = partial(passes.check_for_rewind, detector=detector)
-    job = Job(databases[0], "rewind_check", 0.5, check)
-    job.pace = lambda *_: max(job.pause_seconds, passes.get_time_to_check(detector))
+    job = Job(databases[0], "rewind_check", 1.0, check)
     return [] if databases[0].engine.dialect.name == "sqlite" else [job]
 
 
@@ -221,9 +211,7 @@ class Runtime:
             NotificationPollJob(self.database, self.hub, self.deduplicator, polling),
             *make_process_jobs(self.database, state),
         ]
-        pause = min(0.5, self.streams.heartbeat_seconds / 5)
-        waker = Job(self.database, "waker", pause, lambda _: wake_jobs_with_work(jobs))
-        self.jobs = JobGroup([*jobs, waker])
+        self.jobs = JobGroup(jobs)
         self.maintenance: HostMaintenance | None = None
         if state.settings.maintenance == "on":
             relay = make_relay(

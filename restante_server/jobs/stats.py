@@ -31,27 +31,22 @@ from restante.storage.ids import Prefix, encode_id
 from restante.storage.lookups import find_tenant_ids
 from restante.storage.transaction import Database
 from restante_server import metrics
-from restante_server.jobs.base import TRANSIENT_ERRORS, Job, JobResult, pace_by_duration
+from restante_server.jobs.base import TRANSIENT_ERRORS, Job, JobResult
 from restante_server.metrics import Metrics
 
 TOP_INBOXES = 20
 """The number of fullest inboxes that get their own depth metric."""
-SAMPLER_PACE = pace_by_duration(9)
-"""Limits sampling to a tenth of the time, because a pass over many inboxes can exceed a slot."""
-SAMPLER_IDLE_SECONDS = 50.0
-"""The charts need a sample in every minute."""
-HISTORY_PACE = pace_by_duration(49, max_seconds=60.0)
-"""Aims at 2% of the time of each web process. Counts keep their minute, so they only show later."""
+SAMPLE_SECONDS = 45.0
+"""The charts need a sample in every minute, and a job's pause varies by 20%."""
 COUNTS_PER_BATCH = 200
 RATE_WINDOW_SECONDS = 60.0
 PASSES_PER_SAMPLE = 3
 
 
 def write_sample(job: Job) -> JobResult:
-    """Write a sample every 15 seconds. The first process to take a time slot writes it."""
+    """Write a sample, unless another process has taken the current time slot."""
     slot = job.database.run(samples.reserve_slot)
     if slot is None:
-        job.wake()  # The slot's sample may be older than the change that woke the job.
         return {"samples": 0}
     inboxes = _load_depths(job)
     now, oldest_timer = job.database.run(_load_now_and_oldest_timer)

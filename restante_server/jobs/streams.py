@@ -22,7 +22,7 @@ from restante.notifications.registry import StreamRegistration
 from restante.notifications.streams import EndReason, OpenStreams, Stream
 from restante.storage.ids import new_id
 from restante.storage.transaction import Database
-from restante_server.jobs.base import IDLE_SECONDS, Job, JobResult
+from restante_server.jobs.base import Job, JobResult
 
 MAX_UNCHECKED_HEARTBEATS = 3
 """A stream ends when this many consecutive authorisation checks could not be run."""
@@ -49,7 +49,6 @@ class AgentHeartbeatJob(Job):
         self, database: Database, streams: OpenStreams[Claims], presence: PresenceBuffer
     ) -> None:
         super().__init__(database, "heartbeat", min(1.0, streams.heartbeat_seconds / 5) / SLICES)
-        self.idle_seconds, self.has_work = IDLE_SECONDS, lambda: len(streams)
         self._streams = streams
         self._presence = presence
         self._pass_number = 0
@@ -140,8 +139,6 @@ class StreamRegistryJob(Job):
 
     def __init__(self, database: Database, streams: OpenStreams[Claims]) -> None:
         super().__init__(database, "registrar", 1.0)
-        self.idle_seconds = registry.NODE_TIMEOUT.total_seconds() / 3
-        self.has_work = lambda: len(streams) or self._registered
         self.node_id = new_id()
         self._streams = streams
         self._registered: set[bytes] = set()
@@ -150,7 +147,7 @@ class StreamRegistryJob(Job):
 
     def run_once(self) -> JobResult:
         closed_elsewhere = 0
-        if self._pass_number % LIVENESS_UPDATE_PASSES == 0 or not self._registered:
+        if self._pass_number % LIVENESS_UPDATE_PASSES == 0:
             count = self.database.run(
                 lambda s: registry.record_heartbeat(s, self.node_id, count=bool(self._registered))
             )

@@ -7,7 +7,6 @@ tenants.
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
@@ -15,21 +14,19 @@ from typing import TYPE_CHECKING
 
 from restante.auth.server_keys import KeyPurpose, ServerKeys
 from restante.egress.client import Egress
-from restante.errors import DatabaseRewound
+from restante.storage.due import DueQuery
 from restante.storage.tables.webhooks import callback
 from restante.storage.transaction import Database
 from restante.webhooks.delivery import Delivery
 from restante.webhooks.relay import LeaseProgress, Relay
 from restante.webhooks.scheduler import (
-    IDLE_DELAY,
-    LEASE_DURATION,
     MAX_LEASES,
     CallbackLease,
     Capacity,
 )
 from restante.webhooks.secrets import CallbackSecrets
 from restante_server.config import Settings
-from restante_server.jobs.base import TRANSIENT_ERRORS, Job, JobResult, Recheck, log_failure
+from restante_server.jobs.base import TRANSIENT_ERRORS, Job, JobResult, log_failure
 from restante_server.tracing import make_delivery_tracing
 
 if TYPE_CHECKING:
@@ -75,14 +72,10 @@ class WebhookJob(Job):
     """
 
     def __init__(self, relay: Relay) -> None:
-        due_columns = (callback.c.due_at, callback.c.challenge_due_at)
-        super().__init__(relay.database, "webhooks", 0.5, due_columns=due_columns)
-        self.recheck = Recheck(callback.c.due_at, IDLE_DELAY, delay=LEASE_DURATION)
+        super().__init__(relay.database, "webhooks", 1.0, due=DueQuery(callback.c.due_at))
         self._relay = relay
-        # The extra thread sends the challenges.
-        self._threads = ThreadPoolExecutor(MAX_LEASES + 1, thread_name_prefix="restante-webhook")
+        self._threads = ThreadPoolExecutor(MAX_LEASES, thread_name_prefix="restante-webhook")
         self._running: dict[Future[int], CallbackLease] = {}
-        self._challenge_lock = threading.Lock()
 
     def finish(self) -> None:
         self._threads.shutdown(wait=False, cancel_futures=True)
@@ -91,17 +84,14 @@ class WebhookJob(Job):
         self._running = {
             future: lease for future, lease in self._running.items() if not future.done()
         }
-        challenges = self._threads.submit(self._send_challenges)
         capacity = Capacity.from_running(self._running.values())
         if capacity.free <= 0:
             return {"turns": 0}
         leased = self._relay.acquire_leases(capacity)
-        if leased.has_claimable:
-            self.mark_active()  # A reminder becomes due without a change.
         started = {self._threads.submit(self._deliver, lease): lease for lease in leased.leases}
         self._running |= started
         if not self.is_looping:
-            wait([*started, challenges])
+            wait(started)
             return {"turns": len(started), "sent": sum(future.result() for future in started)}
         return {"turns": len(started), "more": int(leased.has_more)}
 
@@ -115,19 +105,9 @@ class WebhookJob(Job):
             with suppress(*TRANSIENT_ERRORS):
                 self._relay.abandon_lease(lease)
             return 0
-        finally:
-            self.has_changed_data = True
 
-    def _send_challenges(self) -> int:
-        if not self._challenge_lock.acquire(blocking=False):
-            return 0  # The previous pass is still sending challenges.
-        try:
-            return self._relay.challenge_due(limit=CHALLENGES_PER_PASS)
-        except DatabaseRewound:  # It has been logged once.
-            return 0
-        except Exception as error:  # noqa: BLE001 - Nothing else would report it.
-            message = "Could not send the pending webhook verification requests."
-            log_failure(message, "callback_challenges_failed", error)
-            return 0
-        finally:
-            self._challenge_lock.release()
+
+def send_challenges(_job: Job, relay: Relay) -> JobResult:
+    """Verify again that the receivers of active webhooks still hold their secrets."""
+    sent = relay.challenge_due(limit=CHALLENGES_PER_PASS)
+    return {"sent": sent, "more": int(sent == CHALLENGES_PER_PASS)}

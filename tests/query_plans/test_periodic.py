@@ -91,10 +91,10 @@ def test_poll_for_due_work_does_not_read_every_lease(database: TestDatabase) -> 
     with database.engine.begin() as connection:
         connection.execute(insert(lease_entry), rows)
         connection.exec_driver_sql(f"ANALYZE TABLE {lease_entry.name}")
-    query = DueQuery([lease_entry.c.due_at])
+    query = DueQuery(lease_entry.c.due_at)
     try:
-        assert inbox.run(query.run).earliest == {lease_entry.c.due_at: now}
-        assert cost_of(database, query.run).rows < 20
+        assert inbox.run(query.load_ages)[lease_entry.c.due_at] >= timedelta(0)
+        assert cost_of(database, query.load_ages).rows < 20
     finally:
         inbox.run(lambda session: session.execute(delete(lease_entry)))
 

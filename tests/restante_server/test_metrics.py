@@ -72,12 +72,6 @@ def test_sampler_runs_a_fixed_number_of_queries_per_batch(
     assert sorted(kinds.values()) == [3, 3, 3, 3, 4]
 
 
-def test_slow_sampler_pauses_proportionally_longer(database: TestDatabase) -> None:
-    one = make_job("sampler", database)
-    assert one.next_pause(0.01) < 2 * one.pause_seconds
-    assert one.next_pause(60.0) == 9 * 60.0
-
-
 def test_sample_age_is_reported(database: TestDatabase, tenant: Tenant) -> None:
     assert b"\nsample_age_seconds " not in Metrics().render()
     tenant.agent().publish()

@@ -14,7 +14,6 @@ from __future__ import annotations
 import logging
 import mmap
 import threading
-import time
 import zlib
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
@@ -102,14 +101,10 @@ class RewindDetector:
 
     Attributes:
         is_rewound: Whether the last check found the database waiting for `restante db restored`.
-        checked_at: The monotonic time of the last check that passed.
-        newest_mark: The newest mark of any process, as that check read it.
     """
 
     def __init__(self, shared: SharedMark | None = None) -> None:
         self.is_rewound = False
-        self.checked_at = float("-inf")
-        self.newest_mark: str | None = None
         self._shared = shared
         self._lock = threading.Lock()
         self._known = (shared and shared.load()) or Known(datetime(1970, 1, 1), frozenset())
@@ -222,7 +217,6 @@ class RewindCheck:
         if started_at < known.started_at or (started_at == known.started_at and not has_marks):
             raise MarkMissing
         self.detector.set_rewound(is_rewound=False)
-        self.detector.checked_at, self.detector.newest_mark = time.monotonic(), newest
         self._verified = started_at, now
         # Commits can finish in another order than they were marked, so the newest mark does not
         # replace this process's own marks. Only its next commit does.

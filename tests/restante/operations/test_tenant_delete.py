@@ -13,14 +13,12 @@ from restante.accounts.tenants import create_tenant
 from restante.audit.chain import PLATFORM_CHAIN_ID, record_entry
 from restante.audit.entries import IN_PROCESS, Action, AuditEntry
 from restante.errors import NotFound
-from restante.notifications.notify import NO_PROJECT
 from restante.operations import tenant_rows
 from restante.operations.tenant_delete import TenantNotSuspended, delete_tenant, start_deletion
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.tables.audit import audit_chain, audit_entry
 from restante.storage.tables.inbox import agent_inbox
-from restante.storage.tables.notifications import notification
 from restante.storage.tables.policies import POLICIES
 from restante.storage.tables.quarantine import event_history
 from restante_server.jobs import stats
@@ -52,8 +50,6 @@ def dump_tenants(database: TestDatabase) -> Dump:
     }
     for table in (audit_chain, audit_entry):
         rows[table] = {row for row in rows[table] if row[0] != PLATFORM_CHAIN_ID}
-    # `notify_maintenance` writes rows without a recipient.
-    rows[notification] = {row for row in rows[notification] if row[1] != NO_PROJECT}
     return rows
 
 

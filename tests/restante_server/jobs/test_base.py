@@ -13,7 +13,6 @@ from restante_server.jobs.base import (
     Job,
     JobGroup,
     log_failure,
-    pace_by_duration,
 )
 from testkit.waiting import wait_until
 
@@ -97,29 +96,6 @@ def test_job_group_starts_and_stops_all_jobs() -> None:
     assert all(service.finished for service in some.jobs if isinstance(service, CountingJob))
 
 
-def test_job_that_waits_to_be_woken_runs_once_per_wake() -> None:
-    job = CountingJob()
-    job.idle_seconds = 3_600
-    job.start()
-    wait_until(lambda: job.runs, "the first pass")
-    for count in (2, 3):
-        job.wake()
-        wait_until(lambda count=count: job.runs >= count, "the pass after the wake")
-    job.stop()
-    assert job.runs == 3
-    assert job._thread is not None
-    assert not job._thread.is_alive()
-
-
-def test_idle_job_continues_after_a_failure_and_while_work_remains() -> None:
-    job = CountingJob(fails=2, more=5)
-    job.idle_seconds = 3_600
-    job.start()
-    assert job.done.wait(30)
-    job.stop()
-    assert job.runs == 5
-
-
 def test_job_passes_itself_to_its_functions() -> None:
     run, on_stop = Mock(return_value={"rows": 2}), Mock()
     job = Job(Mock(), "example", 1.0, run, on_stop=on_stop)
@@ -127,12 +103,6 @@ def test_job_passes_itself_to_its_functions() -> None:
     job.stop()
     run.assert_called_once_with(job)
     on_stop.assert_called_once_with(job)
-
-
-def test_pace_extends_the_pause_after_a_slow_pass_up_to_its_maximum() -> None:
-    job = Job(Mock(), "example", 1.0, pace=pace_by_duration(9, max_seconds=60))
-    assert 0.8 <= job.next_pause(0) <= 1.2
-    assert (job.next_pause(2), job.next_pause(100)) == (18, 60)
 
 
 def test_only_a_bug_is_logged_with_its_traceback(caplog: pytest.LogCaptureFixture) -> None:

@@ -21,13 +21,10 @@ from unittest.mock import Mock
 import pytest
 from sqlalchemy import event
 
-from restante.audit.chain import record_entry
-from restante.audit.entries import SERVER, Action, AuditEntry
 from restante.auth.access_tokens import Claims
 from restante.inbox import retention
 from restante.member_notifications import notifier
 from restante.member_notifications.items import Item
-from restante.notifications.notify import notify_maintenance
 from restante.notifications.peers import LocalPeers
 from restante.notifications.streams import Stream
 from restante.notifications.tailer import GAP_TIMEOUT_SECONDS
@@ -37,7 +34,7 @@ from restante.sources.secrets import SourceSecrets
 from restante.storage import clock
 from restante.webhooks.callbacks import CallbackMode
 from restante.webhooks.scheduler import Capacity
-from restante_server.jobs.base import IDLE_SECONDS, log
+from restante_server.jobs.base import log
 from restante_server.jobs.runtime import Runtime
 from testkit.factories import AgentInbox
 from testkit.serving import SECRET_KEY, scratch
@@ -47,17 +44,18 @@ from tests.restante.member_notifications.test_notifier import Team
 from tests.restante.schedules.helpers import add_schedule
 from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
+from tests.support.jobs import make_job
 from tests.support.simulated_time import SimulatedTime
 
-SETTLE_SECONDS = 35
+SETTLE_SECONDS = 3
 BUDGETS = {
     # (dialect, open streams): (statements, wake-ups) per minute. BEGIN and COMMIT count.
-    ("mysql", 0): (560, 650),
-    ("mysql", 1): (3_050, 3_530),
-    ("sqlite", 0): (515, 310),
-    ("sqlite", 1): (1_280, 960),
+    ("mysql", 0): (1_030, 2_030),
+    ("mysql", 1): (3_550, 4_260),
+    ("sqlite", 0): (740, 1_020),
+    ("sqlite", 1): (1_510, 1_020),
 }
-TYPICAL_BUDGET = 10.4
+TYPICAL_BUDGET = 28
 """The statements per second of the `typical` installation."""
 
 
@@ -68,7 +66,6 @@ class Server:
     time: SimulatedTime
     workers: list[Runtime]
     statements: Counter[str]
-    clock_step_seconds: float = 0
 
     def get_job(self, name: str) -> Any:
         """Return a maintenance job."""
@@ -93,7 +90,7 @@ def server(database: TestDatabase, inbox: AgentInbox, tmp_path: Path) -> Iterato
     classes = [item for m in modules for item in vars(m).values() if issubclass(type(item), type)]
 
     def read_time(_zone: object = None) -> datetime:
-        return start + timedelta(seconds=server.time.now + server.clock_step_seconds)
+        return start + timedelta(seconds=server.time.now)
 
     def set_time(driver: Any, *_: object) -> None:
         driver.query(f"SET timestamp = {read_time().timestamp():.6f}")
@@ -178,12 +175,11 @@ def check_budget(server: Server, stream_count: int) -> None:
     worker = server.workers[-1]
     server.statements.clear()
     server.time.wakeups.clear()
-    minutes = 1 if stream_count else IDLE_SECONDS / 60  # Include the rarest passes.
-    server.time.run(60 * minutes)
+    server.time.run(60)
     assert [stream.ending for stream in worker.streams.all()] == [None] * stream_count
     statements, wakeups = BUDGETS[worker.database.engine.dialect.name, stream_count]
-    assert server.statements.total() / minutes <= statements, server.statements
-    assert server.time.wakeups.total() / minutes <= wakeups, server.time.wakeups
+    assert server.statements.total() <= statements, server.statements
+    assert server.time.wakeups.total() <= wakeups, server.time.wakeups
 
 
 def test_idle_minute_stays_within_its_budget(server: Server, stream_count: int) -> None:
@@ -201,15 +197,12 @@ def test_idle_minute_of_two_workers_stays_within_its_budget(
 @pytest.mark.usefixtures("typical")
 def test_typical_installation_stays_within_its_budget(server: Server) -> None:
     server.statements.clear()
-    server.time.run(IDLE_SECONDS)
-    assert server.statements.total() / IDLE_SECONDS <= TYPICAL_BUDGET, server.statements
+    server.time.run(60)
+    assert server.statements.total() / 60 <= TYPICAL_BUDGET, server.statements
 
 
-def test_resting_webhook_is_notified_and_reminded_in_time(
-    server: Server, typical: Installation
-) -> None:
+def test_webhook_is_notified_and_reminded_in_time(server: Server, typical: Installation) -> None:
     requests = typical.hooks.receiver.requests
-    assert not server.runs("webhooks", within=5)
     typical.hooked.publish()
     assert server.time.run(1, lambda: len(requests) == 1)
     assert server.time.run(62, lambda: len(requests) == 2)
@@ -224,12 +217,9 @@ def test_webhook_is_taken_over_when_the_lease_of_another_host_ends(
     assert server.time.run(2, lambda: typical.hooks.receiver.requests)
 
 
-def test_resting_member_is_notified_and_reminded_in_time(
-    server: Server, typical: Installation
-) -> None:
-    assert not server.runs("member_notifications", within=11)
+def test_member_is_notified_and_reminded_in_time(server: Server, typical: Installation) -> None:
     typical.team.questions.publish(expires_in_seconds=140)
-    assert server.time.run(7, lambda: len(typical.team.receiver.titles) == 1)
+    assert server.time.run(16, lambda: len(typical.team.receiver.titles) == 1)
     assert server.time.run(115, lambda: len(typical.team.receiver.titles) == 2)
 
 
@@ -244,44 +234,30 @@ def test_alert_that_appears_without_a_change_is_sent_within_75_seconds(
     assert server.time.run(45, lambda: typical.team.receiver.titles)
 
 
-def test_retention_does_not_rest_while_it_finds_rows(
-    server: Server, inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
+def test_retention_does_not_pause_while_rows_are_left(
+    database: TestDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(retention, "prune_scheduled", lambda _: retention.BATCH_SIZE)
-    inbox.run(notify_maintenance)
-    assert all(server.runs("retention", within=6) for _ in range(4))
+    monkeypatch.setattr(retention, "prune_scheduled", Mock(side_effect=[retention.BATCH_SIZE, 1]))
+    job = make_job("retention", database)
+    assert [job.run_once()["more"] for _ in range(2)] == [1, 0]
 
 
-def test_every_kind_of_change_wakes_maintenance(server: Server, inbox: AgentInbox) -> None:
-    entry = AuditEntry(None, SERVER, Action.SCHEDULE_PAUSE)
-    changes: dict[str, Callable[[], object]] = {
-        "publish elsewhere": inbox.publish,
-        "schedule elsewhere": lambda: inbox.publish(delay_seconds=86_400),
-        "command": lambda: inbox.run(lambda session: record_entry(session, entry)),
-        "clock": lambda: setattr(server, "clock_step_seconds", -10),
-    }
-    jobs = ("clock", "retention", "pruner")
-    for name, change in changes.items():
-        assert not server.runs("retention", within=11), name
-        change()
-        assert server.runs(*jobs, within=2), name
-        server.time.run(1)
-        assert server.runs(*jobs, within=11), name  # This pass sees commits that were overtaken.
+def test_events_do_not_make_retention_or_the_sampler_run_sooner(
+    server: Server, inbox: AgentInbox
+) -> None:
+    assert server.runs("sampler", within=60)
+    server.time.run(1)
+    inbox.publish()
+    inbox.ack(inbox.take_one())
+    assert not server.runs("sampler", within=30)
+    assert not server.statements["restante-retention"]
 
 
-def test_expiry_of_an_event_wakes_maintenance(server: Server, inbox: AgentInbox) -> None:
-    inbox.on(server.workers[0].database).publish(expires_in_seconds=30)
-    server.time.run(29)
-    assert server.runs("timers", "retention", within=2.5)
-
-
-@pytest.mark.servers_only
-def test_timers_run_within_half_a_second(server: Server, inbox: AgentInbox) -> None:
-    for delay in (0.1, 0.1, 0.7, 5.1, 5.6, 6.1):
-        inbox.on(server.workers[-1].database).publish(delay_seconds=delay)
-        assert not server.runs("timers", within=delay)
-        assert server.runs("timers", within=0.5)
-        server.time.run(2.5)
+def test_delayed_event_is_delivered_within_a_second(server: Server, inbox: AgentInbox) -> None:
+    with server.workers[0].hub.subscribe(inbox.id, [inbox.tenant.projects["p"].id]) as waiting:
+        inbox.on(server.workers[0].database).publish(delay_seconds=5.1)
+        assert not server.time.run(5, lambda: waiting.head)
+        assert server.time.run(1.1, lambda: waiting.head)
 
 
 def test_first_subscriber_gets_only_new_events_from_other_hosts(
@@ -289,7 +265,7 @@ def test_first_subscriber_gets_only_new_events_from_other_hosts(
 ) -> None:
     inbox.publish()
     with server.workers[-1].hub.subscribe(inbox.id, [inbox.tenant.projects["p"].id]) as waiting:
-        assert server.time.run(0, waiting.consume)  # It is asked to check its inbox itself.
+        assert server.time.run(0.25, waiting.consume)  # It is asked to check its inbox itself.
         assert waiting.head == 0
         inbox.publish()
         assert server.time.run(0.25, waiting.consume)
@@ -303,9 +279,8 @@ def test_buffer_is_written_even_if_it_holds_a_row_back(server: Server, inbox: Ag
 
 @pytest.mark.servers_only
 def test_idle_workers_keep_checking_for_lost_commits(server: Server) -> None:
-    detectors = [worker.database._rewind_detector for worker in server.workers]
-    for _ in range(200):
-        server.time.run(0.1)
-        first, second = (server.time.now - each.checked_at for each in detectors if each)
-        assert first < 0.51
-        assert second < 1.26
+    server.time.wakeups.clear()
+    server.statements.clear()
+    server.time.run(10)
+    assert server.time.wakeups["restante-rewind_check"] == 20
+    assert server.statements["restante-rewind_check"] >= 20
