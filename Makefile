@@ -25,7 +25,7 @@ serve: venv-runtime ## Start a local server on SQLite with a demo tenant (option
 
 .PHONY: test
 test: venv ## Run the fast tests, in 4 to 6 minutes (options: PYTEST_ARGS="-k claim")
-	@exec $(BIN)/python -m pytest --tier fast -n3 $(PYTEST_ARGS)
+	@exec $(BIN)/python -m pytest --tier fast -n2 $(PYTEST_ARGS)
 
 .PHONY: test-all
 test-all: test-tools ## Run the remaining tests: MySQL, MariaDB, browsers, proxies, MCP clients and faults (options: PYTEST_ARGS=--all-databases)

@@ -206,8 +206,8 @@ def pytest_terminal_summary(
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Do not even import the folders that the fast tier leaves out."""
-    if config.getoption("--tier") == "fast" and tiers.in_slow_folder(collection_path):
+    """Do not even import the files that the fast tier leaves out."""
+    if config.getoption("--tier") == "fast" and tiers.is_left_out(collection_path, config):
         return True
     return None
 

@@ -52,7 +52,7 @@ def test_events_stay_within_budget_on_sqlite(tmp_path: Path) -> None:
 
 @pytest.mark.servers_only
 def test_events_stay_within_budget_on_a_server(database: TestDatabase, tmp_path: Path) -> None:
-    """Servers have their own code for batches, so `make test` needs one of them as well."""
+    """Servers have their own code for batches."""
     with database.engine.begin() as connection:  # The ids of earlier tests would be polled as gaps.
         connection.exec_driver_sql("TRUNCATE TABLE restante_notification")
     check_budgets(database, tmp_path)

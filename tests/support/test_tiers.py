@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from testkit import mariadb
-from tests.support import tiers
+from tests.support import quick_tests, tiers
 
 TESTS = Path(__file__).resolve().parents[1]
 SERVERS = ["mariadb", "mysql"]
@@ -22,6 +22,7 @@ def make_test(folder: str, marker: pytest.MarkDecorator | None = None, **params:
     markers = {} if marker is None else {marker.name: marker.mark}
     return SimpleNamespace(
         path=TESTS / folder / "test_example.py",
+        config=SimpleNamespace(args_source=pytest.Config.ArgsSource.ARGS),
         get_closest_marker=markers.get,
         callspec=SimpleNamespace(params=params),
     )
@@ -89,6 +90,30 @@ def test_fast_tier_takes_at_most_one_database(
 
 def test_fast_tier_takes_tests_without_a_database() -> None:
     assert tiers.choose_tier(make_test("sdk"), "mariadb") == "fast"
+
+
+def test_unlisted_file_is_fast_only_if_the_command_line_selects_tests() -> None:
+    test = make_test("sdk")
+    test.config.args_source = pytest.Config.ArgsSource.TESTPATHS
+    for keyword, tier in (("", "rest"), ("claim", "fast")):
+        test.config.option = SimpleNamespace(keyword=keyword)
+        assert tiers.choose_tier(test, "mariadb") == tier
+
+
+def test_quick_test_files_exist() -> None:
+    assert [path for path in quick_tests.FILES if not path.is_file()] == []
+
+
+def test_every_package_has_a_quick_test() -> None:
+    packages = ("blueprints", "restante", "restante_server", "sdk")
+    folders = {path.parent for name in packages for path in (TESTS / name).rglob("test_*.py")}
+    assert folders - {path.parent for path in quick_tests.FILES} == set()
+
+
+def test_every_guarantee_of_the_readme_has_quick_tests() -> None:
+    readme = (TESTS.parent / "README.md").read_text()
+    section = readme.partition("## Guarantees")[2].partition("\n## ")[0]
+    assert re.findall(r"\n- \*\*(.+?)\*\*", section) == list(quick_tests.BY_GUARANTEE)
 
 
 def test_listed_folders_exist() -> None:

@@ -11,6 +11,7 @@ are two exceptions, and `--all-databases` turns both off:
 
 The fast tier runs each test once: on SQLite, or on one database server if the test is marked
 `servers_only`. It leaves out the tests that are marked `slow` or `one_server`, and `SLOW_FOLDERS`.
+Unless the command line selects tests, it also runs only the files in `quick_tests`.
 The other tier is exactly the remainder.
 """
 
@@ -22,6 +23,7 @@ from pathlib import Path
 import pytest
 
 from testkit import mariadb
+from tests.support import quick_tests
 
 _TESTS = Path(__file__).resolve().parents[1]
 
@@ -29,11 +31,7 @@ SLOW_FOLDERS = ("acceptance", "attacks", "browser", "chaos", "docs", "fuzz", "la
 END_TO_END_FOLDERS = ("acceptance", "attacks")
 ALL_DATABASES_FOLDERS = ("migrations", "query_plans", "races", "restante/inbox", "restante/storage")
 
-LEFT_OUT = (
-    "Run `make test-all` for the remaining tests: the other databases, tests marked `slow`, and "
-    + ", ".join(f"tests/{folder}" for folder in SLOW_FOLDERS)
-    + "."
-)
+LEFT_OUT = "Run `make test-all` for the remaining tests."
 
 
 def choose_databases(test: pytest.Item, available: list[str], *, use_all: bool) -> list[str]:
@@ -69,15 +67,18 @@ def choose_fast_server(kinds: list[str]) -> str | None:
     return "mysql" if "mysql" in kinds else None
 
 
-def in_slow_folder(path: Path) -> bool:
-    """Return whether the fast tier leaves out the folder that contains `path`."""
-    return _is_in(path, SLOW_FOLDERS)
+def is_left_out(path: Path, config: pytest.Config) -> bool:
+    """Return whether the fast tier leaves out this folder or test file."""
+    if _is_in(path, SLOW_FOLDERS):
+        return True
+    is_selected = config.args_source is pytest.Config.ArgsSource.ARGS or config.option.keyword
+    return not is_selected and path.name.startswith("test_") and path not in quick_tests.FILES
 
 
 def choose_tier(test: pytest.Item, fast_server: str | None) -> str:
     """Return "fast" or "rest" for one run of a test, whose database is among its parameters."""
     is_slow = test.get_closest_marker("slow") or test.get_closest_marker("one_server")
-    if is_slow or in_slow_folder(test.path):
+    if is_slow or is_left_out(test.path, test.config):
         return "rest"
     params = test.callspec.params if hasattr(test, "callspec") else {}
     database = params.get("backend") or params.get("application_backend")
