@@ -69,7 +69,7 @@ def list_tenant_webhooks(
 ) -> TenantWebhookList:
     """Return a page of the callbacks of all agents in the tenant."""
     status = None if query.status is None else webhook_callbacks.Status(query.status)
-    page = webhook_callbacks.list_all_callbacks(
+    page = webhook_callbacks.list_for_review(
         session, call.admin, limit=query.limit, token=query.page_token, status=status
     )
     return TenantWebhookList.of(page)

@@ -15,7 +15,7 @@ INDEXES = [
 COLUMNS = [
     ("credential", "parent_id", "expires_at"),
     ("tenant", "quota_limits", "quota_usage", "quota_bounds", "claims_stopped"),
-    ("triage_job", "merge_patch", "unpatched"),
+    ("triage_job", "merge_patch", "unpatched", "canary_until"),
     ("ordering_key", "idle_since", "idle_sequence"),
     ("archived_event", "read_at"),
     ("project", "unread_after_seconds", "unread_escalate_to"),
@@ -36,7 +36,7 @@ def stop_patch_jobs() -> None:
     )
     op.execute(
         "UPDATE restante_triage_job SET state = 'cancelled', finished_at = CURRENT_TIMESTAMP, "
-        "due_at = NULL, canary_until = NULL WHERE action = 'patch' AND state = 'running'"
+        "due_at = NULL WHERE action = 'patch' AND state = 'running'"
     )
     op.execute(
         "UPDATE restante_triage_job SET action = 'amend', needs_attention = 0 WHERE action = 'patch'"

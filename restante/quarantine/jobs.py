@@ -107,7 +107,6 @@ class TriageJob:
         removed: In a dry run, the events that cannot run because their agent was removed.
         canary_id: The event that was processed first.
         canary_sent_at: When the canary returned to its inbox.
-        canary_until: The deadline for the canary while an agent has claimed it, or else None.
         resumed_at: When the job stopped waiting for the canary and went on.
         needs_attention: The canary stopped the job, and nobody has continued or dismissed it.
         continued_as: The job that took over the remaining events.
@@ -137,7 +136,6 @@ class TriageJob:
     canary: bool = False
     canary_id: bytes | None = None
     canary_sent_at: datetime | None = None
-    canary_until: datetime | None = None
     resumed_at: datetime | None = None
     stop_reason: str | None = None
     needs_attention: bool = False
@@ -326,7 +324,7 @@ def _format_total(total: int, *, canary: bool) -> str:
 
 def build_end_values(state: JobState, now: datetime) -> dict[str, Any]:
     """Return the column values that end a job."""
-    return {"state": state, "finished_at": now, "due_at": None, "canary_until": None}
+    return {"state": state, "finished_at": now, "due_at": None}
 
 
 def _select_events(

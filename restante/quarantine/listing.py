@@ -44,23 +44,14 @@ def count_quarantined(
     return _count(session, administrator.tenant_id, FailureFilter(), cap)
 
 
-def count_by_cause(
-    session: Session,
-    administrator: Administrator,
-    failure_signature: str,
-    *,
-    cap: int = COUNT_CAP,
-) -> int:
-    """Count the quarantined events with a failure signature, stopping at `cap` + 1."""
+def count_by_cause(session: Session, administrator: Administrator, failure_signature: str) -> int:
+    """Count the quarantined events with a failure signature, stopping at `COUNT_CAP` + 1."""
     administrator.require(Permission.QUARANTINE_READ)
     cached = CAUSE_COUNT_CACHE.setdefault(session, {})
-    if failure_signature in cached:
-        return min(cached[failure_signature], cap + 1)
-    filters = FailureFilter(failure_signature=failure_signature)
-    total = _count(session, administrator.tenant_id, filters, cap)
-    if cap == COUNT_CAP:
-        cached[failure_signature] = total
-    return total
+    if failure_signature not in cached:
+        filters = FailureFilter(failure_signature=failure_signature)
+        cached[failure_signature] = _count(session, administrator.tenant_id, filters, COUNT_CAP)
+    return cached[failure_signature]
 
 
 def list_quarantined(

@@ -44,7 +44,7 @@ def skip_canary(session: Session, administrator: Administrator, job_id: bytes | 
         update(triage_job)
         .filter_by(job_id=job.job_id, state=jobs.JobState.RUNNING, resumed_at=None)
         .where(triage_job.c.canary_id.is_not(None))
-        .values(resumed_at=now, due_at=now, canary_until=None)
+        .values(resumed_at=now, due_at=now)
     )
     if resumed.rowcount:
         _audit(session, administrator, Action.JOB_CONTINUE, job, "Did not wait for the first event")

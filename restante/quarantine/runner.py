@@ -67,17 +67,16 @@ def check_canary(session: Session, job: Any) -> dict[str, Any]:
     except NotFound:
         return _stop(job, StopReason.FAILED, now)
     if event.state is State.COMPLETED:
-        return {"canary_until": None, "due_at": now, "resumed_at": now}
+        return {"due_at": now, "resumed_at": now}
     if _has_failed(session, event, since=job.canary_sent_at):
         return _stop(job, StopReason.FAILED, now)
     if event.state is not State.CLAIMED:
         is_idle = now - job.canary_sent_at >= IDLE_AFTER
         pause = IDLE_POLL_INTERVAL if is_idle else CANARY_POLL_INTERVAL
-        return {"canary_until": None, "due_at": now + pause}
-    deadline = event.row.claimed_at + CANARY_TIMEOUT
-    if now >= deadline:
+        return {"due_at": now + pause}
+    if now >= event.row.claimed_at + CANARY_TIMEOUT:
         return _stop(job, StopReason.LATE, now)
-    return {"canary_until": deadline, "due_at": now + CANARY_POLL_INTERVAL}
+    return {"due_at": now + CANARY_POLL_INTERVAL}
 
 
 def _has_failed(session: Session, event: rows.LocatedEvent, *, since: datetime) -> bool:

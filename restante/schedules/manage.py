@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import ColumnElement, Select, delete, insert, select, update
+from sqlalchemy import Select, delete, insert, select, update
 
 from restante.accounts import caps
 from restante.accounts.clients import ClientStatus, find_client
@@ -321,18 +321,14 @@ def _set_next_at(session: Session, found: Schedule, next_at: datetime | None) ->
 
 def _select_schedules(session: Session, caller: Caller) -> Select[Any]:
     query = _SCHEDULES.select().join(project, project.c.project_id == schedule.c.project_id)
-    return query.where(_build_access_condition(session, caller))
-
-
-def _build_access_condition(session: Session, caller: Caller) -> ColumnElement[bool]:
     if isinstance(caller, Administrator):
         caller.require(Permission.SCHEDULES_READ)
-        return schedule.c.tenant_id == caller.tenant_id
-    is_own = schedule.c.created_by == caller.public_id
+        return query.where(schedule.c.tenant_id == caller.tenant_id)
+    own = query.where(schedule.c.created_by == caller.public_id)
     if caller.has(TenantScope.EVENTS_READ):
-        return is_own
+        return own
     in_token = caller.allowed_projects(ScopeAction.PUBLISH) + caller.allowed_projects(
         ScopeAction.READ
     )
     left_out = set(list_publishable_projects(session, caller)) - {p.slug for p in in_token}
-    return is_own & project.c.slug.not_in(sorted(left_out))
+    return own.where(project.c.slug.not_in(sorted(left_out)))

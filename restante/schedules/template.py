@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import Any
 
 import orjson
+from sqlalchemy import Row
 
 from restante.inbox.publishing.publication import Publication
 
@@ -18,17 +19,6 @@ _PLAIN_FIELDS = (
     "max_attempts",
 )
 _EVENT_OVERHEAD_BYTES = 1024
-
-
-class TemplateRow(Protocol):
-    """The columns that hold a schedule's publication."""
-
-    @property
-    def event_type(self) -> str: ...
-    @property
-    def event_fields(self) -> bytes: ...
-    @property
-    def payload(self) -> bytes: ...
 
 
 def dump_template(publication: Publication) -> dict[str, Any]:
@@ -52,7 +42,7 @@ def dump_template(publication: Publication) -> dict[str, Any]:
     }
 
 
-def load_template(row: TemplateRow) -> Publication:
+def load_template(row: Row[Any]) -> Publication:
     """Return the publication that `dump_template` stored."""
     fields = orjson.loads(row.event_fields)
     return Publication(

@@ -34,13 +34,8 @@ class Outcome(StrEnum):
     INBOX_FULL = "inbox_full"
 
 
-REFUSALS = (
-    Outcome.BAD_SIGNATURE,
-    Outcome.TOO_LARGE,
-    Outcome.MALFORMED,
-    Outcome.NO_RECIPIENT,
-    Outcome.INBOX_FULL,
-)
+_SUCCESSES = (Outcome.ACCEPTED, Outcome.DUPLICATE, Outcome.IGNORED)
+REFUSALS = tuple(outcome for outcome in Outcome if outcome not in _SUCCESSES)
 """The outcomes that are answered with an error."""
 
 

@@ -12,7 +12,7 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import ColumnElement, delete, insert, select, update
+from sqlalchemy import delete, insert, select, update
 
 from restante import errors
 from restante.accounts import caps
@@ -203,7 +203,7 @@ def update_source(
         RecipientRefused: See `create_source`. A new project must suit the current recipients.
     """
     _require_write_and_publish(admin)
-    current, now = _lock_source(session, admin, public_id), database_now(session)
+    current, now = _find_source(session, admin, public_id, locked=True), database_now(session)
     changed = sorted(changes)
     if "project" in changes or "recipients" in changes:
         changes.setdefault("project", current.project)
@@ -227,7 +227,7 @@ def update_source(
 def delete_source(session: Session, admin: Administrator, public_id: str) -> None:
     """Delete a source with its secrets and counts, or raise NotFound. Its events are kept."""
     admin.require(Permission.SOURCES_WRITE)
-    current = _lock_source(session, admin, public_id)
+    current = _find_source(session, admin, public_id, locked=True)
     session.execute(delete(source).where(source.c.source_id == current.id))
     source_secrets.delete_secrets(session, current.id)
     counts.delete_counts(session, current.id)
@@ -239,10 +239,7 @@ def get_source(
 ) -> SourceDetails:
     """Return one of the tenant's sources, or raise NotFound. `locked` locks it for an update."""
     admin.require(Permission.SOURCES_READ)
-    if locked:
-        _lock_source(session, admin, public_id)
-    found = _SOURCES.one(session, _SELECT.where(*_identify(admin, public_id)))
-    return _load_details(session, [found])[0]
+    return _load_details(session, [_find_source(session, admin, public_id, locked=locked)])[0]
 
 
 def find_source_by_name(session: Session, admin: Administrator, name: str) -> SourceDetails | None:
@@ -289,16 +286,11 @@ def _require_write_and_publish(admin: Administrator) -> None:
         raise errors.InsufficientScope(TenantScope.EVENTS_PUBLISH)
 
 
-def _identify(admin: Administrator, public_id: str) -> tuple[ColumnElement[bool], ...]:
+def _find_source(session: Session, admin: Administrator, public_id: str, *, locked: bool) -> Source:
     source_id = decode_id(Prefix.SOURCE, public_id)
-    if source_id is None:
-        raise errors.NotFound
-    return source.c.source_id == source_id, source.c.tenant_id == admin.tenant_id
-
-
-def _lock_source(session: Session, admin: Administrator, public_id: str) -> Source:
-    is_source = _identify(admin, public_id)
-    fetch_one(session, select(source.c.source_id).where(*is_source).with_for_update())
+    is_source = source.c.source_id == source_id, source.c.tenant_id == admin.tenant_id
+    if locked:
+        fetch_one(session, select(source.c.source_id).where(*is_source).with_for_update())
     return _SOURCES.one(session, _SELECT.where(*is_source))
 
 

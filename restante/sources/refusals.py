@@ -9,8 +9,7 @@ from __future__ import annotations
 
 import logging
 import threading
-import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from sqlalchemy.exc import SQLAlchemyError
@@ -37,8 +36,8 @@ class _Unsaved(NamedTuple):
 class RefusalCounter:
     """The refusals that this process has not written yet, by source and cause."""
 
-    def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
-        self._writes = RateLimiter(1, burst_seconds=BURST_WRITES, clock=clock)
+    def __init__(self) -> None:
+        self._writes = RateLimiter(1, burst_seconds=BURST_WRITES)
         self._lock = threading.Lock()
         self._unsaved: dict[_CountKey, _Unsaved] = {}
 

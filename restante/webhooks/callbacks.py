@@ -42,7 +42,6 @@ class Status(StrEnum):
 class CallbackTransition(StrEnum):
     """An action or event that can change a callback's status."""
 
-    REGISTER = "register"
     CHALLENGE_PASSED = "challenge_passed"
     CHALLENGE_FAILED = "challenge_failed"
     CHANGE = "change"
@@ -55,8 +54,7 @@ class CallbackTransition(StrEnum):
 
 _NOT_REMOVED = tuple(status for status in Status if status is not Status.REMOVED)
 
-STATUS_TRANSITIONS: Mapping[tuple[Status | None, CallbackTransition], Status] = {
-    (None, CallbackTransition.REGISTER): Status.CHALLENGE_FAILED,
+STATUS_TRANSITIONS: Mapping[tuple[Status, CallbackTransition], Status] = {
     (Status.CHALLENGE_FAILED, CallbackTransition.CHALLENGE_PASSED): Status.PENDING_APPROVAL,
     (Status.CHALLENGE_FAILED, CallbackTransition.CHALLENGE_FAILED): Status.CHALLENGE_FAILED,
     (Status.CHALLENGE_FAILED, CallbackTransition.REJECT): Status.REJECTED,
@@ -76,7 +74,7 @@ STATUS_TRANSITIONS: Mapping[tuple[Status | None, CallbackTransition], Status] = 
     **{(status, CallbackTransition.CHANGE): Status.CHALLENGE_FAILED for status in _NOT_REMOVED},
     **{(status, CallbackTransition.REMOVE): Status.REMOVED for status in _NOT_REMOVED},
 }
-"""The allowed transitions. There are none from `removed`."""
+"""The allowed transitions. A callback starts as `challenge_failed`, and `removed` is final."""
 
 
 _PAST_PARTICIPLES: Mapping[CallbackTransition, str] = {
@@ -104,18 +102,11 @@ _REMEDIES: Mapping[Status, str] = {
 
 def explain_invalid_transition(status: Status, transition: CallbackTransition) -> str:
     """Explain why a transition is not allowed from `status`, and what can be done instead."""
-    sources = " or ".join(
-        source for source, other in STATUS_TRANSITIONS if other is transition and source is not None
-    )
+    sources = " or ".join(source for source, other in STATUS_TRANSITIONS if other is transition)
     return (
         f"The webhook cannot be {_PAST_PARTICIPLES[transition]}, because its status is {status}. "
         f"This action requires the status {sources}. {_REMEDIES[status]}"
     )
-
-
-def next_status(status: Status | None, transition: CallbackTransition) -> Status | None:
-    """Return the status after a transition, or None if the transition is not allowed."""
-    return STATUS_TRANSITIONS.get((status, transition))
 
 
 class CallbackMode(StrEnum):
@@ -236,7 +227,7 @@ class Callback:
 
     def status_after(self, transition: CallbackTransition) -> Status:
         """Return the status after a transition, or raise CallbackConflict if it is not allowed."""
-        status = next_status(self.status, transition)
+        status = STATUS_TRANSITIONS.get((self.status, transition))
         if status is None:
             raise CallbackConflict(
                 explain_invalid_transition(self.status, transition), callback_status=self.status
@@ -294,24 +285,6 @@ def list_agent_callbacks(
     return page.map(CALLBACKS.build)
 
 
-def list_all_callbacks(
-    session: Session,
-    admin: Administrator,
-    *,
-    limit: int,
-    token: str | None = None,
-    status: Status | None = None,
-) -> Page[Callback]:
-    """Return a page of the tenant's callbacks, except removed ones. Raises PageTokenInvalid."""
-    admin.require(Permission.CALLBACKS_READ)
-    list_key = ("callbacks", admin.tenant_id.hex(), "", status or "")
-    query = _select_in_tenant(admin.tenant_id)
-    if status is not None:
-        query = query.where(callback.c.status == status.value)
-    page = fetch_page(session, query, list_key, by=callback.c.callback_id, limit=limit, token=token)
-    return page.map(CALLBACKS.build)
-
-
 def read_callback(session: Session, admin: Administrator, public_id: str) -> Callback:
     """Check the administrator's permission and return a callback, or raise NotFound."""
     admin.require(Permission.CALLBACKS_READ)
@@ -336,11 +309,10 @@ COUNT_CAP = 100
 """Counting stops once it exceeds this number."""
 
 
-def count_callbacks(
-    session: Session, admin: Administrator, status: Status = Status.PENDING_APPROVAL
-) -> int:
-    """Count the tenant's callbacks with a status, up to `COUNT_CAP` + 1."""
+def count_callbacks(session: Session, admin: Administrator) -> int:
+    """Count the tenant's callbacks that wait for approval, up to `COUNT_CAP` + 1."""
     admin.require(Permission.CALLBACKS_READ)
+    status = Status.PENDING_APPROVAL
     matching = select(callback.c.callback_id).filter_by(tenant_id=admin.tenant_id, status=status)
     return count_rows(session, matching.limit(COUNT_CAP + 1))
 

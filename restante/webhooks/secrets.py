@@ -5,7 +5,6 @@ Secrets are stored encrypted. After a rotation, the previous secret also signs f
 
 from __future__ import annotations
 
-import binascii
 import hmac
 import secrets as randomness
 from base64 import b64decode, b64encode
@@ -39,10 +38,7 @@ def decode_key(secret: str) -> bytes:
     """
     if not secret.startswith(PREFIX):
         return secret.encode()
-    try:
-        return b64decode(secret.removeprefix(PREFIX), validate=True)
-    except binascii.Error as error:
-        raise ValueError(str(error)) from None
+    return b64decode(secret.removeprefix(PREFIX), validate=True)
 
 
 def check_secret(secret: str) -> str:

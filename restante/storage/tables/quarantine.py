@@ -122,8 +122,6 @@ triage_job = Table(
     Column("canary", Boolean, nullable=False, server_default="0"),
     Column("canary_id", types.Id, nullable=True),
     Column("canary_sent_at", types.Instant, nullable=True),
-    # The canary's deadline. It is set only while an agent has claimed the canary.
-    Column("canary_until", types.Instant, nullable=True),
     # When the job stopped waiting for the canary and went on with the other events.
     Column("resumed_at", types.Instant, nullable=True),
     # Why the canary stopped the job (runner.StopReason).

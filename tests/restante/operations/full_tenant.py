@@ -54,7 +54,7 @@ _VARIANTS: dict[str, list[dict[str, Any]]] = {
     "signing_key": [{"public_jwk": None}],
     "triage_job": [
         {"action": "discard", "state": "running", "actor_kind": "command"}
-        | dict.fromkeys(("finished_at", "canary_until", "canary_id"))
+        | dict.fromkeys(("finished_at", "canary_id"))
     ],
 }
 

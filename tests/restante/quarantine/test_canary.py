@@ -86,7 +86,6 @@ def test_job_is_cancelled_if_canary_does_not_complete(inbox: AgentInbox, ends: s
     job = read(inbox, job_id)
     expected = "canary_late" if ends == "waits" else "canary_failed"
     assert (job.state, job.done, job.stop_reason) == (JobState.CANCELLED, 1, expected)
-    assert job.canary_until is None
     pass_time(inbox.database, 3600)
     assert work_off(inbox) == 0
     assert [inbox.state(e) for e in ids[1:]] == [State.QUARANTINED] * 2
@@ -105,7 +104,7 @@ def test_canary_is_the_first_redrivable_event(inbox: AgentInbox) -> None:
 def test_job_can_be_cancelled_while_awaiting_canary(inbox: AgentInbox) -> None:
     job_id, ids = start_canary_job(inbox)
     ended = inbox.run(lambda s: jobs.cancel_job(s, admin_of(inbox.tenant), job_id))
-    assert (ended.state, ended.canary_until) == (JobState.CANCELLED, None)
+    assert ended.state is JobState.CANCELLED
     inbox.ack(inbox.take_one())
     run_next_check(inbox)
     assert inbox.state(ids[1]) is State.QUARANTINED
@@ -132,7 +131,7 @@ def list_stopped(inbox: AgentInbox) -> list[bytes | None]:
 
 
 def test_job_waits_for_days_and_then_continues(inbox: AgentInbox) -> None:
-    job_id, ids = start_canary_job(inbox)
+    job_id, _ = start_canary_job(inbox)
     pass_time(inbox.database, days=3)
     work_off(inbox)
     assert read(inbox, job_id).awaits_canary
@@ -141,7 +140,7 @@ def test_job_waits_for_days_and_then_continues(inbox: AgentInbox) -> None:
     event = inbox.take_one(lease_seconds=600)
     pass_time(inbox.database, 500)
     work_off(inbox)
-    assert read(inbox, job_id).canary_until == inbox.row(ids[0]).claimed_at + CANARY_TIMEOUT
+    assert read(inbox, job_id).awaits_canary, "the timeout starts with the claim"
     inbox.ack(event)
     run_next_check(inbox)
     assert (read(inbox, job_id).state, read(inbox, job_id).done) == (JobState.COMPLETED, 3)
@@ -154,7 +153,7 @@ def test_release_without_error_stops_the_canary_timer(inbox: AgentInbox) -> None
     inbox.release(event)
     pass_time(inbox.database, days=1)
     work_off(inbox)
-    assert (read(inbox, job_id).awaits_canary, read(inbox, job_id).canary_until) == (True, None)
+    assert read(inbox, job_id).awaits_canary
 
 
 def test_waiting_job_does_not_block_other_jobs(inbox: AgentInbox) -> None:

@@ -11,19 +11,17 @@ from restante.webhooks.callbacks import (
     CallbackTransition,
     Status,
     explain_invalid_transition,
-    next_status,
 )
 
 # passed, failed: the challenge
 MATRIX = """
-            register passed    failed   change approve reject   suspend   resume remove
-none        failed   -         -        -      -       -        -         -      -
-failed      -        pending   failed   failed -       rejected -         -      removed
-pending     -        pending   failed   failed active  rejected -         -      removed
-active      -        active    active   failed -       rejected suspended -      removed
-suspended   -        suspended suspended failed -      rejected -         active removed
-rejected    -        -         -        failed -       -        -         -      removed
-removed     -        -         -        -      -       -        -         -      -
+            passed    failed   change approve reject   suspend   resume remove
+failed      pending   failed   failed -       rejected -         -      removed
+pending     pending   failed   failed active  rejected -         -      removed
+active      active    active   failed -       rejected suspended -      removed
+suspended   suspended suspended failed -      rejected -         active removed
+rejected    -         -        failed -       -        -         -      removed
+removed     -         -        -      -       -        -         -      -
 """
 SHORT = {"failed": Status.CHALLENGE_FAILED, "pending": Status.PENDING_APPROVAL}
 SHORT_STEPS = {
@@ -33,7 +31,7 @@ SHORT_STEPS = {
 
 
 def state(word: str) -> Status | None:
-    return None if word in ("none", "-") else SHORT.get(word) or Status(word)
+    return None if word == "-" else SHORT.get(word) or Status(word)
 
 
 def cells() -> list[tuple[Status | None, CallbackTransition, Status | None]]:
@@ -50,11 +48,11 @@ def cells() -> list[tuple[Status | None, CallbackTransition, Status | None]]:
 def test_transition_leads_to_expected_status(
     status: Status | None, step: CallbackTransition, to: Status | None
 ) -> None:
-    assert next_status(status, step) is to
+    assert STATUS_TRANSITIONS.get((status, step)) is to
 
 
 def test_every_state_and_step_is_in_the_matrix() -> None:
-    assert len(cells()) == (len(Status) + 1) * len(CallbackTransition)
+    assert len(cells()) == len(Status) * len(CallbackTransition)
     assert set(STATUS_TRANSITIONS.values()) == set(Status)
 
 
@@ -75,15 +73,10 @@ def test_invalid_transition_message_includes_a_remedy() -> None:
         (status, step)
         for status in Status
         for step in CallbackTransition
-        if next_status(status, step) is None
+        if STATUS_TRANSITIONS.get((status, step)) is None
     ]
     for status, step in refused:
-        if step is not CallbackTransition.REGISTER:
-            message = explain_invalid_transition(status, step)
-            assert re.match(
-                rf"The webhook cannot be [a-z]+, because its status is {status}\.", message
-            )
-            assert re.fullmatch(
-                r".* requires the status [a-z_]+( or [a-z_]+)*\. [A-Z].*\.", message
-            )
-            assert CallbackTransition.CHALLENGE_PASSED not in message
+        message = explain_invalid_transition(status, step)
+        assert re.match(rf"The webhook cannot be [a-z]+, because its status is {status}\.", message)
+        assert re.fullmatch(r".* requires the status [a-z_]+( or [a-z_]+)*\. [A-Z].*\.", message)
+        assert CallbackTransition.CHALLENGE_PASSED not in message
