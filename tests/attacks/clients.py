@@ -14,8 +14,8 @@ from restante.auth.credentials import add_client_key
 from restante.auth.oauth.assertions import ASSERTION_TYPE
 from restante.storage.ids import new_id
 from testkit.signer import public_jwk
+from tests.attacks.http_client import HttpClient, Response
 from tests.attacks.target_server import Attacker
-from tests.attacks.wire import Answer, Wire
 from tests.blueprints.oauth.forged_tokens import encode
 
 
@@ -67,22 +67,22 @@ class KeyClient:
         message = ".".join(map(encode, parts))
         return f"{message}.{encode(signature(self.key, message.encode()))}"
 
-    def prove(self, assertion: str | None = None, **form: str) -> Answer:
+    def request_token(self, assertion: str | None = None, **form: str) -> Response:
         """Request a token with an assertion."""
-        return present(self.who.wire, assertion or self.assertion(), **form)
+        return present(self.who.http, assertion or self.assertion(), **form)
 
 
-def present(wire: Wire, assertion: str, **form: str) -> Answer:
+def present(http: HttpClient, assertion: str, **form: str) -> Response:
     defaults = {
         "grant_type": "client_credentials",
         "client_assertion_type": ASSERTION_TYPE,
         "client_assertion": assertion,
         **form,
     }
-    return wire.form("/oauth/token", **defaults)
+    return http.form("/oauth/token", **defaults)
 
 
-def keyed(who: Attacker, key: Any = None) -> KeyClient:
+def register_key(who: Attacker, key: Any = None) -> KeyClient:
     """Register a new key for the client."""
     own = key or ed25519.Ed25519PrivateKey.generate()
     who.target_server.run(lambda s: add_client_key(s, who.raw, public_jwk(own)))

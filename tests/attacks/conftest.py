@@ -1,38 +1,57 @@
-"""Fixtures for attack tests, which share one server per backend."""
+"""Fixtures for the server under attack and its clients."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from sqlalchemy import Engine
 
 from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from testkit.serving import Served
+from tests.attacks.http_client import new_address
 from tests.attacks.target_server import Attacker, TargetServer, Tenant
-from tests.attacks.wire import new_address
-from tests.support.databases import create_migrated
+from tests.blueprints.support.world import open_world
+from tests.support.databases import create_migrated, empty_tables
 
 
 @pytest.fixture(scope="package")
-def target_server(backend: str, worker_folder: Path, worker_name: str) -> Iterator[TargetServer]:
-    url = create_migrated(backend, f"restante_{worker_name}_attacks", worker_folder)
-    engine = make_engine(url)
-    log = worker_folder / f"attacks-{backend}.log"
-    folder = worker_folder / f"attacks-{backend}"
+def real_server(backend: str, worker_folder: Path, worker_name: str) -> Iterator[Served]:
+    """Start one `restante serve` for all attacks that need it."""
     served = Served(
-        url,
-        log=log,
+        create_migrated(backend, f"restante_{worker_name}_attacks", worker_folder),
+        log=worker_folder / f"attacks-{backend}.log",
         workers=1 if backend == "sqlite" else 2,
-        settings={"RESTANTE_INSTANCE": str(folder)},
+        settings={"RESTANTE_INSTANCE": str(worker_folder / f"attacks-{backend}")},
     )
     try:
         served.wait_until_ready()
-        yield TargetServer(served, Database(engine), log)
+        yield served
     finally:
-        served.process.kill_group()
+        served.kill()
+
+
+@pytest.fixture
+def target_server(
+    request: pytest.FixtureRequest, tables_on: Callable[[str], tuple[str, Engine]]
+) -> Iterator[TargetServer]:
+    """Return `real_server` if the test uses it, and otherwise an application in this process.
+
+    The application runs on SQLite, unless the test uses `backend`.
+    """
+    if "real_server" in request.fixturenames:
+        served = request.getfixturevalue("real_server")
+        engine = make_engine(served.database_url)
+        yield TargetServer(served.port, Database(engine))
         engine.dispose()
+        return
+    has_backend = "backend" in request.fixturenames
+    url, engine = tables_on(request.getfixturevalue("backend") if has_backend else "sqlite")
+    empty_tables(engine)
+    with open_world(url, {"public_url": "http://127.0.0.1:8000"}, populate=False) as world:
+        yield TargetServer(8000, world.state.database, world.app)
 
 
 @pytest.fixture

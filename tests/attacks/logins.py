@@ -7,28 +7,28 @@ from typing import Any
 from restante.storage.tables.auth import device_authorization as device
 from restante.storage.tables.auth import refresh_family
 from restante.tokens import hash_secret
+from tests.attacks.http_client import Response
 from tests.attacks.operators import new_operator
 from tests.attacks.target_server import Attacker
-from tests.attacks.wire import Answer
 
 DEVICE = "urn:ietf:params:oauth:grant-type:device_code"
 
 
 def begin(who: Attacker, client: str | None = None, **form: str) -> dict[str, Any]:
     """Start a device login for the agent and return its codes."""
-    answer = who.wire.form("/oauth/device_authorization", client_id=client or who.id, **form)
-    assert answer.status == 200, answer.body
-    return dict(answer.json)
+    response = who.http.form("/oauth/device_authorization", client_id=client or who.id, **form)
+    assert response.status == 200, response.body
+    return dict(response.json)
 
 
-def poll(who: Attacker, code: str, client: str | None = None) -> Answer:
-    return who.wire.form(
+def poll(who: Attacker, code: str, client: str | None = None) -> Response:
+    return who.http.form(
         "/oauth/token", grant_type=DEVICE, device_code=code, client_id=client or who.id
     )
 
 
-def refresh(who: Attacker, token: str, client: str | None = None, **form: str) -> Answer:
-    return who.wire.form(
+def refresh(who: Attacker, token: str, client: str | None = None, **form: str) -> Response:
+    return who.http.form(
         "/oauth/token",
         grant_type="refresh_token",
         refresh_token=token,
@@ -42,9 +42,9 @@ def log_in(who: Attacker, client: str | None = None, **form: str) -> dict[str, A
     begun = begin(who, client, **form)
     approved = new_operator(who.tenant).approve(begun["user_code"], agent=who.id)
     assert approved.status == 200, approved.body
-    answer = poll(who, begun["device_code"], client)
-    assert answer.status == 200, answer.body
-    return dict(answer.json)
+    response = poll(who, begun["device_code"], client)
+    assert response.status == 200, response.body
+    return dict(response.json)
 
 
 def change_device(who: Attacker, code: str, **values: Any) -> None:

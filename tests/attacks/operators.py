@@ -13,8 +13,8 @@ from restante.accounts.operators import invite_operator
 from restante.auth.login.sessions import LoginMethod, begin_session
 from restante.permissions.roles import Role
 from restante.storage.tables.accounts import operator
+from tests.attacks.http_client import FORM, HttpClient, Response, new_address
 from tests.attacks.target_server import Tenant
-from tests.attacks.wire import FORM, Answer, Wire, new_address
 
 _CSRF = re.compile(rb'name="csrf" value="([^"]+)"')
 
@@ -26,25 +26,25 @@ class Operator:
     id: bytes
     public_id: str
     session: str
-    wire: Wire
+    http: HttpClient
     origin: str
 
-    def get(self, target: str) -> Answer:
-        return self.wire.send("GET", target, {"Cookie": self._cookie})
+    def get(self, target: str) -> Response:
+        return self.http.send("GET", target, {"Cookie": self._cookie})
 
-    def post(self, target: str, *, csrf: str | None = None, **form: str) -> Answer:
+    def post(self, target: str, *, csrf: str | None = None, **form: str) -> Response:
         """Submit a form of the /device page, by default with its CSRF token."""
         if csrf is None:
             found = _CSRF.search(self.get("/device").body)
             assert found
             csrf = found[1].decode()
         fields = {"Cookie": self._cookie, "Origin": self.origin, "Content-Type": FORM}
-        return self.wire.send("POST", target, fields, urlencode({"csrf": csrf, **form}).encode())
+        return self.http.send("POST", target, fields, urlencode({"csrf": csrf, **form}).encode())
 
-    def approve(self, code: str, **form: str) -> Answer:
+    def approve(self, code: str, **form: str) -> Response:
         return self.post("/device/approve", user_code=code, same="yes", **form)
 
-    def refuse(self, code: str) -> Answer:
+    def refuse(self, code: str) -> Response:
         return self.post("/device/refuse", user_code=code)
 
     @property
@@ -61,5 +61,5 @@ def new_operator(tenant: Tenant, role: Role = Role.TENANT_ADMIN) -> Operator:
     )
     session = target_server.run(lambda s: begin_session(s, who, method=LoginMethod.LINK))
     return Operator(
-        who.id, who.public_id, session, target_server.wire(new_address()), target_server.issuer
+        who.id, who.public_id, session, target_server.http(new_address()), target_server.issuer
     )

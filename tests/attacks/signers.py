@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from testkit.signer import Signer
+from tests.attacks.http_client import Response, bearer
 from tests.attacks.target_server import JSON, Attacker
-from tests.attacks.wire import Answer, bearer
 
 SCOPES = ("agent:a:read", "agent:a:claim", "agent:a:publish")
 
@@ -24,28 +24,28 @@ class Signing:
         signed = self.signer.fields(method, self.who.path(path), body, **how)
         return {**bearer(self.who.token), **(JSON if body else {}), **signed}
 
-    def call(self, method: str, path: str, body: bytes = b"", **how: Any) -> Answer:
+    def call(self, method: str, path: str, body: bytes = b"", **how: Any) -> Response:
         fields = self.fields(method, path, body, **how)
         return self.send(method, path, body, fields)
 
-    def send(self, method: str, path: str, body: bytes, fields: Any) -> Answer:
+    def send(self, method: str, path: str, body: bytes, fields: Any) -> Response:
         """Send a request with the given headers, which may belong to another request."""
         content = body if body or method == "POST" else None
-        return self.who.wire.send(method, self.who.path(path), fields, content)
+        return self.who.http.send(method, self.who.path(path), fields, content)
 
 
-def minted(who: Attacker) -> Signing:
+def create_shared_secret(who: Attacker) -> Signing:
     """Return a signing agent with a server-generated shared secret."""
-    answer = who.call("POST", "A/signing-keys")
-    assert answer.status == 201, answer.body
-    return signing(who, answer.json["key_id"], answer.json["secret"])
+    response = who.call("POST", "A/signing-keys")
+    assert response.status == 201, response.body
+    return signing(who, response.json["key_id"], response.json["secret"])
 
 
 def registered(who: Attacker, jwk: dict[str, str], key: Any) -> Signing:
     """Return a signing agent with its own key."""
-    answer = who.call("POST", "A/signing-keys", {"public_jwk": jwk})
-    assert answer.status == 201, answer.body
-    return signing(who, answer.json["key_id"], key)
+    response = who.call("POST", "A/signing-keys", {"public_jwk": jwk})
+    assert response.status == 201, response.body
+    return signing(who, response.json["key_id"], key)
 
 
 def signing(who: Attacker, key_id: str, key: Any) -> Signing:

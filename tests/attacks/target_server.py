@@ -8,9 +8,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from datetime import UTC
 from functools import cached_property
-from pathlib import Path
 from typing import Any, TypeVar
 
+from flask import Flask
 from joserfc.jwk import OKPKey
 from sqlalchemy import select
 
@@ -24,8 +24,8 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.audit import audit_entry
 from restante.storage.transaction import Database
-from testkit.serving import SECRET_KEY, Served
-from tests.attacks.wire import Answer, Fields, Wire, basic, bearer
+from testkit.serving import SECRET_KEY
+from tests.attacks.http_client import Fields, HttpClient, Response, basic, bearer
 from tests.blueprints.oauth import forged_tokens
 
 T = TypeVar("T")
@@ -34,18 +34,18 @@ JSON = {"Content-Type": "application/json"}
 
 @dataclass
 class TargetServer:
-    """A running server, with direct access to its database and token signing key."""
+    """An application or a real server, with direct access to its database and token signing key."""
 
-    served: Served
+    port: int
     database: Database
-    log: Path
+    app: Flask | None = None
 
     @property
     def issuer(self) -> str:
-        return self.served.url
+        return f"http://127.0.0.1:{self.port}"
 
-    def wire(self, address: str = "127.0.0.1") -> Wire:
-        return Wire("127.0.0.1", self.served.port, address)
+    def http(self, address: str = "127.0.0.1") -> HttpClient:
+        return HttpClient("127.0.0.1", self.port, address, self.app)
 
     def run(self, work: Callable[[Any], T]) -> T:
         return self.database.run(work)
@@ -100,15 +100,15 @@ class Tenant:
                 s, self.id, name=name or f"n-{secrets.token_hex(6)}", grants=granted
             )
         )
-        return self._somebody(Prefix.AGENT, created)
+        return self._create_attacker(Prefix.AGENT, created)
 
     def service(self, *scopes: str) -> Attacker:
         created = self.target_server.run(
             lambda s: create_service(s, self.id, name=f"n-{secrets.token_hex(6)}", scopes=scopes)
         )
-        return self._somebody(Prefix.SERVICE, created)
+        return self._create_attacker(Prefix.SERVICE, created)
 
-    def _somebody(self, prefix: Prefix, created: EnrolledClient) -> Attacker:
+    def _create_attacker(self, prefix: Prefix, created: EnrolledClient) -> Attacker:
         return Attacker(
             self.target_server,
             self,
@@ -131,25 +131,25 @@ class Attacker:
     address: str = "127.0.0.1"
 
     @property
-    def wire(self) -> Wire:
-        return self.target_server.wire(self.address)
+    def http(self) -> HttpClient:
+        return self.target_server.http(self.address)
 
     @property
     def basic(self) -> dict[str, str]:
         return basic(self.id, self.secret)
 
-    def ask(self, scope: str | None = None, **form: str) -> Answer:
+    def request_token(self, scope: str | None = None, **form: str) -> Response:
         """Request a token with the client secret and return the response."""
         defaults = {"grant_type": "client_credentials", **form}
         if scope is not None:
             defaults["scope"] = scope
-        return self.wire.form("/oauth/token", self.basic, **defaults)
+        return self.http.form("/oauth/token", self.basic, **defaults)
 
     def signed_in(self, scope: str | None = None) -> Attacker:
         """Return this client with a new token."""
-        answer = self.ask(scope)
-        assert answer.status == 200, answer.body
-        return replace(self, token=answer.json["access_token"])
+        response = self.request_token(scope)
+        assert response.status == 200, response.body
+        return replace(self, token=response.json["access_token"])
 
     def path(self, path: str) -> str:
         """Expand the prefix `A/` to this agent's URL path."""
@@ -157,28 +157,28 @@ class Attacker:
 
     def call(
         self, method: str, path: str, body: Any = None, fields: Fields | None = None
-    ) -> Answer:
+    ) -> Response:
         """Send a request with the client's token, or with the given headers."""
         given = bearer(self.token) if fields is None else fields
         pairs = [*(given.items() if hasattr(given, "items") else given)]
         if body is None:
-            return self.wire.send(method, self.path(path), pairs)
+            return self.http.send(method, self.path(path), pairs)
         content = body if isinstance(body, bytes) else json.dumps(body).encode()
-        return self.wire.send(method, self.path(path), [*pairs, *JSON.items()], content)
+        return self.http.send(method, self.path(path), [*pairs, *JSON.items()], content)
 
-    def stats(self, token: str | None = None) -> Answer:
+    def stats(self, token: str | None = None) -> Response:
         """Call the cheapest endpoint that requires a token."""
         return self.call(
             "GET", "A/inbox/stats", fields=bearer(self.token if token is None else token)
         )
 
-    def publish(self, *recipients: Attacker, **extra: Any) -> Answer:
+    def publish(self, *recipients: Attacker, **extra: Any) -> Response:
         """Publish an event in project a."""
         ids = [one.id for one in recipients]
         sent = {"recipients": ids, "project": "a", "type": "t", "payload": {"n": 1}, **extra}
         return self.call("POST", "/api/v1/events", sent)
 
-    def bent(self, **changes: Any) -> str:
+    def with_claims(self, **changes: Any) -> str:
         """Return a validly signed token with changed claims. None removes a claim."""
         claims = {**forged_tokens.payload_of(self.token), **changes}
         return self.forged(claims={k: v for k, v in claims.items() if v is not None})

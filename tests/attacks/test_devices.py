@@ -21,10 +21,12 @@ from restante.storage.clock import database_now
 from restante.storage.tables.accounts import failed_attempt
 from restante.storage.tables.auth import device_authorization as device
 from restante.tokens import hash_secret
+from tests.attacks.http_client import new_address
 from tests.attacks.logins import DEVICE, begin, change_device, poll
 from tests.attacks.operators import Operator, new_operator
 from tests.attacks.target_server import Attacker, Tenant
-from tests.attacks.wire import new_address
+
+pytestmark = [pytest.mark.usefixtures("backend"), pytest.mark.all_databases]
 
 
 @pytest.fixture
@@ -100,9 +102,9 @@ def test_jo_078_device_code_works_only_once(bob: Attacker, manager: Operator) ->
     assert manager.approve(begun["user_code"]).status == 200
     with ThreadPoolExecutor(6) as pool:
         futures = [pool.submit(poll, bob, begun["device_code"]) for _ in range(6)]
-        answers = [one.result() for one in futures]
-    assert sorted(answer.status for answer in answers) == [200] + [400] * 5
-    assert {a.error for a in answers if a.status == 400} == {"400 invalid_grant"}
+        responses = [one.result() for one in futures]
+    assert sorted(response.status for response in responses) == [200] + [400] * 5
+    assert {a.error for a in responses if a.status == 400} == {"400 invalid_grant"}
     assert poll(bob, begun["device_code"]).error == "400 invalid_grant"
     assert len(bob.target_server.audited("token.issue", bob.id)) == 1
 
@@ -128,13 +130,13 @@ def test_jo_080_user_code_guessing_is_rate_limited(
     for _ in range(MAX_WRONG_CODES):
         assert manager.post("/device", csrf=csrf, user_code="BCDFG-BCDFG").status == 404
     for target in ("/device", "/device/approve", "/device/refuse"):
-        answer = manager.post(target, csrf=csrf, user_code=code, same="yes")
-        assert answer.status == 429
-        assert 1 <= int(answer.headers["Retry-After"]) <= 60
+        response = manager.post(target, csrf=csrf, user_code=code, same="yes")
+        assert response.status == 429
+        assert 1 <= int(response.headers["Retry-After"]) <= 60
     # The limit follows the operator to another address, and applies to others at the same address.
-    moved = replace(manager, wire=bob.target_server.wire(new_address()))
+    moved = replace(manager, http=bob.target_server.http(new_address()))
     assert moved.post("/device", csrf=csrf, user_code=code).status == 429
-    beside = replace(new_operator(acme), wire=manager.wire)
+    beside = replace(new_operator(acme), http=manager.http)
     assert beside.post("/device", user_code=code).status == 429
     # Many operators from many addresses have used all but two of the tenant's attempts.
     subject = f"user_code:{acme.id.hex()}"
@@ -166,10 +168,10 @@ def test_jo_081_opening_verification_url_does_not_approve(bob: Attacker, manager
         assert page.status == 200
         assert begun["user_code"].encode() in page.body
     for csrf in ("", "x", csrf_of(new_operator(bob.tenant))):
-        answer = manager.post(
+        response = manager.post(
             "/device/approve", csrf=csrf, user_code=begun["user_code"], same="yes"
         )
-        assert answer.status == 403
+        assert response.status == 403
     assert manager.get(f"/device/approve?user_code={begun['user_code']}").status in (404, 405)
     assert row_of(bob, begun["device_code"]).status == "pending"
     assert poll(bob, begun["device_code"]).error == "400 authorization_pending"
@@ -204,4 +206,4 @@ def test_jo_083_unknown_code_is_rejected(bob: Attacker) -> None:
     for code in ("rstd_" + "A" * 43, "x", "\x00", "\u00e9", "A" * 9000, "' OR 1=1 -- "):
         assert poll(bob, code).error == "400 invalid_grant"
     form = {"grant_type": DEVICE, "client_id": bob.id}
-    assert bob.wire.form("/oauth/token", **form).error == "400 invalid_request"
+    assert bob.http.form("/oauth/token", **form).error == "400 invalid_request"

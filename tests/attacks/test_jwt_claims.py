@@ -24,14 +24,15 @@ def assert_rejected(alice: Attacker, *tokens: str) -> None:
 
 def assert_accepted(alice: Attacker, *tokens: str) -> None:
     for token in tokens:
-        answer = alice.stats(token)
-        assert answer.status == 200, answer.body
+        response = alice.stats(token)
+        assert response.status == 200, response.body
 
 
 def test_jo_016_damaged_signature_is_rejected(alice: Attacker) -> None:
     head, body, signature = alice.token.split(".")
     raw = decode(signature)
     assert_rejected(alice, f"{head}.{body}.", f"{head}.{body}", f"{head}.{body}.{encode(raw[:32])}")
+    assert_rejected(alice, alice.token[:-4], f"{alice.token}.")
     for index in (0, 31, 63):
         flipped = bytes([*raw[:index], raw[index] ^ 1, *raw[index + 1 :]])
         assert_rejected(alice, f"{head}.{body}.{encode(flipped)}")
@@ -69,6 +70,8 @@ def test_jo_019_noncanonical_encoding_is_rejected(alice: Attacker) -> None:
         f"{head}.{body}.{signature[:-1]}{last}",
         f"{head}.{body}.{signature[:40]}+/{signature[42:]}",
     )
+    if set("-_") & set(alice.token):
+        assert_rejected(alice, alice.token.replace("-", "+").replace("_", "/"))
     for spaced in (f"{head}.{body}\t.{signature}", f"{head}. {body}.{signature}"):
         assert_rejected(alice, spaced)
 
@@ -77,37 +80,45 @@ def test_jo_020_expired_token_is_rejected(alice: Attacker) -> None:
     """There is no leeway, because tokens are issued and checked with the same clock."""
     now = alice.target_server.now()
     assert_rejected(
-        alice, alice.bent(iat=now - 60, exp=now - 1), alice.bent(iat=now - 700, exp=now - 100)
+        alice,
+        alice.with_claims(iat=now - 60, exp=now - 1),
+        alice.with_claims(iat=now - 700, exp=now - 100),
     )
-    assert_accepted(alice, alice.bent(iat=now - 60, exp=now + 60))
+    assert_accepted(alice, alice.with_claims(iat=now - 60, exp=now + 60))
     assert LEEWAY_SECONDS <= 30
 
 
 def test_jo_021_future_nbf_is_rejected(alice: Attacker) -> None:
     now = alice.target_server.now()
     assert_rejected(
-        alice, alice.bent(nbf=now + 600), alice.bent(nbf=str(now)), alice.bent(nbf=now + 60)
+        alice,
+        alice.with_claims(nbf=now + 600),
+        alice.with_claims(nbf=str(now)),
+        alice.with_claims(nbf=now + 60),
     )
 
 
 def test_jo_022_future_iat_is_rejected(alice: Attacker) -> None:
     now = alice.target_server.now()
-    assert_rejected(alice, alice.bent(iat=now + 600, exp=now + 1200), alice.bent(iat=now + 60))
+    assert_rejected(
+        alice, alice.with_claims(iat=now + 600, exp=now + 1200), alice.with_claims(iat=now + 60)
+    )
 
 
 def test_jo_023_missing_exp_or_iat_is_rejected(alice: Attacker) -> None:
-    assert_rejected(alice, alice.bent(exp=None), alice.bent(iat=None))
+    assert_rejected(alice, alice.with_claims(exp=None), alice.with_claims(iat=None))
 
 
 @pytest.mark.parametrize(
-    "exp", ['"9999999999"', "1e400", "true", "null", "-1", "1" + "0" * 18, "[]"]
+    "exp", ['"9999999999"', "1e400", "true", "null", "-1", "1" + "0" * 18, "[]", "1.5"]
 )
 def test_jo_024_invalid_exp_is_rejected(alice: Attacker, exp: str) -> None:
     claims = {k: v for k, v in payload_of(alice.token).items() if k != "exp"}
     text = json.dumps(claims)[:-1] + f',"exp":{exp}}}'
     assert_rejected(alice, alice.forged(claims=text.encode()))
     now = alice.target_server.now()
-    assert_rejected(alice, alice.bent(iat=now, exp=now + LIFETIME_SECONDS + 1))
+    assert_rejected(alice, alice.with_claims(iat=now, exp=now + LIFETIME_SECONDS + 1))
+    assert_rejected(alice, alice.with_claims(exp=[now + 60]))
 
 
 def test_jo_025_wrong_audience_is_rejected(alice: Attacker) -> None:
@@ -119,17 +130,21 @@ def test_jo_025_wrong_audience_is_rejected(alice: Attacker) -> None:
         f"{issuer}/api/v1",
         alice.id,
     ):
-        assert_rejected(alice, alice.bent(aud=aud), alice.bent(aud=[aud]))
+        assert_rejected(alice, alice.with_claims(aud=aud), alice.with_claims(aud=[aud]))
 
 
 def test_jo_026_missing_audience_is_rejected(alice: Attacker) -> None:
-    odd: list[Any] = [[], {}, "", 1, True]
-    assert_rejected(alice, alice.bent(aud=None), *(alice.bent(aud=aud) for aud in odd))
+    odd: list[Any] = [[], {}, "", 1, True, {alice.target_server.issuer: 1}]
+    assert_rejected(
+        alice, alice.with_claims(aud=None), *(alice.with_claims(aud=aud) for aud in odd)
+    )
 
 
 def test_jo_027_audience_list_with_the_server_is_accepted(alice: Attacker) -> None:
-    assert_accepted(alice, alice.bent(aud=["https://other.example", alice.target_server.issuer]))
-    assert_accepted(alice, alice.bent(aud=[alice.target_server.issuer]))
+    assert_accepted(
+        alice, alice.with_claims(aud=["https://other.example", alice.target_server.issuer])
+    )
+    assert_accepted(alice, alice.with_claims(aud=[alice.target_server.issuer]))
 
 
 def test_jo_028_wrong_issuer_is_rejected(alice: Attacker) -> None:
@@ -138,7 +153,7 @@ def test_jo_028_wrong_issuer_is_rejected(alice: Attacker) -> None:
         *("https://other.example", f"{issuer}/", issuer.upper()),
         *(issuer.replace("http:", "https:"), [issuer], None),
     ):
-        assert_rejected(alice, alice.bent(iss=iss))
+        assert_rejected(alice, alice.with_claims(iss=iss))
 
 
 def test_jo_029_id_token_is_not_an_access_token(alice: Attacker) -> None:
@@ -171,12 +186,12 @@ def test_jo_029_id_token_is_not_an_access_token(alice: Attacker) -> None:
 
 def test_jo_030_missing_or_wrong_typ_is_rejected(alice: Attacker) -> None:
     assert_rejected(alice, alice.with_header(typ=None))
-    for typ in ("", " ", "jwt", "at", "application/jwt", "at+jwt ", ["at+jwt"], 1):
+    for typ in ("", " ", "jwt", "id+jwt", "at", "application/jwt", "at+jwt ", ["at+jwt"], 1):
         assert_rejected(alice, alice.with_header(typ=typ))
 
 
 def test_jo_031_typ_is_case_insensitive(alice: Attacker) -> None:
-    for typ in ("AT+JWT", "application/at+jwt", "Application/At+Jwt"):
+    for typ in ("AT+JWT", "at+JWT", "application/at+jwt", "Application/At+Jwt"):
         assert_accepted(alice, alice.with_header(typ=typ))
 
 
@@ -196,11 +211,11 @@ def test_jo_032_assertions_and_tokens_are_not_interchangeable(alice: Attacker) -
     parts = [json.dumps(p).encode() for p in ({"alg": "EdDSA", "typ": "JWT"}, claims)]
     message = ".".join(map(encode, parts))
     assert_rejected(alice, f"{message}.{encode(key.sign(message.encode()))}")
-    for token in (alice.token, alice.bent(iss=alice.id)):
-        answer = alice.wire.form(
+    for token in (alice.token, alice.with_claims(iss=alice.id)):
+        response = alice.http.form(
             "/oauth/token",
             grant_type="client_credentials",
             client_assertion=token,
             client_assertion_type="urn:ietf:params:oauth:client-assertion-type:jwt-bearer",
         )
-        assert answer.error == "401 invalid_client"
+        assert response.error == "401 invalid_client"

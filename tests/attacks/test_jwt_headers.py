@@ -14,6 +14,8 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from joserfc.jwk import OKPKey
 
+from restante.auth import access_tokens
+from restante.auth.authenticator import KEY_RELOAD_SECONDS
 from tests.attacks.target_server import Attacker
 from tests.blueprints.oauth.forged_tokens import decode, encode, header_of, payload_of
 
@@ -49,15 +51,15 @@ def test_jo_002_alg_none_variants_are_rejected(alice: Attacker, alg: str) -> Non
 
 def test_jo_003_hmac_with_the_public_key_is_rejected(alice: Attacker) -> None:
     """Every encoding of the public key is tried as the secret."""
-    answer = alice.wire.send("GET", "/oauth/jwks.json")
+    response = alice.http.send("GET", "/oauth/jwks.json")
     (published,) = (
-        key for key in answer.json["keys"] if key["kid"] == header_of(alice.token)["kid"]
+        key for key in response.json["keys"] if key["kid"] == header_of(alice.token)["kid"]
     )
     public = OKPKey.import_key(published).public_key
     pem = public.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     der = public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     raw = public.public_bytes(Encoding.Raw, PublicFormat.Raw)
-    for secret in (pem, pem.rstrip(), der, raw, published["x"].encode(), answer.body):
+    for secret in (pem, pem.rstrip(), der, raw, published["x"].encode(), response.body):
         assert_rejected(alice, sign_with_hmac(alice, secret))
 
 
@@ -76,7 +78,7 @@ def test_jo_004_algorithm_must_match_the_key(alice: Attacker) -> None:
 def test_jo_005_hmac_with_a_known_secret_is_rejected(alice: Attacker) -> None:
     for secret in (b"", b"secret", b"changeme", alice.target_server.issuer.encode(), bytes(32)):
         assert_rejected(alice, sign_with_hmac(alice, secret))
-    keys = alice.wire.send("GET", "/oauth/jwks.json").json["keys"]
+    keys = alice.http.send("GET", "/oauth/jwks.json").json["keys"]
     assert {key["kty"] for key in keys} == {"OKP"}
 
 
@@ -97,24 +99,36 @@ def test_jo_006_path_traversal_in_kid_is_rejected(alice: Attacker, kid: str) -> 
         '"; DROP TABLE restante_server_key',
     ],
 )
+@pytest.mark.usefixtures("backend")
 def test_jo_007_sql_injection_in_kid_is_rejected(alice: Attacker, kid: str) -> None:
     unknown = alice.stats(alice.with_header(kid="unknown"))
     for token in (sign_with_hmac(alice, b"secret", kid=kid), alice.with_header(kid=kid)):
-        answer = alice.stats(token)
-        assert answer.is_invalid_token
-        assert answer.json["detail"] == unknown.json["detail"]
+        response = alice.stats(token)
+        assert response.is_invalid_token
+        assert response.json["detail"] == unknown.json["detail"]
 
 
-def test_jo_008_flood_of_unknown_kids_does_not_affect_valid_tokens(alice: Attacker) -> None:
-    foreign = OKPKey.generate_key("Ed25519")
-    for number in range(200):
-        header = {**header_of(alice.token), "kid": f"k{number}"}
-        assert_rejected(alice, alice.forged(header=header, key=foreign))
+def test_jo_008_unknown_kids_reload_the_keys_once_per_interval(alice: Attacker) -> None:
+    assert alice.stats().status == 200
+    authenticator = alice.target_server.app.extensions["restante"].authenticator
+    foreign, start = OKPKey.generate_key("Ed25519"), authenticator._monotonic()
+    for now in (start + 2 * KEY_RELOAD_SECONDS, start + 4 * KEY_RELOAD_SECONDS):
+        authenticator._monotonic = lambda now=now: now
+        before, loaded = authenticator._public_keys, []
+        for number in range(100):
+            header = {**header_of(alice.token), "kid": f"k{number}"}
+            assert_rejected(alice, alice.forged(header=header, key=foreign))
+            loaded.append(authenticator._public_keys)
+        assert loaded[0] is not before
+        assert loaded[-1] is loaded[0]
     assert alice.stats().status == 200
 
 
-def test_jo_009_missing_kid_is_rejected(alice: Attacker) -> None:
-    assert_rejected(alice, alice.with_header(kid=None))
+def test_jo_009_missing_or_invalid_kid_is_rejected(alice: Attacker) -> None:
+    foreign = OKPKey.generate_key("Ed25519")
+    for kid in (None, "", "unknown", 1, ["x"], {"a": 1}):
+        token = alice.with_header(kid=kid)
+        assert_rejected(alice, token, alice.forged(header=header_of(token), key=foreign))
 
 
 def test_jo_010_jku_is_rejected_and_never_fetched(alice: Attacker) -> None:
@@ -173,18 +187,20 @@ def test_jo_014_compressed_or_encrypted_token_is_rejected(alice: Attacker) -> No
     for token in (
         f"{header}..{encode(bytes(12))}.{encode(bomb)}.{encode(bytes(16))}",
         "a.b.c.d.e",
+        f"{encode(zlib.compress(b'x'))}..{encode(bytes(64))}",
         alice.forged(header={**header_of(alice.token), "zip": "DEF"}, claims=bomb),
     ):
         assert_rejected(alice, token)
 
 
+@pytest.mark.usefixtures("real_server")
 def test_jo_015_huge_or_deeply_nested_token_is_rejected(alice: Attacker) -> None:
     head, body, _ = alice.token.split(".")
     for size in (1_000_000, 100_000):
         text = (
             b"GET /api/v1/events HTTP/1.1\r\nHost: x\r\nConnection: close\r\nAuthorization: Bearer "
         )
-        status, _ = alice.wire.raw(text + b"A" * size + b"\r\n\r\n")
+        status, _ = alice.http.raw(text + b"A" * size + b"\r\n\r\n")
         assert status in (0, 400, 401, 431)
     deep = b'{"alg":"EdDSA","typ":"at+jwt","kid":' + b"[" * 2500 + b"]" * 2500 + b"}"
     assert_rejected(alice, f"{encode(deep)}.{body}.{encode(bytes(64))}")
@@ -194,8 +210,22 @@ def test_jo_015_huge_or_deeply_nested_token_is_rejected(alice: Attacker) -> None
     )
     # what is longer than any field may be, as a body is
     assert len(decode(encode(deep))) == len(deep)
-    answer = alice.wire.form("/oauth/introspect", alice.basic, token="A" * 1_000_000)
-    assert answer.status == 413
-    answer = alice.wire.form("/oauth/introspect", alice.basic, token=f"{encode(deep)}.{body}.AA")
-    assert answer.json == {"active": False}
+    response = alice.http.form("/oauth/introspect", alice.basic, token="A" * 1_000_000)
+    assert response.status == 413
+    response = alice.http.form("/oauth/introspect", alice.basic, token=f"{encode(deep)}.{body}.AA")
+    assert response.json == {"active": False}
     assert payload_of(alice.token)["sub"] == alice.id
+
+
+def test_oversized_token_is_rejected_before_it_is_decoded(
+    alice: Attacker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    decoded: list[str] = []
+    decode_part = access_tokens.decode_base64url
+    monkeypatch.setattr(
+        access_tokens, "decode_base64url", lambda part: decoded.append(part) or decode_part(part)
+    )
+    assert_rejected(alice, "A" * 1_000_000, ".".join(["A" * 300_000] * 3))
+    assert not decoded
+    assert_rejected(alice, alice.with_header(typ="JWT"))
+    assert decoded

@@ -8,8 +8,10 @@ from base64 import b64encode
 import pytest
 
 from restante.auth.oauth.assertions import ASSERTION_TYPE
+from tests.attacks.http_client import FORM, new_address
 from tests.attacks.target_server import Attacker
-from tests.attacks.wire import FORM, new_address
+
+pytestmark = pytest.mark.usefixtures("backend")
 
 NAMES = (
     *("grant_type", "client_id", "client_secret", "client_assertion", "client_assertion_type"),
@@ -66,21 +68,22 @@ def test_fuzzed_forms_never_cause_a_server_error(alice: Attacker, path: str) -> 
         fields = dict(chance.choice(FIELDS)) if chance.random() < 0.5 else dict(alice.basic)
         kind = FORM if chance.random() < 0.7 else chance.choice(TYPES)
         fields["Content-Type"] = kind
-        answer = alice.wire.send("POST", f"/oauth/{path}", fields, b"&".join(pairs))
-        assert answer.status in ANSWERS, (pairs, answer.body)
-        if answer.status != 200:
-            assert answer.json.keys() == {"error", "error_description"}
-            assert answer.headers["Cache-Control"] == "no-store"
+        response = alice.http.send("POST", f"/oauth/{path}", fields, b"&".join(pairs))
+        assert response.status in ANSWERS, (pairs, response.body)
+        if response.status != 200:
+            assert response.json.keys() == {"error", "error_description"}
+            assert response.headers["Cache-Control"] == "no-store"
 
 
 @pytest.mark.parametrize("path", ["token", "device_authorization", "revoke", "introspect"])
+@pytest.mark.usefixtures("real_server")
 def test_floods_of_parameters_and_chunks_are_handled(alice: Attacker, path: str) -> None:
     target = f"/oauth/{path}"
     many = b"&".join(b"x%d=1" % number for number in range(3000))
     # Unknown parameters are ignored (RFC 6749, section 3.2).
     for content in (many, b"&" * 30_000, b"=" * 30_000, b"x" * 40_000, b"scope=" + b"a+" * 12_000):
         fields = {**alice.basic, "Content-Type": FORM}
-        assert alice.wire.send("POST", target, fields, content).status in (200, 400, 413)
+        assert alice.http.send("POST", target, fields, content).status in (200, 400, 413)
     head = f"POST {target} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Type: {FORM}\r\n"
     for more in (
         b"Transfer-Encoding: chunked\r\n\r\n3\r\na=b\r\n0\r\n\r\n",
@@ -89,13 +92,14 @@ def test_floods_of_parameters_and_chunks_are_handled(alice: Attacker, path: str)
         b"Content-Length: -1\r\n\r\n",
         b"Content-Length: 99999999999\r\n\r\nx",
     ):
-        status, _ = alice.wire.raw(head.encode() + more)
+        status, _ = alice.http.raw(head.encode() + more)
         assert status in (0, 400, 401, 413)
 
 
 @pytest.mark.parametrize(
     "target", ["/device/approve", "/sign-out", "/sign-in/x", "/api/v1/events", "/oauth/token"]
 )
+@pytest.mark.usefixtures("real_server")
 def test_malformed_chunked_forms_are_rejected(alice: Attacker, target: str) -> None:
     host = alice.target_server.issuer.removeprefix("http://")
     head = (
@@ -104,20 +108,21 @@ def test_malformed_chunked_forms_are_rejected(alice: Attacker, target: str) -> N
         "Cookie: restante-session=x; restante-visitor=x\r\nTransfer-Encoding: chunked\r\n\r\n"
     )
     for chunks in ("ZZ\r\na=b\r\n0\r\n\r\n", "3\r\na=bXX\r\n0\r\n\r\n"):
-        status, got = alice.wire.raw(head.encode() + chunks.encode())
+        status, got = alice.http.raw(head.encode() + chunks.encode())
         assert status in (0, 303, 400, 401, 403, 404), got
 
 
 @pytest.mark.parametrize("target", ["/oauth/token", "/oauth/jwks.json", "/api/v1/events"])
+@pytest.mark.usefixtures("real_server")
 def test_missing_host_is_rejected_in_http_1_1(alice: Attacker, target: str) -> None:
     """See RFC 9112, section 3.2. HTTP/1.0 does not require Host."""
-    status, _ = alice.wire.raw(f"GET {target} HTTP/1.1\r\nConnection: close\r\n\r\n".encode())
+    status, _ = alice.http.raw(f"GET {target} HTTP/1.1\r\nConnection: close\r\n\r\n".encode())
     assert status == 400
-    status, _ = alice.wire.raw(f"GET {target} HTTP/1.0\r\n\r\n".encode())
+    status, _ = alice.http.raw(f"GET {target} HTTP/1.0\r\n\r\n".encode())
     assert status in (200, 401, 405)
 
 
 def test_form_in_another_encoding_is_rejected(alice: Attacker) -> None:
     fields = {**alice.basic, "Content-Type": FORM, "Content-Encoding": "gzip"}
-    answer = alice.wire.send("POST", "/oauth/token", fields, b"grant_type=client_credentials")
-    assert (answer.status, answer.json["error"]) == (400, "invalid_request")
+    response = alice.http.send("POST", "/oauth/token", fields, b"grant_type=client_credentials")
+    assert (response.status, response.json["error"]) == (400, "invalid_request")

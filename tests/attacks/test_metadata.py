@@ -14,11 +14,11 @@ from restante.storage.clock import database_now
 from restante.storage.tables.accounts import server_key
 from testkit.serving import SECRET_KEY
 from testkit.waiting import wait_until
-from tests.attacks.clients import algorithm, keyed
+from tests.attacks.clients import algorithm, register_key
+from tests.attacks.http_client import new_address
 from tests.attacks.logins import begin, log_in, poll, refresh
 from tests.attacks.operators import new_operator
 from tests.attacks.target_server import Attacker, Tenant
-from tests.attacks.wire import new_address
 from tests.blueprints.oauth.forged_tokens import header_of
 
 METADATA = "/.well-known/oauth-authorization-server"
@@ -26,7 +26,7 @@ KEYS = "/oauth/jwks.json"
 
 
 def get_metadata(who: Attacker) -> dict[str, Any]:
-    return dict(who.wire.send("GET", METADATA).json)
+    return dict(who.http.send("GET", METADATA).json)
 
 
 @pytest.mark.parametrize(
@@ -37,13 +37,15 @@ def get_metadata(who: Attacker) -> dict[str, Any]:
         {"X-Original-URL": "https://evil.example/"},
     ],
 )
+@pytest.mark.usefixtures("real_server")
 def test_jo_102_forged_host_does_not_appear_in_metadata(
     alice: Attacker, fields: dict[str, str]
 ) -> None:
     issuer = alice.target_server.issuer
     for target in (METADATA, KEYS):
-        answer = alice.wire.send("GET", target, fields)
-        assert b"evil" not in answer.body
+        response = alice.http.send("GET", target, fields)
+        assert response.status == 200
+        assert b"evil" not in response.body
     addresses = {
         k: v for k, v in get_metadata(alice).items() if k.endswith(("_endpoint", "_uri", "issuer"))
     }
@@ -52,7 +54,7 @@ def test_jo_102_forged_host_does_not_appear_in_metadata(
     for host in (b"evil.example", b"evil.example:443", b"[", b"", b"evil.example, x"):
         for target in (METADATA, KEYS):
             text = b"GET %s HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n\r\n"
-            status, got = alice.wire.raw(text % (target.encode(), host))
+            status, got = alice.http.raw(text % (target.encode(), host))
             assert status in (200, 400, 421)
             assert b"evil" not in got
     form = f"client_id={alice.id}".encode()
@@ -60,32 +62,33 @@ def test_jo_102_forged_host_does_not_appear_in_metadata(
         "POST /oauth/device_authorization HTTP/1.1\r\nHost: evil.example\r\nConnection: close\r\n"
         f"Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {len(form)}\r\n\r\n"
     )
-    status, got = alice.wire.raw(head.encode() + form)
+    status, got = alice.http.raw(head.encode() + form)
     assert status in (200, 400, 421)
     assert b"evil" not in got
 
 
 def test_jo_103_key_set_contains_only_public_keys(alice: Attacker) -> None:
-    keys = alice.wire.send("GET", KEYS).json["keys"]
-    assert len({key["kid"] for key in keys}) == len(keys) >= 1
+    keys = alice.http.send("GET", KEYS).json["keys"]
+    assert len({key["kid"] for key in keys}) == len(keys) == 1
     for key in keys:
-        assert key["kty"] != "oct"
+        assert key["kty"] == "OKP"
         assert (key["alg"], key["use"]) == ("EdDSA", "sig")
         assert not {"d", "p", "q", "dp", "dq", "qi", "k"} & key.keys()
     assert header_of(alice.token)["kid"] in {key["kid"] for key in keys}
 
 
 def kids(who: Attacker) -> set[str]:
-    return {key["kid"] for key in who.wire.send("GET", KEYS).json["keys"]}
+    return {key["kid"] for key in who.http.send("GET", KEYS).json["keys"]}
 
 
-def ends(who: Attacker) -> None:
+def wait_until_rejected(who: Attacker) -> None:
     wait_until(
         lambda: all(who.stats().is_invalid_token for _ in range(12)),
         "every worker to refuse tokens of the key that is gone",
     )
 
 
+@pytest.mark.usefixtures("real_server")
 def test_jo_104_key_rotation_overlaps_old_and_new_keys(alice: Attacker) -> None:
     """The new key is published before it signs, and the old key verifies until it expires.
 
@@ -105,13 +108,13 @@ def test_jo_104_key_rotation_overlaps_old_and_new_keys(alice: Attacker) -> None:
     for _ in range(6):
         assert (alice.stats().status, newer.stats().status) == (200, 200)
     target_server.change(row.values(verifies_until=now - timedelta(seconds=1)))
-    ends(alice)
+    wait_until_rejected(alice)
     assert old not in kids(alice)
     assert newer.stats().status == 200
     target_server.run(
         lambda s: remove_server_key(s, header_of(newer.token)["kid"], secret_keys, audit=IN_PROCESS)
     )
-    ends(newer)
+    wait_until_rejected(newer)
     assert not published & kids(alice)
     # A worker that never knew the expired key pauses its key reloads for 0.1 s (JO-008).
     newest = alice.signed_in()
@@ -131,8 +134,8 @@ def test_jo_105_metadata_matches_what_the_server_supports(acme: Tenant) -> None:
         "urn:ietf:params:oauth:grant-type:device_code",
         "authorization_code",
     ]
-    assert one.ask(grant_type="authorization_code", code="x").error == "400 invalid_grant"
-    assert one.ask().status == 200
+    assert one.request_token(grant_type="authorization_code", code="x").error == "400 invalid_grant"
+    assert one.request_token().status == 200
     login = log_in(one)
     assert refresh(one, login["refresh_token"]).status == 200
     begun = begin(one)
@@ -141,13 +144,13 @@ def test_jo_105_metadata_matches_what_the_server_supports(acme: Tenant) -> None:
     assert poll(one, begun["device_code"]).status == 200
     for grant in ("password", "implicit", "urn:ietf:params:oauth:grant-type:jwt-bearer"):
         assert grant not in advertised["grant_types_supported"]
-        assert one.ask(grant_type=grant).error == "400 unsupported_grant_type"
+        assert one.request_token(grant_type=grant).error == "400 unsupported_grant_type"
     # Authentication methods: three for agents and services, and one more for logins.
     methods = ["client_secret_basic", "client_secret_post", "private_key_jwt", "none"]
     assert advertised["token_endpoint_auth_methods_supported"] == methods
     assert advertised["revocation_endpoint_auth_methods_supported"] == methods
     assert advertised["introspection_endpoint_auth_methods_supported"] == methods[:3]
-    posted = one.wire.form(
+    posted = one.http.form(
         "/oauth/token",
         grant_type="client_credentials",
         client_id=one.id,
@@ -164,16 +167,16 @@ def test_jo_105_metadata_matches_what_the_server_supports(acme: Tenant) -> None:
         rsa.generate_private_key(65537, 2048),
     )
     for key in private_keys:
-        client = keyed(one, key)
+        client = register_key(one, key)
         assert algorithm(key) in advertised["token_endpoint_auth_signing_alg_values_supported"]
-        assert client.prove().status == 200
+        assert client.request_token().status == 200
     # Only the advertised endpoints exist.
     named = {
         url.removeprefix(issuer) for name, url in advertised.items() if name.endswith("_endpoint")
     }
-    assert one.wire.send("GET", "/oauth/authorize").status == 400
+    assert one.http.send("GET", "/oauth/authorize").status == 400
     for path in named - {"/oauth/authorize"}:
-        assert one.wire.form(path, x="y").status in (400, 401)
+        assert one.http.form(path, x="y").status in (400, 401)
     for path in ("/register", "/oauth/userinfo"):
         assert path not in named
-        assert one.wire.form(path, x="y").status == 404
+        assert one.http.form(path, x="y").status == 404

@@ -7,6 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from testkit.serving import Served
 from tests.attacks.target_server import Attacker
 from tests.fuzz import raw_http
 from tests.fuzz.raw_http import MIB, REJECTED, RawClient
@@ -22,8 +23,8 @@ def publisher(alice: Attacker) -> Attacker:
 
 
 @pytest.fixture
-def raw_client(publisher: Attacker) -> RawClient:
-    return RawClient("127.0.0.1", publisher.target_server.served.port, publisher.token)
+def raw_client(publisher: Attacker, real_server: Served) -> RawClient:
+    return RawClient("127.0.0.1", real_server.port, publisher.token)
 
 
 @pytest.mark.parametrize("target", [EVENTS, "/oauth/token", "/device"])
@@ -83,9 +84,9 @@ def test_bodies_at_and_over_the_size_limit_are_handled(
     limit = 8 * MIB
     for body in raw_http.large_bodies(limit):
         assert limit - 64 < len(body) <= limit, body[:40]
-        answer = publisher.call("POST", EVENTS, body)
-        assert answer.status in (400, 413, 422), (body[:40], answer.body[:300])
-        assert len(answer.body) < 64 * 1024
+        response = publisher.call("POST", EVENTS, body)
+        assert response.status in (400, 413, 422), (body[:40], response.body[:300])
+        assert len(response.body) < 64 * 1024
     assert raw_http.parse_statuses(
         raw_client.send(raw_client.head(EVENTS, f"Content-Length: {limit + 1}"))
     ) == [413]

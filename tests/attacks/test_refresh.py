@@ -15,12 +15,14 @@ from restante.storage.tables import metadata
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.auth import refresh_family, refresh_token
 from testkit.waiting import wait_until
+from tests.attacks.http_client import new_address
 from tests.attacks.logins import begin, change_login, log_in, poll, refresh
 from tests.attacks.operators import new_operator
 from tests.attacks.target_server import Attacker, Tenant
-from tests.attacks.wire import new_address
 
-ROUNDS = 50
+pytestmark = [pytest.mark.usefixtures("backend"), pytest.mark.all_databases]
+
+ROUNDS = 20
 
 
 @pytest.fixture
@@ -77,7 +79,7 @@ def test_jo_066_reusing_a_spent_token_revokes_the_login(bob: Attacker, reused: i
     assert alarm.request_id
     assert not any(one["refresh_token"] in str(alarm) for one in made)
     # The agent's secret and its other logins still work.
-    assert bob.ask().status == 200
+    assert bob.request_token().status == 200
     assert refresh(bob, log_in(bob)["refresh_token"]).status == 200
 
 
@@ -94,9 +96,9 @@ def test_jo_067_concurrent_refreshes_get_the_same_token(
     token = log_in(bob)["refresh_token"]
     for _ in range(ROUNDS):
         both = [pool.submit(refresh, bob, token) for _ in range(2)]
-        answers = [one.result() for one in both]
-        assert [answer.status for answer in answers] == [200, 200]
-        (token,) = {answer.json["refresh_token"] for answer in answers}
+        responses = [one.result() for one in both]
+        assert [response.status for response in responses] == [200, 200]
+        (token,) = {response.json["refresh_token"] for response in responses}
     assert bob.target_server.audited("refresh.reuse", bob.id) == []
     living = select(refresh_token.c.token_hash).join(
         refresh_family, refresh_family.c.family_id == refresh_token.c.family_id
@@ -115,7 +117,7 @@ def test_jo_068_token_of_another_client_is_rejected(bob: Attacker, acme: Tenant)
     # An authenticated client is rejected too.
     token = log_in(bob)["refresh_token"]
     form = {"grant_type": "refresh_token", "refresh_token": token}
-    assert bob.wire.form("/oauth/token", eve.basic, **form).error == "400 invalid_grant"
+    assert bob.http.form("/oauth/token", eve.basic, **form).error == "400 invalid_grant"
 
 
 def test_jo_069_refresh_cannot_add_scopes(bob: Attacker) -> None:

@@ -6,11 +6,14 @@ import pytest
 from sqlalchemy import update
 
 from restante.storage.tables.accounts import principal
+from testkit.serving import Served
 from testkit.waiting import wait_until
-from tests.attacks.clients import keyed
+from tests.attacks.clients import register_key
+from tests.attacks.http_client import Response, basic, bearer, new_address
 from tests.attacks.logins import log_in, refresh
 from tests.attacks.target_server import Attacker, Tenant
-from tests.attacks.wire import Answer, basic, bearer, new_address
+
+pytestmark = pytest.mark.usefixtures("backend")
 
 INACTIVE = b'{"active": false}'
 
@@ -23,15 +26,15 @@ def bob(acme: Tenant) -> Attacker:
     return one
 
 
-def revoke(who: Attacker, token: str, **form: str) -> Answer:
-    return who.wire.form("/oauth/revoke", who.basic, token=token, **form)
+def revoke(who: Attacker, token: str, **form: str) -> Response:
+    return who.http.form("/oauth/revoke", who.basic, token=token, **form)
 
 
-def introspect(who: Attacker, token: str, **form: str) -> Answer:
-    return who.wire.form("/oauth/introspect", who.basic, token=token, **form)
+def introspect(who: Attacker, token: str, **form: str) -> Response:
+    return who.http.form("/oauth/introspect", who.basic, token=token, **form)
 
 
-def ends(who: Attacker, *tokens: str) -> None:
+def wait_until_rejected(who: Attacker, *tokens: str) -> None:
     wait_until(
         lambda: all(who.stats(token).is_invalid_token for token in tokens for _ in range(6)),
         "every worker to refuse them",
@@ -40,11 +43,11 @@ def ends(who: Attacker, *tokens: str) -> None:
 
 def test_jo_093_revoking_an_unknown_token_returns_200(alice: Attacker) -> None:
     for token in ("garbage", "rstr_" + "A" * 43, "a.b.c", "\x00", "\u00e9", alice.token + "x"):
-        answer = revoke(alice, token)
-        assert (answer.status, answer.json) == (200, {})
+        response = revoke(alice, token)
+        assert (response.status, response.json) == (200, {})
     for form in ({}, {"token": ""}):
-        answer = alice.wire.form("/oauth/revoke", alice.basic, **form)
-        assert answer.error == "400 invalid_request"
+        response = alice.http.form("/oauth/revoke", alice.basic, **form)
+        assert response.error == "400 invalid_request"
     assert alice.stats().status == 200
 
 
@@ -58,9 +61,9 @@ def test_jo_094_revoking_another_clients_token_has_no_effect(
         for one in (thief, stranger):
             assert revoke(one, token).status == 200
         for named in (thief.id, "restante-agent"):
-            assert bob.wire.form("/oauth/revoke", client_id=named, token=token).status == 200
+            assert bob.http.form("/oauth/revoke", client_id=named, token=token).status == 200
     # Knowing the client_id is not enough to revoke a token that was obtained with a secret.
-    assert bob.wire.form("/oauth/revoke", client_id=alice.id, token=alice.token).status == 200
+    assert bob.http.form("/oauth/revoke", client_id=alice.id, token=alice.token).status == 200
     assert alice.target_server.audited("token.revoke", alice.id) == []
     assert alice.target_server.audited("token.revoke", bob.id) == []
     assert alice.stats().status == 200
@@ -73,11 +76,11 @@ def test_jo_095_revoking_a_refresh_token_ends_the_login(bob: Attacker) -> None:
     first = log_in(bob)
     second = refresh(bob, first["refresh_token"]).json
     other = log_in(bob)
-    answer = bob.wire.form("/oauth/revoke", client_id=bob.id, token=second["refresh_token"])
-    assert answer.status == 200
+    response = bob.http.form("/oauth/revoke", client_id=bob.id, token=second["refresh_token"])
+    assert response.status == 200
     for token in (first["refresh_token"], second["refresh_token"]):
         assert refresh(bob, token).error == "400 invalid_grant"
-    ends(bob, first["access_token"], second["access_token"])
+    wait_until_rejected(bob, first["access_token"], second["access_token"])
     assert bob.stats(other["access_token"]).status == 200
     assert refresh(bob, other["refresh_token"]).status == 200
     assert len(bob.target_server.audited("token.revoke", bob.id)) == 1
@@ -87,9 +90,9 @@ def test_jo_096_revocation_requires_authentication(alice: Attacker, bob: Attacke
     login = log_in(bob)
     for fields in ({}, bearer(alice.token), basic(alice.id, "wrong")):
         for token in (alice.token, login["refresh_token"]):
-            answer = alice.wire.form("/oauth/revoke", fields, token=token)
-            assert answer.error == "401 invalid_client"
-            assert answer.headers["WWW-Authenticate"].startswith("Basic ")
+            response = alice.http.form("/oauth/revoke", fields, token=token)
+            assert response.error == "401 invalid_client"
+            assert response.headers["WWW-Authenticate"].startswith("Basic ")
     assert alice.stats().status == 200
     assert refresh(bob, login["refresh_token"]).status == 200
 
@@ -100,18 +103,18 @@ def test_jo_097_wrong_token_type_hint_is_ignored(alice: Attacker, bob: Attacker,
     assert revoke(bob, login["refresh_token"], token_type_hint=hint).status == 200
     assert refresh(bob, login["refresh_token"]).error == "400 invalid_grant"
     assert revoke(alice, alice.token, token_type_hint=hint).status == 200
-    ends(alice, alice.token)
+    wait_until_rejected(alice, alice.token)
 
 
 def test_jo_098_introspection_requires_authentication(alice: Attacker, bob: Attacker) -> None:
     """Public clients cannot authenticate, so they cannot introspect."""
     token = log_in(bob)["access_token"]
     for fields in ({}, bearer(token), bearer(alice.token), basic(bob.id, "wrong")):
-        answer = bob.wire.form("/oauth/introspect", fields, token=token)
-        assert answer.error == "401 invalid_client"
+        response = bob.http.form("/oauth/introspect", fields, token=token)
+        assert response.error == "401 invalid_client"
     for named in (bob.id, "restante-agent"):
-        answer = bob.wire.form("/oauth/introspect", client_id=named, token=token)
-        assert answer.error == "401 invalid_client"
+        response = bob.http.form("/oauth/introspect", client_id=named, token=token)
+        assert response.error == "401 invalid_client"
 
 
 def test_jo_099_introspection_hides_tokens_of_other_clients(alice: Attacker, acme: Tenant) -> None:
@@ -122,8 +125,8 @@ def test_jo_099_introspection_hides_tokens_of_other_clients(alice: Attacker, acm
         acme.service("tenant:agents:read", "tenant:audit:read"),
     ]
     for one in strangers:
-        answer = introspect(one, alice.token)
-        assert (answer.status, answer.body) == (200, INACTIVE)
+        response = introspect(one, alice.token)
+        assert (response.status, response.body) == (200, INACTIVE)
     own = introspect(alice, alice.token).json
     issuer = alice.target_server.issuer
     assert own | {"iat": 0, "exp": 0, "jti": ""} == {
@@ -154,8 +157,8 @@ def test_jo_100_inactive_tokens_get_identical_responses(
     disabled = acme.agent().signed_in()
     own = update(principal).where(principal.c.principal_id == disabled.raw)
     alice.target_server.change(own.values(status="disabled"))
-    answers = [
-        introspect(alice, alice.bent(iat=now - 700, exp=now - 100)),
+    responses = [
+        introspect(alice, alice.with_claims(iat=now - 700, exp=now - 100)),
         introspect(alice, revoked.token),
         introspect(alice, disabled.token),
         introspect(alice, "unknown"),
@@ -164,7 +167,7 @@ def test_jo_100_inactive_tokens_get_identical_responses(
         introspect(alice, "\x00.\u00e9.x"),
         introspect(bob, login["refresh_token"]),
     ]
-    assert {(answer.status, answer.body) for answer in answers} == {(200, INACTIVE)}
+    assert {(response.status, response.body) for response in responses} == {(200, INACTIVE)}
     assert introspect(bob, after["refresh_token"]).json["active"] is True
     assert revoke(bob, after["refresh_token"]).status == 200
     for name in ("refresh_token", "access_token"):
@@ -172,24 +175,26 @@ def test_jo_100_inactive_tokens_get_identical_responses(
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"])
-def test_jo_101_methods_other_than_post_return_405(alice: Attacker, method: str) -> None:
+def test_jo_101_methods_other_than_post_return_405(
+    alice: Attacker, method: str, real_server: Served
+) -> None:
     for name in ("introspect", "revoke", "device_authorization"):
-        answer = alice.wire.send(method, f"/oauth/{name}?token={alice.token}", alice.basic)
-        assert (answer.status, answer.headers["Allow"]) == (405, "POST")
-    assert alice.token not in alice.target_server.log.read_text()
-    answer = alice.wire.form(f"/oauth/introspect?token={alice.token}", alice.basic, token="x")
-    assert answer.error == "400 invalid_request"
+        response = alice.http.send(method, f"/oauth/{name}?token={alice.token}", alice.basic)
+        assert (response.status, response.headers["Allow"]) == (405, "POST")
+    assert alice.token not in real_server.log.read_text()
+    response = alice.http.form(f"/oauth/introspect?token={alice.token}", alice.basic, token="x")
+    assert response.error == "400 invalid_request"
 
 
 def test_client_with_a_key_can_revoke_and_introspect(acme: Tenant) -> None:
     one = acme.agent()
     one.address = new_address()
-    client = keyed(one)
-    token = client.prove().json["access_token"]
+    client = register_key(one)
+    token = client.request_token().json["access_token"]
     form = {"client_assertion_type": "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"}
     for path, told in (("introspect", True), ("revoke", None), ("introspect", False)):
-        answer = one.wire.form(
+        response = one.http.form(
             f"/oauth/{path}", token=token, client_assertion=client.assertion(), **form
         )
-        assert answer.status == 200
-        assert answer.json.get("active") is told
+        assert response.status == 200
+        assert response.json.get("active") is told

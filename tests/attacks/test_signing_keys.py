@@ -11,15 +11,15 @@ from sqlalchemy import func, select
 
 from restante.storage.tables.auth import signing_key
 from testkit.signer import b64url, number, public_jwk
-from tests.attacks.signers import SCOPES, minted, signing
+from tests.attacks.http_client import bearer
+from tests.attacks.signers import SCOPES, create_shared_secret, signing
 from tests.attacks.target_server import JSON, Attacker
-from tests.attacks.wire import bearer
 from tests.vectors import rfc9421 as vectors
 
 
 def test_jo_117_token_and_key_must_belong_to_the_same_client(alice: Attacker) -> None:
     tenant = alice.target_server.tenant()
-    one, other = (minted(tenant.agent(*SCOPES).signed_in()) for _ in range(2))
+    one, other = (create_shared_secret(tenant.agent(*SCOPES).signed_in()) for _ in range(2))
     mixed = signing(one.who, other.signer.key_id, other.signer.key)
     for method, path, body in (("GET", "A/inbox/stats", b""), ("POST", "A/inbox/claim", b"{}")):
         assert mixed.call(method, path, body).problem == "401 signature-unknown-key"
@@ -43,12 +43,12 @@ def test_jo_118_missing_required_signature_is_rejected(alice: Attacker) -> None:
         ("DELETE", "A/signing-keys/key_x", None),
     ]
     for method, path, body in sent:
-        answer = who.call(method, path, body)
-        assert answer.problem == "401 signature-missing", path
-        wanted = answer.headers["Accept-Signature"]
+        response = who.call(method, path, body)
+        assert response.problem == "401 signature-missing", path
+        wanted = response.headers["Accept-Signature"]
         for name in ("@method", "@authority", "@path", "content-digest"):
             assert f'"{name}"' in wanted
-        assert answer.headers["WWW-Authenticate"].startswith("Bearer ")
+        assert response.headers["WWW-Authenticate"].startswith("Bearer ")
     assert who.call("GET", "A/inbox").status == 200
     assert who.call("POST", "A/signing-keys").status == 201
 
@@ -89,8 +89,8 @@ def test_jo_119_published_test_keys_cannot_be_registered(alice: Attacker) -> Non
     keys = [*APPENDIX_B, *published()]
     assert len(keys) > 4
     for jwk in keys:
-        answer = alice.call("POST", "A/signing-keys", {"public_jwk": jwk})
-        assert answer.problem == "422 validation-error", jwk
+        response = alice.call("POST", "A/signing-keys", {"public_jwk": jwk})
+        assert response.problem == "422 validation-error", jwk
     assert count_stored_keys(alice) == 0
 
 
@@ -137,16 +137,19 @@ WEAK = weak()
 
 
 @pytest.mark.parametrize("what", WEAK)
-def test_jo_120_weak_or_malformed_keys_are_rejected(alice: Attacker, what: str) -> None:
+def test_jo_120_weak_or_malformed_keys_are_rejected(
+    alice: Attacker, what: str, caplog: pytest.LogCaptureFixture
+) -> None:
     """Rejected keys are not stored, and private keys are never echoed."""
+    caplog.set_level("INFO")
     jwk = WEAK[what]
-    answer = alice.call("POST", "A/signing-keys", {"public_jwk": jwk})
-    assert answer.problem == "422 validation-error"
+    response = alice.call("POST", "A/signing-keys", {"public_jwk": jwk})
+    assert response.problem == "422 validation-error"
     assert count_stored_keys(alice) == 0
     if "d" in jwk:
-        assert jwk["d"] not in answer.body.decode()
-        assert jwk["d"] not in alice.target_server.log.read_text()
+        assert jwk["d"] not in response.body.decode()
+        assert jwk["d"] not in caplog.text
     content = b'{"public_jwk": ' + b"[" * 3000 + b"]" * 3000 + b"}"
     fields = {**bearer(alice.token), **JSON}
-    deep = alice.wire.send("POST", alice.path("A/signing-keys"), fields, content)
+    deep = alice.http.send("POST", alice.path("A/signing-keys"), fields, content)
     assert deep.status in (400, 422)

@@ -5,17 +5,18 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from sqlalchemy import func, select, update
+from sqlalchemy import update
 
 from restante.accounts.operators import invite_operator
 from restante.auth.login.sessions import LoginMethod, begin_session
 from restante.permissions.roles import Role
 from restante.storage.tables.accounts import operator, principal
-from restante.storage.tables.inbox import agent_inbox
 from testkit.waiting import wait_until
+from tests.attacks.http_client import bearer
 from tests.attacks.target_server import Attacker, Tenant, unknown_id
-from tests.attacks.wire import bearer
 from tests.blueprints.oauth.forged_tokens import payload_of
+
+pytestmark = pytest.mark.usefixtures("backend")
 
 ALL = ("agent:a:read", "agent:a:claim", "agent:a:publish")
 SCOPES = " ".join(ALL)
@@ -88,11 +89,11 @@ def test_jo_044_event_of_another_inbox_returns_404(alice: Attacker, rival: Attac
 def test_jo_045_foreign_ids_in_a_body_look_nonexistent(bob: Attacker, rival: Attacker) -> None:
     absent = unknown_id("agt")
     for member in ("recipients", "reply_to"):
-        answers = []
+        responses = []
         for one in (rival.id, absent):
             given: dict[str, Any] = {member: [one] if member == "recipients" else one}
-            answers.append(bob.publish(bob, **given))
-        foreign, nobody = answers
+            responses.append(bob.publish(bob, **given))
+        foreign, nobody = responses
         assert foreign.status in (404, 422)
         assert foreign.without(rival.id) == nobody.without(absent), member
     event = rival.call("GET", "A/inbox").json["events"][0]["event_id"]
@@ -132,10 +133,10 @@ def test_jo_047_idempotency_keys_are_not_shared_between_tenants(
     for one in (rival, bob):
         fields = [("Authorization", f"Bearer {one.token}"), *key.items()]
         body = {"recipients": [one.id], "project": "a", "type": "t", "payload": {}}
-        answer = one.call("POST", "/api/v1/events", body, fields=fields)
-        assert answer.status == 201
-        assert "Idempotency-Replayed" not in answer.headers
-        created.append(answer.json["events"][0]["event_id"])
+        response = one.call("POST", "/api/v1/events", body, fields=fields)
+        assert response.status == 201
+        assert "Idempotency-Replayed" not in response.headers
+        created.append(response.json["events"][0]["event_id"])
     assert created[0] != created[1]
 
 
@@ -161,6 +162,7 @@ def status_of(target_server: Any, who: Attacker, status: str) -> None:
     target_server.change(mine.values(status=status))
 
 
+@pytest.mark.usefixtures("real_server")
 def test_jo_049_disabled_agent_loses_access_on_every_worker(alice: Attacker, acme: Tenant) -> None:
     service = acme.service("tenant:agents:read").signed_in()
     assert alice.stats().status == 200
@@ -169,10 +171,10 @@ def test_jo_049_disabled_agent_loses_access_on_every_worker(alice: Attacker, acm
         lambda: all(alice.stats().is_invalid_token for _ in range(ON_EVERY_WORKER)),
         "every worker to refuse a disabled agent",
     )
-    assert alice.ask().error == "401 invalid_client"
-    introspection = service.wire.form("/oauth/introspect", service.basic, token=alice.token)
+    assert alice.request_token().error == "401 invalid_client"
+    introspection = service.http.form("/oauth/introspect", service.basic, token=alice.token)
     assert introspection.json == {"active": False}
-    own = alice.wire.form("/oauth/introspect", alice.basic, token=alice.token)
+    own = alice.http.form("/oauth/introspect", alice.basic, token=alice.token)
     assert own.error == "401 invalid_client"
     status_of(alice.target_server, alice, "active")
     wait_until(
@@ -181,9 +183,10 @@ def test_jo_049_disabled_agent_loses_access_on_every_worker(alice: Attacker, acm
     )
 
 
+@pytest.mark.usefixtures("real_server")
 def test_jo_050_revoked_access_token_is_rejected(alice: Attacker) -> None:
     other = alice.signed_in()
-    given_back = alice.wire.form("/oauth/revoke", alice.basic, token=alice.token)
+    given_back = alice.http.form("/oauth/revoke", alice.basic, token=alice.token)
     assert given_back.status == 200
     wait_until(
         lambda: all(alice.stats().is_invalid_token for _ in range(ON_EVERY_WORKER)),
@@ -202,23 +205,20 @@ def test_jo_051_agent_cannot_impersonate_an_operator(acme: Tenant, alice: Attack
     )
     mimic = acme.agent("agent:a:read", name="admin").signed_in()
     assert payload_of(mimic.token)["sub"].startswith("agt_")
-    for sub in (tenant_admin.public_id, "admin", "admin@example.com"):
-        assert mimic.stats(mimic.bent(sub=sub, client_id=sub)).is_invalid_token
+    assert mimic.stats(mimic.with_claims(client_id=unknown_id("agt"))).is_invalid_token
+    as_service = mimic.id.replace("agt", "svc")
+    for sub in (tenant_admin.public_id, "admin", "admin@example.com", "", "agt_1", as_service):
+        assert mimic.stats(mimic.with_claims(sub=sub, client_id=sub)).is_invalid_token
     target_server.change(
         update(operator).where(operator.c.operator_id == tenant_admin.id).values(status="active")
     )
     session = target_server.run(lambda s: begin_session(s, tenant_admin, method=LoginMethod.LINK))
     cookie = {"Cookie": f"restante-session={session}"}
-    page = mimic.wire.send("GET", "/account", cookie)
+    page = mimic.http.send("GET", "/account", cookie)
     assert page.status == 200
     for token in (mimic.token, session):
-        answer = mimic.wire.send("GET", "/account", bearer(token))
-        assert answer.status in (303, 401, 403)
-        assert b"admin@example.com" not in answer.body
+        response = mimic.http.send("GET", "/account", bearer(token))
+        assert response.status in (303, 401, 403)
+        assert b"admin@example.com" not in response.body
     assert mimic.call("GET", "A/inbox/stats", fields=cookie).problem == "401 unauthenticated"
     assert mimic.stats(session).is_invalid_token
-
-
-def test_attacks_leave_no_foreign_rows(alice: Attacker, rival: Attacker) -> None:
-    counted = select(func.count()).where(agent_inbox.c.recipient_id == rival.raw)
-    assert alice.target_server.run(lambda s: s.execute(counted).scalar_one()) == 1

@@ -2,47 +2,54 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from urllib.parse import urlencode
 
 import pytest
 
 from restante.auth.rate_limits import MAX_FAILURES
+from testkit.serving import Served
+from tests.attacks.http_client import FORM, Response, basic
 from tests.attacks.target_server import Attacker, Tenant, unknown_id
-from tests.attacks.wire import FORM, Answer, basic
+
+pytestmark = pytest.mark.usefixtures("backend")
 
 PLAIN = {"grant_type": "client_credentials"}
 TOKEN = "/oauth/token"
 
 
-def body(alice: Attacker, content: str, **fields: str) -> Answer:
+def body(alice: Attacker, content: str, **fields: str) -> Response:
     """POST a raw form body."""
     given = [*alice.basic.items(), ("Content-Type", FORM), *fields.items()]
-    return alice.wire.send("POST", TOKEN, given, content.encode())
+    return alice.http.send("POST", TOKEN, given, content.encode())
 
 
-def test_jo_052_secret_in_query_is_rejected(alice: Attacker) -> None:
+def test_jo_052_secret_in_query_is_rejected(alice: Attacker, real_server: Served) -> None:
     query = urlencode({"client_id": alice.id, "client_secret": alice.secret})
-    answer = alice.wire.form(f"{TOKEN}?{query}", **PLAIN)
-    assert answer.error == "400 invalid_request"
+    response = alice.http.form(f"{TOKEN}?{query}", **PLAIN)
+    assert response.error == "400 invalid_request"
     for more in (
         "grant_type=client_credentials",
         "scope=agent:a:read",
         "x",
+        query,
         f"client_id={alice.id}",
     ):
         assert (
-            alice.wire.form(f"{TOKEN}?{more}", alice.basic, **PLAIN).error == "400 invalid_request"
+            alice.http.form(f"{TOKEN}?{more}", alice.basic, **PLAIN).error == "400 invalid_request"
         )
-    assert alice.secret not in alice.target_server.log.read_text()
+    assert alice.secret not in real_server.log.read_text()
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "DELETE", "PATCH", "OPTIONS"])
 def test_jo_053_methods_other_than_post_return_405(alice: Attacker, method: str) -> None:
     target = f"{TOKEN}?grant_type=client_credentials"
-    answer = alice.wire.send(method, target, alice.basic)
-    assert (answer.status, answer.headers["Allow"]) == (405, "POST")
+    response = alice.http.send(method, target, alice.basic)
+    assert (response.status, response.headers["Allow"]) == (405, "POST")
+    assert response.headers["Content-Type"] == "application/json"
 
 
+@pytest.mark.usefixtures("real_server")
 def test_jo_054_two_authentication_methods_are_rejected(alice: Attacker, acme: Tenant) -> None:
     eve = acme.agent()
     for form in (
@@ -53,16 +60,16 @@ def test_jo_054_two_authentication_methods_are_rejected(alice: Attacker, acme: T
         {"client_assertion": "a.b.c"},
         {"client_assertion_type": "x"},
     ):
-        answer = alice.wire.form(TOKEN, alice.basic, **PLAIN, **form)
-        assert answer.error == "400 invalid_request", form
+        response = alice.http.form(TOKEN, alice.basic, **PLAIN, **form)
+        assert response.error == "400 invalid_request", form
     for pair in ((alice, eve), (eve, alice), (alice, alice)):
         fields = [field for one in pair for field in one.basic.items()]
-        assert alice.wire.form(TOKEN, fields, **PLAIN).error == "400 invalid_request"
+        assert alice.http.form(TOKEN, fields, **PLAIN).error == "400 invalid_request"
 
 
 def test_jo_055_wrong_secret_and_unknown_client_look_the_same(alice: Attacker) -> None:
-    answers = [
-        alice.wire.form(TOKEN, basic(*credentials), **PLAIN)
+    responses = [
+        alice.http.form(TOKEN, basic(*credentials), **PLAIN)
         for credentials in (
             (alice.id, "wrong"),
             (unknown_id("agt"), alice.secret),
@@ -71,26 +78,31 @@ def test_jo_055_wrong_secret_and_unknown_client_look_the_same(alice: Attacker) -
             (alice.id.upper(), alice.secret),
         )
     ]
-    assert {answer.error for answer in answers} == {"401 invalid_client"}
-    assert len({answer.body for answer in answers}) == 1
-    assert all(a.headers["WWW-Authenticate"].startswith("Basic realm=") for a in answers)
+    assert {response.error for response in responses} == {"401 invalid_client"}
+    assert len({response.body for response in responses}) == 1
+    assert all(a.headers["WWW-Authenticate"].startswith("Basic realm=") for a in responses)
 
 
 def test_jo_056_secret_guessing_is_rate_limited(alice: Attacker) -> None:
     """Guesses are limited per address and audited. The right secret still works."""
+    assert alice.http.form(TOKEN, client_id="x", **PLAIN).status == 401  # This is not a guess.
     wrong, statuses = basic(alice.id, "wrong"), []
     for _ in range(30):
-        answer = alice.wire.form(TOKEN, wrong, **PLAIN)
-        statuses.append(answer.status)
+        response = alice.http.form(TOKEN, wrong, **PLAIN)
+        statuses.append(response.status)
     assert statuses == [401] * MAX_FAILURES + [429] * (30 - MAX_FAILURES)
     entries = alice.target_server.audited("token.refuse", alice.id)
-    assert len(entries) in (1, 2), "one from each worker that was asked"
+    assert len(entries) == 1
     assert {(e.actor_kind, e.actor_id, e.address) for e in entries} == {
         ("client", alice.id, alice.address)
     }
     assert all(entry.request_id for entry in entries)
     assert "wrong" not in str(entries)
-    assert alice.ask().status == 200
+    assert response.error == "429 temporarily_unavailable"
+    assert 1 <= int(response.headers["Retry-After"]) <= 60
+    assert alice.request_token().status == 200
+    alice.target_server.database.clock_offset = timedelta(seconds=61)
+    assert alice.http.form(TOKEN, wrong, **PLAIN).status == 401
 
 
 def test_jo_057_repeated_parameter_is_rejected(alice: Attacker) -> None:
@@ -105,14 +117,16 @@ def test_jo_057_repeated_parameter_is_rejected(alice: Attacker) -> None:
 
 @pytest.mark.parametrize(
     "grant",
-    ["password", "implicit", "Client_Credentials", '\u00e9\n"', "x" * 99],
+    ["password", "implicit", "refresh", "\x00\xe9", "Client_Credentials", '\u00e9\n"', "x" * 99],
 )
 def test_jo_058_unsupported_grant_is_rejected(alice: Attacker, grant: str) -> None:
     form = {"username": "x", "password": "y", "code": "z"}
-    assert alice.ask(**{**form, "grant_type": grant}).error == "400 unsupported_grant_type"
+    assert (
+        alice.request_token(**{**form, "grant_type": grant}).error == "400 unsupported_grant_type"
+    )
     for content in ("", "grant_type=", "scope=agent:a:read"):
         assert body(alice, content).error == "400 invalid_request"
-    metadata = alice.wire.send("GET", "/.well-known/oauth-authorization-server").json
+    metadata = alice.http.send("GET", "/.well-known/oauth-authorization-server").json
     assert grant not in metadata["grant_types_supported"]
 
 
@@ -127,14 +141,14 @@ def test_jo_059_body_that_is_not_a_form_is_rejected(alice: Attacker) -> None:
         ("", b"grant_type=client_credentials"),
     ):
         fields = [*alice.basic.items(), ("Content-Type", kind)]
-        answer = alice.wire.send("POST", TOKEN, fields, content)
-        assert answer.error == "400 invalid_request", kind
+        response = alice.http.send("POST", TOKEN, fields, content)
+        assert response.error == "400 invalid_request", kind
 
 
 def test_jo_060_public_client_cannot_use_client_credentials(alice: Attacker) -> None:
     for named in (alice.id, "restante-agent", unknown_id("agt"), ""):
-        answer = alice.wire.form(TOKEN, client_id=named, **PLAIN)
-        assert answer.error == "401 invalid_client"
+        response = alice.http.form(TOKEN, client_id=named, **PLAIN)
+        assert response.error == "401 invalid_client"
 
 
 def test_jo_061_ungranted_scope_is_rejected(alice: Attacker) -> None:
@@ -143,43 +157,46 @@ def test_jo_061_ungranted_scope_is_rejected(alice: Attacker) -> None:
         *("agent:*:read", "agent:a:*", "tenant:events:publish", "agent:a:read  agent:a:claim"),
         *("openid", "\x00", "agent:a:read,agent:a:claim", "a" * 5000),
     ):
-        answer = alice.ask(scope)
-        assert answer.error == "400 invalid_scope", scope
-        assert "access_token" not in answer.json
+        response = alice.request_token(scope)
+        assert response.error == "400 invalid_scope", scope
+        assert "access_token" not in response.json
 
 
 def test_jo_062_project_of_another_tenant_looks_nonexistent(alice: Attacker) -> None:
     """A grant for all projects covers only the client's own tenant."""
     alice.target_server.tenant("theirs")
     greedy = alice.tenant.agent("agent:*:read")
-    foreign, nobody = greedy.ask("agent:theirs:read"), greedy.ask("agent:nowhere:read")
+    foreign, nobody = (
+        greedy.request_token("agent:theirs:read"),
+        greedy.request_token("agent:nowhere:read"),
+    )
     assert foreign.error == nobody.error == "400 invalid_scope"
     assert foreign.body == nobody.body
 
 
 def test_jo_063_default_scope_is_granted_read_and_claim(acme: Tenant) -> None:
     every = [f"agent:a:{verb}" for verb in ("read", "claim", "publish", "memory", "callback")]
-    answer = acme.agent(*every, "agent:b:read").ask()
-    assert answer.json["scope"] == "agent:a:claim agent:a:read agent:b:read"
-    assert acme.agent("agent:a:publish").ask().error == "400 invalid_scope"
+    response = acme.agent(*every, "agent:b:read").request_token()
+    assert response.json["scope"] == "agent:a:claim agent:a:read agent:b:read"
+    assert acme.agent("agent:a:publish").request_token().error == "400 invalid_scope"
 
 
 def test_jo_064_response_has_expected_headers_and_fields(alice: Attacker) -> None:
-    good = alice.ask()
+    good = alice.request_token()
     assert good.json.keys() == {"access_token", "token_type", "expires_in", "scope"}
     bad = [
-        alice.ask("agent:b:read"),
-        alice.wire.form(TOKEN, basic(alice.id, "wrong"), **PLAIN),
-        alice.wire.form(TOKEN, alice.basic),
-        alice.wire.form("/oauth/revoke", alice.basic),
-        alice.wire.form("/oauth/introspect", token="x"),
-        alice.wire.form("/oauth/device_authorization", client_id="nobody"),
+        alice.request_token("agent:b:read"),
+        alice.http.form(TOKEN, basic(alice.id, "wrong"), **PLAIN),
+        alice.http.form(TOKEN, alice.basic),
+        alice.http.form("/oauth/revoke", alice.basic),
+        alice.http.form("/oauth/introspect", token="x"),
+        alice.http.form("/oauth/device_authorization", client_id="nobody"),
     ]
-    for answer in (good, *bad):
-        assert answer.headers["Cache-Control"] == "no-store"
-        assert answer.headers["Content-Type"].startswith("application/json")
-    for answer in bad:
-        assert answer.json.keys() == {"error", "error_description"}
-        described = answer.json["error_description"]
+    for response in (good, *bad):
+        assert response.headers["Cache-Control"] == "no-store"
+        assert response.headers["Content-Type"].startswith("application/json")
+    for response in bad:
+        assert response.json.keys() == {"error", "error_description"}
+        described = response.json["error_description"]
         assert described.isascii()
         assert not set(described) & {'"', "\\"}

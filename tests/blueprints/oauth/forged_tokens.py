@@ -27,32 +27,11 @@ def payload_of(token: str) -> dict[str, Any]:
     return dict(json.loads(decode(token.split(".")[1])))
 
 
-def server_private_key(server: Server) -> OKPKey:
-    """The private key that the server signs with."""
-    opened = server.state.token_keys.keys._cached_key
-    assert opened is not None
-    return opened[1]
-
-
 def sign_token(header: dict[str, Any] | bytes, payload: dict[str, Any] | bytes, key: OKPKey) -> str:
     """Return a token with a valid Ed25519 signature over any header and payload."""
     parts = [p if isinstance(p, bytes) else json.dumps(p).encode() for p in (header, payload)]
     message = ".".join(map(encode, parts))
     return f"{message}.{encode(key.private_key.sign(message.encode()))}"
-
-
-def with_claims(server: Server, token: str, **changes: Any) -> str:
-    """The token with other claims (None: left out), signed by the server's key."""
-    payload = {**payload_of(token), **changes}
-    kept = {name: value for name, value in payload.items() if value is not None}
-    return sign_token(header_of(token), kept, server_private_key(server))
-
-
-def with_header(server: Server, token: str, **changes: Any) -> str:
-    """The token with other header members (None: left out), signed by the server's key."""
-    header = {**header_of(token), **changes}
-    kept = {name: value for name, value in header.items() if value is not None}
-    return sign_token(kept, payload_of(token), server_private_key(server))
 
 
 def is_rejected(server: Server, token: str) -> bool:

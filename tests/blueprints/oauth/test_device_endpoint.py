@@ -1,4 +1,4 @@
-"""Tests for device login and refresh over HTTP. JO-nnn numbers identify attack cases."""
+"""Tests for device login and refresh over HTTP. The attacks are in tests/attacks."""
 
 from __future__ import annotations
 
@@ -70,7 +70,6 @@ def audited(login: Login, action: str) -> list[tuple[str, str | None, str | None
 
 
 def test_device_polls_until_approved_and_gets_tokens(login: Login) -> None:
-    """JO-074, JO-075, JO-078."""
     response = begin(login, host="shed", scope="agent:p1:read")
     begun = response.json
     assert response.headers["Cache-Control"] == "no-store"
@@ -103,7 +102,6 @@ def test_device_polls_until_approved_and_gets_tokens(login: Login) -> None:
 
 
 def test_wrong_client_and_unknown_or_expired_code_are_rejected(login: Login) -> None:
-    """JO-076, JO-077, JO-079, JO-083."""
     code = begin(login).json["device_code"]
     eve = login.tenant.agent("eve")
     assert error(poll(login, code, public_id(eve))) == (400, "invalid_grant")
@@ -134,7 +132,6 @@ def test_invalid_agent_scope_gets_no_device_code(login: Login) -> None:
 
 
 def test_refresh_tokens_rotate_and_reuse_ends_the_login(login: Login) -> None:
-    """JO-065, JO-066."""
     server = login.server
     first = log_in(login, ANY_AGENT).json
     second = refresh(login, first["refresh_token"], ANY_AGENT).json
@@ -152,20 +149,6 @@ def test_refresh_tokens_rotate_and_reuse_ends_the_login(login: Login) -> None:
     assert [entry[2] for entry in audited(login, "token.refuse")] == [bob]
 
 
-def test_refresh_rejects_wider_scope_and_other_clients(login: Login) -> None:
-    """JO-068, JO-069, JO-070."""
-    first = log_in(login, scope="agent:p1:read agent:p1:claim").json["refresh_token"]
-    more = refresh(login, first, scope="agent:p1:read agent:p1:publish")
-    assert error(more) == (400, "invalid_scope")
-    narrow = refresh(login, first, scope="agent:p1:read").json
-    assert narrow["scope"] == "agent:p1:read"
-    wide = refresh(login, narrow["refresh_token"]).json
-    assert wide["scope"] == "agent:p1:claim agent:p1:read"
-    eve = login.tenant.agent("eve")
-    assert error(refresh(login, wide["refresh_token"], public_id(eve))) == (400, "invalid_grant")
-    assert error(refresh(login, wide["refresh_token"])) == (400, "invalid_grant")
-
-
 def test_optional_client_credentials_are_verified_on_refresh(login: Login) -> None:
     token = log_in(login).json["refresh_token"]
     form = {"grant_type": "refresh_token", "refresh_token": token}
@@ -173,13 +156,6 @@ def test_optional_client_credentials_are_verified_on_refresh(login: Login) -> No
         fields = {"Authorization": basic(public_id(login.bob), secret)}
         response = login.server.client.post("/oauth/token", data=form, headers=fields)
         assert response.status_code == status, response.text
-
-
-def test_public_client_cannot_use_client_credentials(login: Login) -> None:
-    """JO-060."""
-    for named in (public_id(login.bob), ANY_AGENT):
-        response = post(login.server, "token", grant_type="client_credentials", client_id=named)
-        assert error(response) == (401, "invalid_client")
 
 
 def test_invalid_grants_are_rate_limited_per_address(login: Login) -> None:
@@ -219,7 +195,7 @@ def test_device_logins_are_limited_per_minute(login: Login) -> None:
     ],
 )
 def test_host_header_does_not_affect_responses(login: Login, headers: dict[str, str]) -> None:
-    """JO-102: behind a TLS-terminating proxy, the host and scheme cannot be trusted."""
+    """Behind a TLS-terminating proxy, the host and scheme cannot be trusted."""
     form = {"client_id": public_id(login.bob)}
     response = login.server.client.post("/oauth/device_authorization", data=form, headers=headers)
     assert response.status_code in (200, 400)

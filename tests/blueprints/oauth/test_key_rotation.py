@@ -1,4 +1,4 @@
-"""JO-104: a key set cached for its max-age verifies every token across a rotation."""
+"""A key set cached for its max-age verifies every token across a rotation."""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@ from sqlalchemy import insert, select
 
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.auth.authenticator import reauthorize_streams
-from restante.auth.oauth.device_approval import deny, find_device_request
+from restante.auth.oauth.device_approval import find_device_request
 from restante.auth.oauth.device_flow import ANY_AGENT, DevicePollError, start_device_login
 from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME, AgentDisabled, LoginGrant
 from restante.errors import RateLimited
@@ -22,7 +22,6 @@ from tests.blueprints.oauth.login_helpers import Login, make_approver
 
 
 def test_approved_device_gets_its_tokens_once(login: Login) -> None:
-    """JO-075, JO-078, JO-079, JO-083."""
     started = login.start()
     assert login.poll(started.device_code) is DevicePollError.PENDING
     assert login.approve(started.user_code.lower().replace("-", " "))
@@ -36,32 +35,7 @@ def test_approved_device_gets_its_tokens_once(login: Login) -> None:
     assert login.audited("device.approve") == login.audited("token.issue") == 1
 
 
-def test_polling_too_fast_permanently_increases_the_interval(login: Login) -> None:
-    """JO-074."""
-    code = login.start().device_code
-    assert login.poll(code) is DevicePollError.PENDING
-    for seconds, heard in (
-        (1, DevicePollError.SLOW_DOWN),
-        (6, DevicePollError.SLOW_DOWN),
-        (16, DevicePollError.PENDING),
-    ):
-        login.pass_time(seconds)
-        assert login.poll(code) is heard
-
-
-def test_denied_and_expired_logins_give_no_tokens(login: Login) -> None:
-    """JO-076, JO-077."""
-    denied, over = login.start(), login.start()
-    assert login.run(lambda s: deny(s, login.operator, user_code=denied.user_code))
-    assert login.poll(denied.device_code) is DevicePollError.DENIED
-    assert login.poll(denied.device_code) is DevicePollError.DENIED
-    login.pass_time(601)
-    assert login.poll(over.device_code) is DevicePollError.EXPIRED
-    assert login.approve(over.user_code) is None
-
-
 def test_user_code_is_tenant_scoped_and_guesses_are_limited(login: Login) -> None:
-    """JO-080, JO-082."""
     started = login.start()
     stranger = make_approver(login.server.tenant("other").id)
     assert login.approve(started.user_code, operator=stranger) is None
@@ -97,7 +71,6 @@ def test_approval_rejects_ungranted_scopes(login: Login) -> None:
 
 
 def test_used_refresh_token_returns_the_same_child_for_ten_seconds(login: Login) -> None:
-    """JO-065, JO-067."""
     first = login.log_in().refresh_token
     second = login.child(first)
     assert second != first
@@ -110,7 +83,7 @@ def test_used_refresh_token_returns_the_same_child_for_ten_seconds(login: Login)
 
 @pytest.mark.parametrize("seconds", [11, 0])
 def test_refresh_token_reuse_revokes_the_family(login: Login, seconds: int) -> None:
-    """JO-066: reuse after the grace period, or after the child token was used."""
+    """A token is reused after the grace period, or after the child token was used."""
     found = login.log_in()
     second = login.child(found.refresh_token)
     last = second if seconds else login.child(second)
@@ -124,27 +97,6 @@ def test_refresh_token_reuse_revokes_the_family(login: Login, seconds: int) -> N
     assert login.audited("refresh.reuse") == 1
     assert login.refresh(last) is None
     assert login.server.call(access.access_token).status_code == 401
-
-
-def test_refresh_by_another_client_revokes_the_family(login: Login) -> None:
-    """JO-068."""
-    first = login.log_in().refresh_token
-    assert login.refresh(first, client=ANY_AGENT) is None
-    assert login.audited("refresh.reuse") == 1
-    assert login.refresh(first) is None
-
-
-def test_refresh_can_narrow_and_restore_but_not_widen_scopes(login: Login) -> None:
-    """JO-069, JO-070."""
-    first = login.log_in("agent:p1:read agent:p1:claim").refresh_token
-    with pytest.raises(InvalidScope):
-        login.refresh(first, "agent:p1:read agent:p1:publish")
-    narrow = login.refresh(first, "agent:p1:read")
-    assert narrow
-    assert set(map(str, narrow.scopes)) == {"agent:p1:read"}
-    wide = login.refresh(narrow.refresh_token)
-    assert wide
-    assert set(map(str, wide.scopes)) == {"agent:p1:read", "agent:p1:claim"}
 
 
 def test_refresh_returns_only_scopes_that_are_still_granted(login: Login) -> None:
@@ -163,7 +115,6 @@ def test_refresh_returns_only_scopes_that_are_still_granted(login: Login) -> Non
 
 
 def test_refresh_fails_for_a_disabled_agent_or_expired_family(login: Login) -> None:
-    """JO-071, JO-072, JO-073."""
     first = login.log_in().refresh_token
     kept = login.run(lambda s: s.execute(select(refresh_token)).all())
     assert first not in str(kept)
@@ -182,7 +133,7 @@ def test_refresh_fails_for_a_disabled_agent_or_expired_family(login: Login) -> N
 
 
 def test_revoking_an_access_token_leaves_others_valid(login: Login) -> None:
-    """JO-050: for requests and for open streams."""
+    """The revocation applies to requests and to open streams."""
     server = login.server
     one, other = server.token(login.bob), server.token(login.bob)
     claims = [server.state.authenticator.identify(token).claims for token in (one, other)]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from datetime import timedelta
 
 from sqlalchemy import delete, insert, update
 from sqlalchemy.sql import Executable
@@ -43,7 +42,6 @@ def test_new_token_sees_grants_and_credentials_newer_than_the_cache(server: Serv
 
 
 def test_disabled_agent_is_rejected_until_enabled(server: Server) -> None:
-    """JO-049."""
     bob, token = create_agent_with_token(server)
     change(server, update(principal).values(status="disabled"))
     assert server.call(token).status_code == 401
@@ -82,7 +80,7 @@ def test_existing_token_does_not_gain_later_grants(server: Server) -> None:
 
 
 def test_removed_signing_key_invalidates_its_tokens(server: Server) -> None:
-    """JO-104: this includes tokens that are already cached."""
+    """This includes tokens that are already cached."""
     _, token = create_agent_with_token(server)
     change(server, delete(server_key))
     assert server.call(token).status_code == 401
@@ -95,17 +93,3 @@ def test_successor_of_a_removed_key_is_accepted(server: Server) -> None:
     server.database.run(lambda s: remove_server_key(s, kid, [SECRET_KEY], audit=IN_PROCESS))
     assert server.call(server.token(bob)).status_code == 200
     assert server.call(token).status_code == 401
-
-
-def test_retired_key_verifies_during_the_overlap(server: Server) -> None:
-    """JO-104: an overlap, then a new key signs."""
-    bob, token = create_agent_with_token(server)
-    now = server.database.run(database_now)
-    change(
-        server,
-        update(server_key).values(signs_until=now, verifies_until=now + timedelta(seconds=600)),
-    )
-    newer = server.token(bob)
-    assert len(server.client.get("/oauth/jwks.json").json["keys"]) == 2
-    assert server.call(token).status_code == 200
-    assert server.call(newer).status_code == 200

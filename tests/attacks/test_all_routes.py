@@ -1,32 +1,20 @@
-"""Every route of a real server rejects invalid tokens.
+"""Every route rejects tokens that are meant for another audience or another tenant.
 
-tests/blueprints/api/test_all_routes_*.py covers more kinds of tokens, in process.
+tests/blueprints/api/test_all_routes_tokens.py covers the other kinds of invalid tokens.
 """
 
 from __future__ import annotations
 
 import json
-from typing import Any
 
-from flask import Flask
-from joserfc.jwk import OKPKey
-
-from app import create_app
-from restante_server.config import Settings
-from testkit.serving import SECRET_KEY
+from tests.attacks.http_client import Response, bearer
 from tests.attacks.target_server import Attacker
-from tests.attacks.wire import Answer, bearer
 from tests.blueprints.support.route_requests import A2A, PROTOCOL_RULES, Ids, Route, routes
 
 VERBS = ("read", "claim", "publish", "memory", "callback", "peer_memory")
 
 
-def application(tmp_path: Any) -> Flask:
-    """Create the server's application, for its URL map."""
-    return create_app(Settings(database_url=f"sqlite:///{tmp_path}/n.db", secret_key=SECRET_KEY))
-
-
-def send(route: Route, who: Attacker, token: str | None, ids: Ids) -> Answer:
+def send(route: Route, who: Attacker, token: str | None, ids: Ids) -> Response:
     """Call the route with the token and return the response."""
     fields = [*route.good.headers.items()]
     if token is not None:
@@ -35,44 +23,35 @@ def send(route: Route, who: Attacker, token: str | None, ids: Ids) -> Answer:
     if route.good.body is not None:
         fields.append(("Content-Type", "application/json"))
         body = json.dumps(route.good.body(ids)).encode()
-    return who.wire.send(route.method, route.good.path(route.rule, ids), fields, body)
+    return who.http.send(route.method, route.good.path(route.rule, ids), fields, body)
 
 
-def test_every_route_rejects_missing_invalid_and_foreign_tokens(
-    alice: Attacker, tmp_path: Any
-) -> None:
+def test_every_route_rejects_missing_invalid_and_foreign_tokens(alice: Attacker) -> None:
     rival = alice.target_server.tenant("main").agent(*(f"agent:main:{verb}" for verb in VERBS))
     ours = alice.tenant.agent(*(f"agent:a:{verb}" for verb in VERBS)).signed_in(
         " ".join(f"agent:a:{verb}" for verb in VERBS)
     )
-    bad = {
-        "none": None,
-        "rubbish": "rubbish",
-        "of another server": ours.forged(key=OKPKey.generate_key("Ed25519")),
-        "over": ours.bent(iat=alice.target_server.now() - 900, exp=alice.target_server.now() - 300),
-        "for another": ours.bent(aud="https://other.example"),
-        "typ": ours.with_header(typ="JWT"),
-    }
+    bad = {"none": None, "wrong audience": ours.with_claims(aud="https://other.example")}
     for_protocol = {
-        rule: ours.bent(aud=f"{alice.target_server.issuer}/{name}")
+        rule: ours.with_claims(aud=f"{alice.target_server.issuer}/{name}")
         for rule, name in PROTOCOL_RULES.items()
     }
     absent, theirs = Ids(), Ids(agent_id=rival.id)
-    walked = routes(application(tmp_path))
+    walked = routes(alice.target_server.app)
     for route in walked:
         for kind, token in bad.items():
-            answer = send(route, ours, token, theirs)
+            response = send(route, ours, token, theirs)
             if route.rule == A2A and token is None:  # The rival has no A2A endpoint to log in to.
-                assert answer.problem == "404 not-found"
+                assert response.problem == "404 not-found"
                 continue
-            assert answer.problem == "401 unauthenticated", (str(route), kind)
+            assert response.problem == "401 unauthenticated", (str(route), kind)
             if name := PROTOCOL_RULES.get(route.rule):
                 url = f"{alice.target_server.issuer}/.well-known/oauth-protected-resource/{name}"
                 error = "" if token is None else ', error="invalid_token"'
                 challenge = f'Bearer resource_metadata="{url}"{error}'
-                assert answer.headers["WWW-Authenticate"] == challenge, kind
+                assert response.headers["WWW-Authenticate"] == challenge, kind
             else:
-                assert answer.is_invalid_token == (token is not None), (str(route), kind)
+                assert response.is_invalid_token == (token is not None), (str(route), kind)
         for rule, token in for_protocol.items():
             is_refused = send(route, ours, token, theirs).status == 401
             assert is_refused == (route.rule != rule), str(route)

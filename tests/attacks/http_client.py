@@ -13,9 +13,12 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlencode
 
+from flask import Flask
+from werkzeug.datastructures import Headers
+
 FORM = "application/x-www-form-urlencoded"
 BUSY_TIMES = 20
-"""A 503 comes after a second of waiting and has changed nothing (contract 3)."""
+"""A 503 comes after a second of waiting and has changed nothing."""
 Fields = Mapping[str, str] | Sequence[tuple[str, str]]
 _addresses = itertools.count(1)
 
@@ -35,9 +38,9 @@ def bearer(token: str) -> dict[str, str]:
 
 
 @dataclass(frozen=True)
-class Answer:
+class Response:
     status: int
-    headers: http.client.HTTPMessage
+    headers: Headers
     body: bytes
 
     @property
@@ -77,40 +80,53 @@ class Answer:
 
 
 @dataclass(frozen=True)
-class Wire:
-    """An HTTP client with a fixed source address."""
+class HttpClient:
+    """An HTTP client with a fixed source address. With `app`, it sends requests in process."""
 
     host: str
     port: int
     address: str = "127.0.0.1"
+    app: Flask | None = None
 
     def send(
         self, method: str, target: str, fields: Fields = (), body: bytes | None = None
-    ) -> Answer:
+    ) -> Response:
         """Send a request, retry while the server is busy, and fail on a 5xx response."""
         for _ in range(BUSY_TIMES):
-            answer = self._send(method, target, fields, body)
-            if answer.status != 503 or "Retry-After" not in answer.headers:
+            response = self._send(method, target, fields, body)
+            if response.status != 503 or "Retry-After" not in response.headers:
                 break
-        assert answer.status < 500, (answer.status, answer.body)
-        assert b"Traceback" not in answer.body
-        return answer
+        assert response.status < 500, (response.status, response.body)
+        assert b"Traceback" not in response.body
+        return response
 
-    def _send(self, method: str, target: str, fields: Fields, body: bytes | None) -> Answer:
+    def _send(self, method: str, target: str, fields: Fields, body: bytes | None) -> Response:
+        pairs = list(fields.items() if isinstance(fields, Mapping) else fields)
+        if self.app is not None:
+            response = self.app.test_client(use_cookies=False).open(
+                target,
+                base_url=f"http://{self.host}:{self.port}",
+                method=method,
+                headers=pairs,
+                data=body,
+                environ_base={"REMOTE_ADDR": self.address},
+                buffered=True,
+            )
+            return Response(response.status_code, response.headers, response.data)
         connection = self._connection()
         try:
             connection.putrequest(method, target, skip_accept_encoding=True)
-            for name, value in fields.items() if isinstance(fields, Mapping) else fields:
+            for name, value in pairs:
                 connection.putheader(name, value.encode("latin-1"))
             if body is not None or method in ("POST", "PUT", "PATCH"):
                 connection.putheader("Content-Length", str(len(body or b"")))
             connection.endheaders(body or None)
             got = connection.getresponse()
-            return Answer(got.status, got.headers, got.read())
+            return Response(got.status, Headers(got.getheaders()), got.read())
         finally:
             connection.close()
 
-    def form(self, target: str, fields: Fields = (), **form: str) -> Answer:
+    def form(self, target: str, fields: Fields = (), **form: str) -> Response:
         """POST a form."""
         pairs = fields.items() if isinstance(fields, Mapping) else fields
         body = urlencode(form).encode()
@@ -118,6 +134,7 @@ class Wire:
 
     def raw(self, text: bytes) -> tuple[int, bytes]:
         """Send raw bytes and return the status and response. Status 0 means a disconnect."""
+        assert self.app is None, "Raw bytes need the fixture `real_server`."
         got = b""
         with socket.create_connection(
             (self.host, self.port), timeout=30, source_address=(self.address, 0)
