@@ -99,8 +99,9 @@ demo: venv ## Post 726 signed GitHub webhooks for offline agents while killing p
 
 .PHONY: acceptance
 acceptance: venv ## Run the full-size acceptance tests on MariaDB and MySQL, in about 45 minutes
-	@for backend in mariadb mysql; do for name in crash demo webhooks; do \
-		$(BIN)/python -m tests.acceptance.full $$name $$backend || exit 1; done; done
+	@for backend in mariadb mysql; do \
+		$(BIN)/python -m tests.chaos.run $$backend --seconds 480 --only-crashes && \
+		$(BIN)/python -m tests.acceptance.full demo $$backend || exit 1; done
 	@for backend in postgresql mariadb mysql; do \
 		$(BIN)/python -m tests.acceptance.full outbox $$backend || exit 1; done
 	@$(BIN)/python -m pytest --full -m acceptance

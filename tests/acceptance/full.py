@@ -1,4 +1,4 @@
-"""Run a full-size acceptance scenario: `python -m tests.acceptance.full crash mariadb`."""
+"""Run a full-size acceptance scenario: `python -m tests.acceptance.full demo mariadb`."""
 
 from __future__ import annotations
 
@@ -9,30 +9,16 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
-from restante.storage.engine import make_engine
-from restante.storage.transaction import Database
 from testkit import postgres
-from testkit.servers import start
-from testkit.serving import RestanteCommand
 from testkit.unavailable import Unavailable
 from tests.acceptance import (
-    fire_ledger,
     github_demo_checks,
     outbox_crash,
-    webhook_fire,
-    webhook_ledger,
 )
-from tests.acceptance.fire import FULL, burn
 from tests.acceptance.github_bodies import BodiesUnavailable, bodies
 from tests.acceptance.github_demo import deliver
 from tests.acceptance.seeds import new_seed, say
 from tests.acceptance.system import system
-
-
-def crash(backend: str, *, seed: int, folder: Path) -> None:
-    """Run 10,000 events through 8 publishers and 8 consumers while killing processes."""
-    with system(backend, folder, seed=seed) as one:
-        say(fire_ledger.audit(burn(one, FULL, seed=seed, say=say)))
 
 
 def demo(backend: str, *, seed: int, folder: Path) -> None:
@@ -40,27 +26,6 @@ def demo(backend: str, *, seed: int, folder: Path) -> None:
     texts = bodies()
     with system(backend, folder, seed=seed) as one:
         say(github_demo_checks.audit(deliver(one, texts, seed=seed, say=say)))
-
-
-def webhooks(backend: str, *, seed: int, folder: Path) -> None:
-    """Deliver 5,000 events while killing relays, receivers and the database."""
-    server = start(backend, folder / backend)
-    try:
-        url = server.create_database("restante")
-        RestanteCommand(url).upgrade()
-        database = Database(make_engine(url))
-
-        def kill_database() -> str:
-            server.kill()
-            server.launch()
-            return backend
-
-        one = webhook_fire.WebhookFire(database, url, folder, webhook_fire.FULL, seed)
-        others = {"database": kill_database}
-        webhook_fire.burn(one, say=say, limit_seconds=webhook_fire.LIMIT_SECONDS, others=others)
-        say(webhook_ledger.audit(one))
-    finally:
-        server.kill()
 
 
 def outbox(backend: str, *, seed: int, folder: Path) -> None:
@@ -75,10 +40,8 @@ def outbox(backend: str, *, seed: int, folder: Path) -> None:
 
 
 ACCEPTANCES: dict[str, Callable[..., None]] = {
-    "crash": crash,
     "demo": demo,
     "outbox": outbox,
-    "webhooks": webhooks,
 }
 
 
@@ -95,10 +58,8 @@ def main() -> None:
         "name",
         choices=sorted(ACCEPTANCES),
         help=(
-            "crash: publish and settle 10,000 events. "
             "demo: post signed GitHub webhooks for offline agents. "
             "outbox: relay 10,000 transactions from an outbox table. "
-            "webhooks: deliver 5,000 events to webhooks. "
             "Each scenario kills processes while it runs."
         ),
     )

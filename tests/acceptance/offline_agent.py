@@ -13,14 +13,15 @@ from pathlib import Path
 from typing import Any
 
 from restante_agent.client import Client
+from restante_agent.messages import RetryPolicy
 from restante_agent.storage import Journal
 from testkit.processes import Process
 from testkit.serving import ROOT, environment
 from testkit.waiting import WaitTimeout, wait_until
 from tests.acceptance import idempotent_handler
 from tests.acceptance.accounts import Credentials
-from tests.acceptance.fire_consumer import PATIENT
 
+RETRY = RetryPolicy(attempts=10_000, budget_seconds=180.0, cap_seconds=1.0)
 LEASE_SECONDS = 8
 RESTANTE_AGENT = Path(sys.executable).with_name("restante-agent")
 
@@ -44,7 +45,7 @@ class OfflineAgent:
     def __post_init__(self) -> None:
         (self.folder / idempotent_handler.EFFECTS).mkdir(parents=True)
         who = self.member.client_id, self.member.client_secret
-        self.client = Client(self.url, *who, retry=PATIENT)
+        self.client = Client(self.url, *who, retry=RETRY)
 
     @property
     def log(self) -> Path:

@@ -170,6 +170,18 @@ def commit_order(run: Run) -> Iterator[str]:
                 )
 
 
+def request_order(run: Run) -> Iterator[str]:
+    """The events of one request enter each inbox in the order in which the request lists them."""
+    for call in run.of("publish"):
+        numbers: dict[str, list[int]] = defaultdict(list)
+        for event in call.told.get("events", ()):
+            if event["sequence_number"] is not None and not event.get("existing"):
+                numbers[event["recipient_id"]].append(event["sequence_number"])
+        for recipient, found in numbers.items():
+            if found != sorted(found):
+                yield f"Request {call.asked['key']} got the numbers {found} in inbox {recipient}."
+
+
 def nothing_skipped(run: Run) -> Iterator[str]:
     """A page contains every sequence number between its cursors."""
     for call in run.of("read"):
@@ -185,7 +197,11 @@ def nothing_skipped(run: Run) -> Iterator[str]:
 
 def no_stale_settle(run: Run) -> Iterator[str]:
     """Only the current claim settles, while its lease lasts, and what is completed was acked by it."""
-    tried: dict[tuple[str, int], int] = {}
+    tried = {
+        (call.asked["event_id"], call.asked["generation"]): call.sent_at
+        for call in run.of("delivery")
+        if call.outcome is Outcome.OK  # The relay acknowledges what its receiver has accepted.
+    }
     for call in run.of("ack", "release", "reject"):
         event, generation = call.asked["event_id"], call.asked["generation"]
         row = run.rows.get(event)
@@ -217,6 +233,16 @@ def no_stale_settle(run: Run) -> Iterator[str]:
             and not by_commit
         ):
             yield f"{row.event_id} was completed by claim {row.generation}, which never sent an ack."
+
+
+def holder_not_refused(run: Run) -> Iterator[str]:
+    """The claim that completed an event is never told that it is stale, even if it repeats its ack."""
+    for call in run.of("ack"):
+        event, generation = call.asked["event_id"], call.asked["generation"]
+        row = run.rows.get(event)
+        is_stale = call.told.get("type") == "/problems/stale-claim"
+        if is_stale and row and (row.status, row.generation) == ("completed", generation):
+            yield f"{event} was completed by claim {generation}, but its ack was rejected as stale."
 
 
 def one_lease_holder(run: Run) -> Iterator[str]:
@@ -447,6 +473,32 @@ def within_attempts(run: Run) -> Iterator[str]:
             )
 
 
+def webhooks_delivered(run: Run) -> Iterator[str]:
+    """A claim is delivered once, with its event's ID as `webhook-id`. No outage quarantines it."""
+    seen = set()
+    for call in run.of("delivery"):
+        event, generation = claim = call.asked["event_id"], call.asked["generation"]
+        if claim in seen:
+            yield f"Claim {generation} of {event} was delivered more than once."
+        seen.add(claim)
+        if call.asked["webhook_id"] != event:
+            yield f"{event} was delivered with the webhook-id {call.asked['webhook_id']}."
+        row = run.rows.get(event)
+        if row is None or row.status == "quarantined" or row.redriven:
+            yield f"{event} was sent to a webhook, and then lost or quarantined."
+
+
+def ended_webhooks_silent(run: Run) -> Iterator[str]:
+    """A deleted or rejected webhook gets only the claims that were made before it ended."""
+    ended: dict[str, dict[str, int]] = {}
+    for call in run.of("delivery", "end_webhook"):
+        url = call.asked["url"]
+        if call.verb == "end_webhook":
+            ended.setdefault(url, call.asked["generations"])
+        elif url in ended and call.asked["generation"] > ended[url].get(call.asked["event_id"], 0):
+            yield f"{call.asked['event_id']} was claimed for {url} after that webhook had ended."
+
+
 def no_server_errors(run: Run) -> Iterator[str]:
     """The server never returns 500."""
     for call in run.calls:
@@ -476,8 +528,10 @@ RULES: dict[str, Callable[[Run], Iterator[str]]] = {
     "publish_idempotent": publish_idempotent,
     "no_sequence_gaps": no_sequence_gaps,
     "commit_order": commit_order,
+    "request_order": request_order,
     "nothing_skipped": nothing_skipped,
     "no_stale_settle": no_stale_settle,
+    "holder_not_refused": holder_not_refused,
     "one_lease_holder": one_lease_holder,
     "generations_unique": generations_unique,
     "resumed_by_last_holder": resumed_by_last_holder,
@@ -488,6 +542,8 @@ RULES: dict[str, Callable[[Run], Iterator[str]]] = {
     "reported_once": reported_once,
     "turns_atomic": turns_atomic,
     "within_attempts": within_attempts,
+    "webhooks_delivered": webhooks_delivered,
+    "ended_webhooks_silent": ended_webhooks_silent,
     "no_server_errors": no_server_errors,
     "requests_valid": requests_valid,
 }

@@ -13,7 +13,7 @@ from pathlib import Path
 from tests.chaos.agent import Consumer, Reader
 from tests.chaos.client import Caller
 from tests.chaos.history import Journal, calls, read_lines
-from tests.chaos.producer import Sender, last_round, produce
+from tests.chaos.producer import Sender, draw_webhook_request, last_round, produce
 from tests.chaos.triage import triage
 
 
@@ -31,6 +31,9 @@ def main() -> None:
             Sender(caller(f"{config['name']}.{number}"), config["seed"], config["agents"])
             for number in range(config["connections"])
         ]
+        if agents := config["webhook_agents"]:
+            connection = caller(f"{config['name']}.webhooks")
+            senders.append(Sender(connection, config["seed"], agents, draw_webhook_request))
         produce(senders, last_round(calls(read_lines(file))), config["gap_seconds"], stop)
     elif config["role"] == "consumer":
         Consumer(caller(), config["client_id"], config["agents"], config["slow_share"]).work()

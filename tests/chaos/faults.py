@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 import signal
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -13,11 +14,14 @@ import pymysql
 from sqlalchemy import Connection, NullPool, create_engine, text
 from sqlalchemy.exc import DBAPIError, OperationalError
 
+from restante.webhooks.callbacks import CallbackTransition
 from testkit.servers import Server
 from testkit.serving import Served
+from testkit.waiting import wait_until
 from tests.chaos.disk import filled
 from tests.chaos.group_faults import IN_A_GROUP, Fault
 from tests.chaos.proxy import NetworkFault, Proxy
+from tests.chaos.socket_owner import opened_by
 from tests.chaos.system import SystemUnderTest
 
 SHORTEST_SECONDS, LONGEST_SECONDS = 0.2, 2.5
@@ -105,6 +109,52 @@ def client_stopped(system: SystemUnderTest, draw: random.Random) -> Iterator[Non
     client.signal(signal.SIGSTOP)
     yield
     client.signal(signal.SIGCONT)
+
+
+def relay_killed(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
+    """Kill the process that sends the next webhook, after the delivery and before its ack."""
+    maintainers = [] if system.backend == "sqlite" else [system.maintainer.pid]
+    receiver, lock, killed = system.webhooks.receiver, threading.Lock(), list[int]()
+
+    def kill_sender(port: int) -> bool:
+        with lock:
+            for pid in (*maintainers, *(p for node in system.nodes for p in node.worker_pids())):
+                if not killed and opened_by(pid)(port):
+                    os.kill(pid, signal.SIGKILL)
+                    killed.append(pid)
+                    return True
+        return False
+
+    receiver.intercept = kill_sender
+    try:
+        wait_until(lambda: killed, "a webhook delivery", timeout_seconds=120)
+    finally:
+        receiver.intercept = lambda _: False
+    yield
+    if killed == maintainers:
+        system.maintainer.kill()  # This collects its exit status.
+        system.start_maintainer()
+
+
+def receiver_killed(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
+    """Take the receiver of the webhooks offline."""
+    system.webhooks.receiver.kill()
+    yield
+    system.webhooks.receiver.start()
+
+
+def _end_webhook(step: CallbackTransition) -> Fault:
+    """Return a fault that leaves an agent without a webhook while its events keep coming."""
+
+    def fault(system: SystemUnderTest, draw: random.Random) -> Iterator[None]:
+        agent_id = draw.choice(list(system.webhooks.active))
+        system.webhooks.end(agent_id, step)
+        yield
+        if step is CallbackTransition.REJECT:  # An agent can have only a few webhooks.
+            system.webhooks.end(agent_id, CallbackTransition.REMOVE)
+        system.webhooks.register(agent_id)
+
+    return fault
 
 
 def _server(system: SystemUnderTest) -> Server:
@@ -255,6 +305,10 @@ ANYWHERE: dict[str, Fault] = {
     "client killed": client_killed,
     "client terminated": client_terminated,
     "client stopped": client_stopped,
+    "relay killed": relay_killed,
+    "receiver killed": receiver_killed,
+    "webhook deleted": _end_webhook(CallbackTransition.REMOVE),
+    "webhook rejected": _end_webhook(CallbackTransition.REJECT),
     "locks held": locks_held,
     "snapshot held": snapshot_held,
     "clients cut off": _cut(_web_proxy),
@@ -282,6 +336,16 @@ FAULTS_BY_BACKEND: dict[str, dict[str, Fault]] = {
     "mysql": ANYWHERE | WITH_DATABASE_SERVER | ON_SERVERS,
     "cluster": ANYWHERE | WITH_DATABASE_SERVER | IN_A_GROUP,
 }
+CRASHES = (
+    "relay killed",
+    "receiver killed",
+    "webhook deleted",
+    "client killed",
+    "web worker killed",
+    "webhook rejected",
+    "database killed",
+)
+"""The faults of `--only-crashes`."""
 
 
 def inject(system: SystemUnderTest, name: str, draw: random.Random, *, pace: float = 1.0) -> None:

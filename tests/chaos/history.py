@@ -67,7 +67,7 @@ def single_steps(history: Iterable[Call]) -> Iterator[Call]:
             for ack in call.asked.get("ack", ()):
                 problem = problems.get(ack["event_id"])
                 status = problem["status"] if problem else call.status
-                yield replace(call, verb="ack", asked=ack, status=status)
+                yield replace(call, verb="ack", asked=ack, status=status, told=problem or call.told)
 
 
 class Journal:

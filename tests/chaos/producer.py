@@ -95,6 +95,21 @@ def draw_request(seed: int, sender: str, number: int, agents: list[str]) -> Requ
     return Request(name, events, has_header=draw.random() < 0.5)
 
 
+def draw_webhook_request(seed: int, sender: str, number: int, agents: list[str]) -> Request:
+    """Return a request with one event that can only be completed or cancelled."""
+    name = f"{sender}-{number}"
+    publication = {
+        "recipients": [random.Random(f"{seed} {name}").choice(agents)],
+        "project": PROJECT,
+        "type": "chaos.webhook",
+        "payload": {},
+        "correlation_id": name,
+        "max_attempts": 100,
+        "backoff": {"base_seconds": 0, "max_seconds": 0},
+    }
+    return Request(name, [publication], has_header=True)
+
+
 def _shared_publication(seed: int, number: int, agents: list[str]) -> Publication:
     """Return a publication that any sender may send in this round, under one idempotency key."""
     name = f"shared-{number}"
@@ -116,13 +131,20 @@ def history_entry(key: str, events: Sequence[Publication]) -> dict[str, Any]:
 class Sender:
     """One connection of a producer."""
 
-    def __init__(self, caller: Caller, seed: int, agents: list[str]) -> None:
+    def __init__(
+        self,
+        caller: Caller,
+        seed: int,
+        agents: list[str],
+        draw: Callable[..., Request] = draw_request,
+    ) -> None:
+        self._draw_request = draw
         self._caller, self._seed, self._agents = caller, seed, agents
         self._sent: deque[tuple[Request, list[str]]] = deque(maxlen=REMEMBERED_REQUESTS)
 
     def send_round(self, number: int, *, may_have_been_sent: bool) -> int:
         """Send this round's request and return the largest backlog that the response reports."""
-        request = draw_request(self._seed, self._caller.name, number, self._agents)
+        request = self._draw_request(self._seed, self._caller.name, number, self._agents)
         if may_have_been_sent and not request.has_header:
             return 0
         events = self._publish(request)

@@ -28,7 +28,7 @@ from tests.chaos.claims import count_resumptions
 from tests.chaos.disk import begin_again_with_mounts
 from tests.chaos.downtime import format_downtime, seconds_without, served_at
 from tests.chaos.failover import run_failovers
-from tests.chaos.faults import FAULTS_BY_BACKEND, ON_SMALL_DISKS, inject, repair
+from tests.chaos.faults import CRASHES, FAULTS_BY_BACKEND, ON_SMALL_DISKS, inject, repair
 from tests.chaos.history import Call
 from tests.chaos.system import SystemUnderTest, Workload, system
 
@@ -205,6 +205,13 @@ def arguments(argv: Sequence[str] | None = None) -> argparse.Namespace:
         action="append",
         default=[],
         help="inject only this fault, such as 'database killed' (repeatable)",
+    )
+    parser.add_argument(
+        "--only-crashes",
+        dest="fault",
+        action="store_const",
+        const=list(CRASHES),
+        help="only kill processes and end webhooks (mariadb or mysql)",
     )
     parser.add_argument(
         "--only-failover",

@@ -19,7 +19,7 @@ from tests.chaos.run import check_run
 from tests.chaos.system import Workload, system
 
 WORKLOAD = Workload(
-    connections=8, gap_seconds=0.05, agents=3, consumers=6, slow_share=0.005, readers=1
+    connections=8, gap_seconds=0.05, agents=3, consumers=6, slow_share=0.005, readers=1, webhooks=0
 )
 
 

@@ -12,11 +12,13 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import asdict, dataclass, field
+from datetime import timedelta
 from pathlib import Path
 
 from sqlalchemy import text
 
 from restante.storage.engine import make_engine
+from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.transaction import Database
 from testkit.ports import free_port
 from testkit.processes import Process
@@ -38,6 +40,7 @@ from tests.chaos.history import Call, calls, read_lines
 from tests.chaos.producer import PROJECT
 from tests.chaos.proxy import Proxy
 from tests.chaos.storage import Storage, start_storage
+from tests.chaos.webhooks import Receiver, Webhooks
 from tests.support.databases import inspection_engine
 
 DATABASE = "restante"
@@ -66,6 +69,7 @@ class Workload:
         connections: Simultaneous requests of each producer.
         gap_seconds: The longest pause between two rounds of a producer.
         slow_share: The share of events that a consumer holds until about the end of their lease.
+        webhooks: Additional agents, which get their events through a webhook.
 
     """
 
@@ -76,12 +80,17 @@ class Workload:
     consumers: int = 4
     slow_share: float = 0.1
     readers: int = 2
+    webhooks: int = 2
 
 
 def create_clients(database: Database, workload: Workload) -> Accounts:
     """Create the tenant, the agents and the service with the scopes that the clients need."""
     return create_accounts_in(
-        database, PROJECT, workload.agents, verbs=AGENT_VERBS, service_scopes=SERVICE_SCOPES
+        database,
+        PROJECT,
+        workload.agents + workload.webhooks,
+        verbs=(*AGENT_VERBS, "callback"),
+        service_scopes=SERVICE_SCOPES,
     )
 
 
@@ -98,6 +107,7 @@ class SystemUnderTest:
     web_proxies: list[Proxy]
     env: Mapping[str, str]
     accounts: Accounts
+    webhooks: Webhooks
     maintainer: Process = field(init=False)
     clients: dict[str, Process] = field(default_factory=dict)
     starts: int = 0
@@ -126,7 +136,7 @@ class SystemUnderTest:
     def start_client(self, name: str) -> None:
         """Start or restart a client process."""
         role, _, number = name.partition("-")
-        agents = self.accounts.agents
+        agents = self.accounts.agents[: self.workload.agents]
         if role in ("producer", "operator"):
             member, scope = self.accounts.producer, " ".join(SERVICE_SCOPES)
         else:
@@ -143,6 +153,7 @@ class SystemUnderTest:
             "client_id": member.client_id,
             "client_secret": member.client_secret,
             "agents": [agent.client_id for agent in agents],
+            "webhook_agents": [encode_id(Prefix.AGENT, agent) for agent in self.webhooks.active],
             "journal": str(self.folder / f"{name}.jsonl"),
             "stop": str(self.stop_file),
         }
@@ -222,11 +233,10 @@ def system(
     """
     folder.mkdir(parents=True, exist_ok=True)
     clocks = [off_by(hours) for hours in hours_off] or [{}]
-    settings = dict(SETTINGS)
+    settings = {**SETTINGS, "CHAOS_WEBHOOKS": "1"}
     if broken:
         settings["CHAOS_BROKEN"] = broken
-    if broken or hours_off:
-        settings["PYTHONPATH"] = os.pathsep.join([str(BROKEN), os.environ.get("PYTHONPATH", "")])
+    settings["PYTHONPATH"] = os.pathsep.join([str(BROKEN), os.environ.get("PYTHONPATH", "")])
     with ExitStack() as stack:
         if small_disk:
             stack.enter_context(small(folder / backend))
@@ -240,6 +250,14 @@ def system(
         engine = make_engine(storage.proxied_url)
         accounts = create_clients(Database(engine), workload)
         engine.dispose()
+        receiver = Receiver(folder, seed)
+        stack.callback(receiver.kill)
+        settings |= receiver.settings
+        # SQLite uses the clock of its server.
+        skew = hours_off[0] if hours_off and backend == "sqlite" else 0
+        webhooks = Webhooks(storage, receiver, timedelta(hours=skew))
+        for agent in accounts.agents[workload.agents :]:
+            webhooks.register(decode_id(Prefix.AGENT, agent.client_id) or b"")
         nodes, web_proxies = [], []
         ports = [free_port() for _ in range(2 if backend == "cluster" else web_nodes)]
         settings["RESTANTE_PUBLIC_URL"] = f"http://127.0.0.1:{ports[0]}"
@@ -261,7 +279,7 @@ def system(
             node.wait_until_ready()
         env = environment(storage.proxied_url, {**nodes[0].settings, **clocks[-1]})
         deployment = SystemUnderTest(
-            backend, folder, seed, workload, storage, nodes, web_proxies, env, accounts
+            backend, folder, seed, workload, storage, nodes, web_proxies, env, accounts, webhooks
         )
         if backend != "sqlite":
             deployment.start_maintainer()

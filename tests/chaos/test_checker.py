@@ -82,6 +82,21 @@ def read(at: float, after: int, up_to: int, numbers: list[int]) -> Call:
     return call("read", at, 200, {"after": after}, {"next_cursor": up_to, "numbers": numbers})
 
 
+def delivery(at: float, *, status: int = 200, webhook_id: str = "e2") -> Call:
+    asked = {"event_id": "e2", "generation": 1, "webhook_id": webhook_id, "url": "u"}
+    return call("delivery", at, status, asked, {})
+
+
+def end_webhook(at: float, **generations: int) -> Call:
+    return call("end_webhook", at, 0, {"url": "u", "generations": generations}, {})
+
+
+def publish_together(*numbers: int) -> Call:
+    parts = [publish(0, number) for number in numbers]
+    asked = {"key": "together", "items": [part.asked["items"][0] for part in parts]}
+    return call("publish", 0, 201, asked, {"events": [part.told["events"][0] for part in parts]})
+
+
 def row(number: int, **members: Any) -> Row:
     right: dict[str, Any] = {
         "event_id": f"e{number}",
@@ -152,6 +167,12 @@ WRONG: dict[str, Callable[[], set[str]]] = {
     "commit_order": lambda: broken(
         {"p1": publish(2, 1), "p1 again": None, "p2": publish(0, 2)}, {}
     ),
+    "request_order": lambda: broken({"p1": publish_together(2, 1)}, {}),
+    "holder_not_refused": lambda: broken(
+        {"a1 late": replace(ack(9, 1, status=409), told={"type": "/problems/stale-claim"})}, {}
+    ),
+    "webhooks_delivered": lambda: broken({"c2": delivery(3), "a2": delivery(4)}, {}),
+    "ended_webhooks_silent": lambda: broken({"c2": end_webhook(3), "a2": delivery(4)}, {}),
     "nothing_skipped": lambda: broken({"r": read(5, 0, 2, [2])}, {}),
     "no_stale_settle": lambda: broken({"a2 stale": ack(3.2, 2, 7)}, {}),
     "one_lease_holder": lambda: broken({"c2 twice": claim(3.1, 2, 2, fence=3)}, {}),
@@ -244,6 +265,16 @@ def test_resumption_may_skip_a_generation_but_no_fence_or_attempt() -> None:
     assert +count_resumptions([lost, valid]) == {"resumed": 1, "resumed after a lost response": 1}
     assert check(resume(7, 2, 3, fence=5)) == {"resumed_by_last_holder"}
     assert check(resume(7, 2, 3, fence=4, attempts=2)) == {"resumed_by_last_holder"}
+
+
+def test_only_an_accepted_delivery_completes_an_event() -> None:
+    def check(sent: Call, status: str = "completed") -> set[str]:
+        return broken({"c2": end_webhook(3, e2=1), "a2": sent}, {2: row(2, status=status)})
+
+    assert check(delivery(4)) == set()
+    assert check(delivery(4, status=429)) == check(delivery(4, status=0)) == {"no_stale_settle"}
+    assert check(delivery(4, webhook_id="other")) == {"webhooks_delivered"}
+    assert check(delivery(4, status=0), "quarantined") == {"webhooks_delivered"}
 
 
 def test_ineffective_cancel_is_a_violation() -> None:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from restante.lifecycle import check_fence
-from tests.restante.mutants import mutants
+from restante.lifecycle import check_fence, effective_state
+from tests.restante.mutants import in_place_of, mutants
 from tests.restante.test_lifecycle_fence import CASES, NOW
 
 
@@ -21,6 +21,21 @@ def test_every_fence_mutant_is_detected() -> None:
     variants = list(mutants(check_fence, boundaries=True))
     assert len(variants) >= 15
     assert not {description for description, variant in variants if not is_detected(variant)}
+
+
+def test_every_mutant_of_the_lease_expiry_is_detected() -> None:
+    variants = {
+        description.partition(" ")[2]: variant
+        for description, variant in mutants(effective_state, boundaries=True)
+    }
+    for mutation in (
+        "never `state is State.CLAIMED`",
+        "without `event.due_at > now`",
+        "turned `event.due_at > now`",
+        "just off `event.due_at > now`",
+    ):
+        with in_place_of(effective_state, variants[mutation]):
+            assert is_detected(check_fence), mutation
 
 
 def test_unmodified_fence_passes_all_cases() -> None:

@@ -1,7 +1,7 @@
 """Inject a deliberate bug into any server that has this directory on its path.
 
 CHAOS_BROKEN selects the bug. Its module is patched on import, so the import order does not change.
-This file also fixes `time.sleep` under libfaketime.
+This file also shortens the leases of webhooks, and fixes `time.sleep` under libfaketime.
 """
 
 from __future__ import annotations
@@ -11,7 +11,9 @@ import os
 import select
 import sys
 import time
+from collections.abc import Callable
 from copy import copy
+from datetime import timedelta
 from types import ModuleType, SimpleNamespace
 from typing import Any
 
@@ -66,7 +68,7 @@ def expire_without_recheck(timers: Any) -> None:
 def late_oldest_cursor(retention: Any) -> None:
     """Archive rows first and advance the oldest cursor afterwards."""
 
-    def eat(job: Any, recipient_id: bytes) -> int:
+    def archive_inbox(job: Any, recipient_id: bytes) -> int:
         from sqlalchemy import select, update  # noqa: PLC0415 - not before the server wants it
 
         from restante.storage.tables.inbox import inbox  # noqa: PLC0415 - likewise
@@ -90,7 +92,7 @@ def late_oldest_cursor(retention: Any) -> None:
             job.database.run(raise_late)
         return int(moved)
 
-    retention._archive_inbox = eat
+    retention._archive_inbox = archive_inbox
 
 
 def stale_ordering_keys(requests: Any) -> None:
@@ -140,11 +142,18 @@ BROKEN = {
 }
 
 
+def shorten_webhook_waits(delivery: Any) -> None:
+    """Let another relay take over after five seconds instead of a minute, and retry after one."""
+    delivery.EVENT_LEASE_SECONDS = 5
+    delivery.MAX_BACKOFF = timedelta(seconds=1)
+    sys.modules["restante.webhooks.scheduler"].LEASE_DURATION = timedelta(seconds=5)
+
+
 class PatchingFinder:
     """An import hook that patches one module after it loads."""
 
-    def __init__(self, name: str) -> None:
-        self._module, self._patch = BROKEN[name]
+    def __init__(self, module: str, patch: Callable[[Any], None]) -> None:
+        self._module, self._patch = module, patch
 
     def find_spec(self, name: str, path: object = None, target: ModuleType | None = None) -> Any:
         if name != self._module:
@@ -171,4 +180,6 @@ def sleep(seconds: float) -> None:
 if "FAKETIME" in os.environ:
     time.sleep = sleep
 if wanted := os.environ.get("CHAOS_BROKEN"):
-    sys.meta_path.insert(0, PatchingFinder(wanted))
+    sys.meta_path.insert(0, PatchingFinder(*BROKEN[wanted]))
+if "CHAOS_WEBHOOKS" in os.environ:
+    sys.meta_path.insert(0, PatchingFinder("restante.webhooks.delivery", shorten_webhook_waits))

@@ -23,7 +23,7 @@ from restante.webhooks.callbacks import Callback, CallbackMode, CallbackTransiti
 from restante.webhooks.challenger import Challenger
 from restante.webhooks.registration import DEFAULT_IN_FLIGHT, CallbackConfig, check_callback_url
 from restante.webhooks.relay import Relay
-from restante.webhooks.scheduler import Capacity
+from restante.webhooks.scheduler import Capacity, DeliveryPermissions
 from restante.webhooks.secrets import CallbackSecrets
 from testkit.factories import AgentInbox
 from testkit.serving import SECRET_KEY
@@ -59,7 +59,7 @@ class Hooks:
 
     def active(
         self,
-        inbox: AgentInbox,
+        inbox: AgentInbox | DeliveryPermissions,
         *,
         mode: CallbackMode = CallbackMode.DELIVER,
         projects: Iterable[str] | None = None,
