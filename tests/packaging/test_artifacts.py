@@ -87,7 +87,7 @@ def test_python_metadata_is_complete(artifacts: Path, package: str) -> None:
 
 
 def test_python_packages_pass_twine(artifacts: Path, tmp_path: Path) -> None:
-    tools = unavailable.had(lambda: install_from_index(["twine"], tmp_path))
+    tools = unavailable.skip_if_unavailable(lambda: install_from_index(["twine"], tmp_path))
     for suffix in (".whl", ".tar.gz"):
         run(
             tools,
@@ -101,7 +101,10 @@ def test_python_packages_pass_twine(artifacts: Path, tmp_path: Path) -> None:
 
 def test_npm_package_has_valid_exports_types_and_links(artifacts: Path, tmp_path: Path) -> None:
     lock = Path(npm.__file__).with_name("package_linters")
-    tools = unavailable.had(lambda: npm.installed(lock, "package-linters")) / "node_modules/.bin"
+    tools = (
+        unavailable.skip_if_unavailable(lambda: npm.installed(lock, "package-linters"))
+        / "node_modules/.bin"
+    )
     package = str(artifacts / NPM_PACKAGE)
     run(tools, "publint", "run", "--strict", package, cwd=tmp_path)
     # The package has only ES modules.
@@ -113,11 +116,11 @@ def test_npm_package_has_valid_exports_types_and_links(artifacts: Path, tmp_path
 def test_packages_work_in_clean_environments(artifacts: Path, tmp_path: Path, suffix: str) -> None:
     """Each package has its own environment, so that none can borrow a dependency from another."""
     server_file, sdk_file = find_distributions(artifacts, suffix)
-    server = unavailable.had(
+    server = unavailable.skip_if_unavailable(
         lambda: install_from_index([f"{server_file}[server]"], tmp_path / "server")
     )
-    sdk = unavailable.had(lambda: install_from_index([sdk_file], tmp_path / "sdk"))
-    node = Path(unavailable.had(npm.node)).parent
+    sdk = unavailable.skip_if_unavailable(lambda: install_from_index([sdk_file], tmp_path / "sdk"))
+    node = Path(unavailable.skip_if_unavailable(npm.node)).parent
     (tmp_path / "package.json").write_text("{}")
     run(node, "npm", "install", "--offline", str(artifacts / NPM_PACKAGE), cwd=tmp_path)
 

@@ -122,7 +122,7 @@ def library(wheels: list[str], tmp_path_factory: pytest.TempPathFactory) -> Path
     ranges = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
     oldest = [requirement.partition(",")[0].replace(">=", "==") for requirement in ranges]
     folder = tmp_path_factory.mktemp("library")
-    return unavailable.had(lambda: install_from_index([wheels[0], *oldest], folder))
+    return unavailable.skip_if_unavailable(lambda: install_from_index([wheels[0], *oldest], folder))
 
 
 @pytest.mark.timeout(600)
@@ -152,7 +152,7 @@ def test_wheels_work_with_the_newest_allowed_dependencies(
 ) -> None:
     """The lock is not used: this is what `pip install` gives a user."""
     requirements = [f"{wheels[0]}[server,otel]", f"{wheels[1]}[otel]"]
-    folder = unavailable.had(lambda: install_from_index(requirements, tmp_path))
+    folder = unavailable.skip_if_unavailable(lambda: install_from_index(requirements, tmp_path))
     exercise(folder, tmp_path)
 
 
