@@ -24,7 +24,7 @@ FAULTS = (*CRASHES, "clients drop_responses", "database cut off", "database drop
 @pytest.mark.servers_only
 @pytest.mark.timeout(600)
 def test_guarantees_hold_under_faults(backend: str, tmp_path: Path) -> None:
-    workload = Workload(producers=1, agents=1, consumers=2, readers=1, webhooks=1)
+    workload = Workload(producers=1, gap_seconds=0.4, consumers=3, readers=1, webhooks=1)
     with system(backend, tmp_path, seed=SEED, workload=workload) as deployment:
         report = run_faults(deployment, FAULTS, pace=PACE)
     say("\n".join(report.lines()))
