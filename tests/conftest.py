@@ -36,6 +36,7 @@ from tests.support.databases import (
     lasting_sqlite_urls,
 )
 from tests.support.session import APPLICATION_KINDS, KINDS, ServersOfRun, known_url
+from tests.support.stopped_clock import stop_database_clock
 
 # Each of these folders runs on one worker. Attack tests share one server. Race tests poll InnoDB's
 # table of transactions, which is refreshed only when nobody has read it for 100 ms.
@@ -385,6 +386,13 @@ def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
     """Include the fields of each record in `caplog.text`."""
     caplog.handler.setFormatter(_CaptureFormatter())
     return caplog
+
+
+@pytest.fixture
+def stopped_clock() -> Iterator[None]:
+    """Stop the database's clock, for tests that come within seconds of a deadline."""
+    with stop_database_clock():
+        yield
 
 
 @pytest.fixture

@@ -22,7 +22,7 @@ from tests.attacks.http_client import FORM, new_address
 from tests.attacks.target_server import Attacker, Tenant, unknown_id
 from tests.blueprints.oauth.forged_tokens import encode, payload_of
 
-pytestmark = pytest.mark.usefixtures("backend")
+pytestmark = pytest.mark.usefixtures("backend", "stopped_clock")
 
 INVALID = "401 invalid_client"
 COPIES = 8

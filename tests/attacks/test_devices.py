@@ -26,7 +26,7 @@ from tests.attacks.logins import DEVICE, begin, change_device, poll
 from tests.attacks.operators import Operator, new_operator
 from tests.attacks.target_server import Attacker, Tenant
 
-pytestmark = [pytest.mark.usefixtures("backend"), pytest.mark.all_databases]
+pytestmark = [pytest.mark.usefixtures("backend", "stopped_clock"), pytest.mark.all_databases]
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from tests.attacks.logins import begin, change_login, log_in, poll, refresh
 from tests.attacks.operators import new_operator
 from tests.attacks.target_server import Attacker, Tenant
 
-pytestmark = [pytest.mark.usefixtures("backend"), pytest.mark.all_databases]
+pytestmark = [pytest.mark.usefixtures("backend", "stopped_clock"), pytest.mark.all_databases]
 
 ROUNDS = 20
 

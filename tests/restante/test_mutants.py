@@ -47,6 +47,7 @@ from tests.restante.inbox.leasing import (
 from tests.restante.mutants import in_place_of, mutants
 from tests.restante.quarantine import test_redrive
 from tests.support.databases import TestDatabase, empty_tables
+from tests.support.stopped_clock import stop_database_clock
 
 pytestmark = pytest.mark.slow
 
@@ -205,7 +206,7 @@ def fails(scenario: Scenario, sqlite: Any, cpu_seconds: float = MAX_CPU_SECONDS)
     url, engine = sqlite
     empty_tables(engine)
     database = TestDatabase("sqlite", url, engine)
-    with pytest.MonkeyPatch.context() as patch:
+    with stop_database_clock(), pytest.MonkeyPatch.context() as patch:
         try:
             arguments = dict(fixtures(scenario, database, patch))
             with limit_cpu(cpu_seconds):

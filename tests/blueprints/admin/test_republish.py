@@ -13,6 +13,8 @@ from tests.blueprints.support.administration import audited, faults, step
 from tests.blueprints.support.resources import expire_by_retention
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
 WHY = {"reason": "The agent is back."}
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from restante.auth.server_keys import KeyPurpose, ServerKeys
 from restante.webhooks.relay import Relay
 from restante.webhooks.scheduler import Capacity
@@ -13,6 +15,8 @@ from tests.blueprints.support.administration import administrator
 from tests.blueprints.support.callbacks import FakeReceiver, decided, http, problem, registered
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 from tests.support.jobs import make_job
+
+pytestmark = pytest.mark.usefixtures("stopped_clock")
 
 
 def make_relay(fake_receiver: FakeReceiver) -> Relay:

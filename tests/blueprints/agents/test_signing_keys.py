@@ -14,6 +14,8 @@ from testkit.signer import number, public_jwk
 from tests.blueprints.support.world import Caller, World, verbs
 from tests.vectors import rfc9421 as vectors
 
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
 KEYS: dict[str, Callable[[], Any]] = {
     "ed25519": ed25519.Ed25519PrivateKey.generate,
     "ecdsa-p256-sha256": lambda: ec.generate_private_key(ec.SECP256R1()),

@@ -225,13 +225,13 @@ def test_overload_returns_503_with_retry_after(
 class TestRates:
     @pytest.fixture
     def settings(self) -> dict[str, object]:
-        return {"rate_limit_per_second": 0.5}
+        return {"rate_limit_per_second": 0.001}
 
     def test_past_the_limit_calls_are_429(self, alice: Caller, bob: Caller) -> None:
         assert alice.get("A/inbox").status_code == 200
         refused = alice.get("A/inbox")
         assert (refused.status_code, refused.json["type"]) == (429, "/problems/rate-limited")
-        assert 1 <= int(refused.headers["Retry-After"]) <= 5
+        assert 1 <= int(refused.headers["Retry-After"]) <= 1_002
         assert bob.get("A/inbox").status_code == 200
 
 

@@ -14,6 +14,8 @@ from restante.storage.tables.audit import audit_entry
 from tests.blueprints.oauth.conftest import ISSUER, Server, basic, public_id
 from tests.blueprints.oauth.login_helpers import Login
 
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
 DEVICE = "urn:ietf:params:oauth:grant-type:device_code"
 
 

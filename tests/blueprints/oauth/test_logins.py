@@ -20,6 +20,8 @@ from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.tables.auth import refresh_token, revoked_token
 from tests.blueprints.oauth.login_helpers import Login, make_approver
 
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
 
 def test_approved_device_gets_its_tokens_once(login: Login) -> None:
     started = login.start()

@@ -20,7 +20,7 @@ from tests.blueprints.support.assignments import assign, settle
 from tests.blueprints.support.waits import Waits, replace_waits
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
-pytestmark = pytest.mark.usefixtures("database")
+pytestmark = pytest.mark.usefixtures("stopped_clock", "database")
 
 
 @pytest.fixture

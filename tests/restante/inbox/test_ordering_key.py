@@ -9,6 +9,8 @@ from restante.lifecycle import State
 from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.restante.snapshot import only_changing
 
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
 
 def publish_three(inbox: AgentInbox, **members: object) -> list[bytes]:
     return [inbox.publish(ordering_key="k", **members).event_id for _ in range(3)]

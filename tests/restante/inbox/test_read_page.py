@@ -16,6 +16,8 @@ from restante.storage.tables.notifications import node, open_stream
 from testkit.factories import AgentInbox, pass_time
 from tests.restante.snapshot import unchanged
 
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
 
 def numbers(inbox: AgentInbox, *slugs: str, **members: object) -> list[int]:
     return [orjson.loads(e)["sequence_number"] for e in inbox.page(*slugs, **members).events]

@@ -10,6 +10,8 @@ from restante.storage.ids import new_id
 from testkit.factories import AgentInbox, Tenant, pass_time
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
 
 def sweep_result(inbox: AgentInbox, slug: str = "p") -> SweepResult | None:
     pair = (inbox.id, inbox.tenant.projects[slug].id)

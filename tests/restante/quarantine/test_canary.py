@@ -25,6 +25,8 @@ from tests.restante.quarantine.factories import (
 )
 from tests.support.jobs import make_job
 
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
 
 def start_canary_job(inbox: AgentInbox, count: int = 3) -> tuple[bytes, list[bytes]]:
     """Start a job, redrive its canary, and return the job with its events."""

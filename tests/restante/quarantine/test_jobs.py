@@ -32,6 +32,8 @@ from tests.restante.quarantine.factories import (
 from tests.restante.snapshot import unchanged
 from tests.support.jobs import make_job
 
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
 
 def test_a_dry_run_counts_and_changes_nothing(inbox: AgentInbox) -> None:
     poison(inbox, 3)

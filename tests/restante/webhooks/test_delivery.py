@@ -28,6 +28,8 @@ from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
 
 @pytest.fixture
 def hooks(database: TestDatabase) -> Hooks:

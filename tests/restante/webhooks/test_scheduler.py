@@ -18,6 +18,8 @@ from tests.blueprints.support.callbacks import http, right
 from tests.restante.webhooks.fakes import VERBS, Hooks
 from tests.support.databases import TestDatabase
 
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
 
 @pytest.fixture
 def hooks(database: TestDatabase) -> Hooks:

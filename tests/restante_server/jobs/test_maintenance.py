@@ -107,14 +107,14 @@ def test_prune_deletes_only_rows_before_the_cutoff(database: TestDatabase) -> No
         {
             "recipient_id": b"r" * 16,
             "claim_ref": n.to_bytes(16),
-            "created_at": now + timedelta(seconds=n),
+            "created_at": now + timedelta(hours=n),
         }
         for n in range(5)
     ]
     database.run(lambda s: s.execute(insert(claim_record), rows))
-    pass_time(database, 3.5)
-    kept = timedelta(seconds=1.5)
-    assert database.run(lambda s: prune(s, claim_record.c.created_at, kept)) in (2, 3)
+    pass_time(database, 4 * 3600)
+    kept = timedelta(hours=1.5)
+    assert database.run(lambda s: prune(s, claim_record.c.created_at, kept)) == 3
 
 
 def test_a_sample_is_taken_once_a_slot(database: TestDatabase, tenant: Tenant) -> None:

@@ -25,6 +25,8 @@ from tests.blueprints.support.callbacks import SECRET, http, registered
 from tests.blueprints.support.world import World
 from tests.restante.egress.servers import egress_to, serving
 
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
 
 @pytest.fixture
 def setup(world: World) -> CallbackSetup:
@@ -113,7 +115,9 @@ def test_test_delivery_is_not_sent_if_the_webhook_is_rejected_meanwhile(
 def test_retry_now_ends_the_backoff_of_the_webhook_and_the_event(
     setup: CallbackSetup, status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("random.uniform", max)  # A backoff can otherwise be zero.
+    # The random backoffs of the webhook and of the event can otherwise be zero.
+    monkeypatch.setattr("random.uniform", max)
+    monkeypatch.setattr("random.random", lambda: 1.0)
     callback_id = setup.approve_new()
     event_id = setup.publish(backoff={"base_seconds": 300, "max_seconds": 600})
     setup.respond_with(status)

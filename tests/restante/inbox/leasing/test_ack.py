@@ -18,6 +18,8 @@ from restante.storage.tables.quarantine import event_failure, event_history
 from testkit.factories import PAYLOAD, AgentInbox, Event, Tenant, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
 
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
 
 def test_ack_completes_the_event(inbox: AgentInbox, events_by_state: dict[str, bytes]) -> None:
     inbox.publish()

@@ -9,6 +9,8 @@ from restante.lifecycle import State
 from testkit.factories import AgentInbox, Tenant, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
 
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
 
 def test_release_without_error_refunds_the_attempt(
     inbox: AgentInbox, events_by_state: dict[str, bytes]

@@ -11,6 +11,8 @@ from restante.storage.tables.inbox import event_content
 from testkit.factories import AgentInbox, pass_time, set_rules
 from tests.restante.snapshot import only_changing, unchanged
 
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
 
 def test_renew_changes_only_the_lease_expiry(
     inbox: AgentInbox, events_by_state: dict[str, bytes]

@@ -16,6 +16,8 @@ from tests.races.verbs import claiming, ids
 from tests.support.groups import exchange_request, run_group
 from tests.support.jobs import make_job
 
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
 CLAIM_ID = "c" * 16
 
 

@@ -16,6 +16,8 @@ from testkit.factories import AgentInbox, Tenant, pass_time, set_rules
 from testkit.plans import statements_of
 from tests.restante.snapshot import unchanged
 
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
 
 def assert_inbox_full(inbox: AgentInbox, number: int = 1, **members: object) -> dict[str, object]:
     with unchanged(inbox.database), pytest.raises(InboxFull) as full:
