@@ -5,20 +5,24 @@ from __future__ import annotations
 import atexit
 import json
 import os
+import secrets
 import shlex
 import shutil
 import signal
+import sqlite3
 import subprocess
 import sys
 import tempfile
 import urllib.request
 from collections.abc import Mapping, Sequence
+from contextlib import closing
 from functools import cache
 from pathlib import Path
 from typing import Any
 
 import psutil
 
+from restante.storage.clock import process_now
 from testkit import forked
 from testkit.ports import free_port
 from testkit.processes import Process
@@ -55,6 +59,27 @@ def environment(database_url: str, settings: Mapping[str, str]) -> dict[str, str
     return {**inherited, **fixed, **settings}
 
 
+def copy_sqlite_template(database_url: str) -> None:
+    """If the URL names a missing SQLite file, create it without running the migrations again."""
+    file = Path(database_url.removeprefix("sqlite:///"))
+    if not file.is_absolute() or file.exists():
+        return
+    file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    shutil.copy(_migrate_sqlite_template(), file)
+    with closing(sqlite3.connect(file)) as connection, connection:
+        connection.execute(
+            "UPDATE restante_incarnation SET incarnation_id = ?, started_at = ?",
+            (secrets.token_hex(16), process_now()),
+        )
+
+
+@cache
+def _migrate_sqlite_template() -> Path:
+    file = scratch() / "template.db"
+    RestanteCommand(f"sqlite:///{file}").text("db", "upgrade")
+    return file
+
+
 class RestanteCommand:
     """Runs `restante …` against a database."""
 
@@ -81,7 +106,8 @@ class RestanteCommand:
         return answer
 
     def upgrade(self) -> None:
-        """Migrate the database to the current schema."""
+        """Migrate the database to the current schema. A new SQLite file starts as a copy."""
+        copy_sqlite_template(self.environment["RESTANTE_DATABASE_URL"])
         self.text("db", "upgrade")
 
     def create_tenant(self, name: str) -> str:

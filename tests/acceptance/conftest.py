@@ -11,7 +11,7 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante_server import migrate
 from restante_server.app_root import MIGRATIONS
-from testkit.serving import Served
+from testkit.serving import Served, copy_sqlite_template
 from tests.acceptance.deployment import Deployment
 
 Serve = Callable[..., Served]
@@ -19,6 +19,7 @@ SetUp = Callable[..., Deployment]
 
 
 def upgraded(url: str) -> Database:
+    copy_sqlite_template(url)
     engine = make_engine(url)
     migrate.upgrade(engine, MIGRATIONS)
     return Database(engine)

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from testkit.ports import free_port
 from testkit.processes import Process
-from testkit.serving import RestanteProcess, environment
+from testkit.serving import RestanteProcess, copy_sqlite_template, environment
 from testkit.waiting import wait_until
 from tests.docs.pages import ROOT, Block
 from tests.docs.transcripts import SERVED_AT, assert_alike, pattern
@@ -49,6 +49,7 @@ def serve_demo(folder: Path, extra_settings: Mapping[str, str] | None = None) ->
         **(extra_settings or {}),
     }
     variables = environment(f"sqlite:///{folder / 'instance' / 'restante.db'}", settings)
+    copy_sqlite_template(variables["RESTANTE_DATABASE_URL"])
     words = recipe[1].replace("$(PORT)", str(port)).split()
     server = RestanteProcess(words, log=folder / "serve.log", env=variables)
     try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -12,6 +13,12 @@ from typing import Any
 
 import httpx2
 
+from restante.accounts.agents import create_agent
+from restante.accounts.enrollment import EnrolledClient
+from restante.accounts.services import create_service
+from restante.storage.engine import make_engine
+from restante.storage.ids import Prefix, decode_id
+from restante.storage.transaction import Database
 from restante_agent import AsyncClient, Client
 from restante_agent.messages import Request, parse_json_body
 from restante_agent.protocol.calls.base import Call
@@ -40,7 +47,9 @@ class Account:
         """Return an access token with all granted scopes."""
         form = {"grant_type": "client_credentials", "scope": "granted"}
         credentials = (self.client_id, self.client_secret)
-        response = httpx2.post(f"{self.url}/oauth/token", data=form, auth=credentials, timeout=60)
+        response = httpx2.post(
+            f"{self.url}/oauth/token", data=form, auth=credentials, timeout=60, trust_env=False
+        )
         return response.json()["access_token"]
 
     def environment(self, state: Path) -> dict[str, str]:
@@ -87,8 +96,7 @@ class Server:
         """Create an agent with these grants in the project (default: read, claim, publish)."""
         self._count += 1
         grants = tuple(f"agent:{PROJECT}:{v}" for v in actions or ("read", "claim", "publish"))
-        created = self.command.create_agent(self.tenant, f"agent-{self._count}", grants=grants)
-        return Account(self.served.url, created["client_id"], created["client_secret"])
+        return self._create(create_agent, name=f"agent-{self._count}", grants=grants)
 
     def named_agent(
         self, name: str, *actions: str, project: str = PROJECT, **fields: Any
@@ -110,5 +118,15 @@ class Server:
 
     def service(self, *scopes: str) -> Account:
         self._count += 1
-        created = self.command.create_service(self.tenant, f"service-{self._count}", scopes=scopes)
-        return Account(self.served.url, created["client_id"], created["client_secret"])
+        return self._create(create_service, name=f"service-{self._count}", scopes=scopes)
+
+    @cached_property
+    def _database(self) -> Database:
+        return Database(make_engine(self.served.database_url, busy_seconds=30))
+
+    def _create(self, create: Callable[..., EnrolledClient], **fields: Any) -> Account:
+        """Create a client directly in the database, which is much faster than a command."""
+        tenant_id = decode_id(Prefix.TENANT, self.tenant)
+        created = self._database.run(lambda session: create(session, tenant_id, **fields))
+        self._database.engine.dispose()
+        return Account(self.served.url, created.public_id, created.client_secret)

@@ -112,6 +112,7 @@ class Inbox:
             f"{self.account.url}/api/v1/agents/me/inbox?limit=1000",
             headers={"authorization": f"Bearer {self.account.fetch_token()}"},
             timeout=60,
+            trust_env=False,  # SSL_CERT_FILE would be loaded for each request.
         ).content
 
     def read_labels(self) -> list[Any]:
