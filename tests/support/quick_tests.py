@@ -53,7 +53,7 @@ BY_PACKAGE = {
     "blueprints/console/tenant": "platform",
     "blueprints/mcp": "auth resources",
     "blueprints/mcp/tools": "memory publishing rooms",
-    "blueprints/oauth": "bearer discovery logins revocation",
+    "blueprints/oauth": "access_tokens discovery logins revocation",
     "blueprints/producers": "assignments completion_reports receipts",
     "blueprints/producers/sources": "signatures",
     "blueprints/public": "reference static_files",
