@@ -44,7 +44,8 @@ def set_suspended(
         return found, False
     save_status(session, found.id, status)
     action = Action.TENANT_SUSPEND if suspended else Action.TENANT_RESUME
-    record_tenant_action(session, found.id, action, audit, reason)
+    for chain in (None, found.id):  # The platform's log and the tenant's.
+        record(session, chain, audit, action, encode_id(Prefix.TENANT, found.id), reason=reason)
     return replace(found, status=status), True
 
 
@@ -71,16 +72,3 @@ def save_status(session: Session, tenant_id: bytes, status: TenantStatus) -> Non
         .where(tenant.c.tenant_id == tenant_id)
         .values(status=status.value, status_changed_at=database_now(session))
     )
-
-
-def record_tenant_action(
-    session: Session,
-    tenant_id: bytes,
-    action: Action,
-    audit: AuditContext,
-    reason: str | None = None,
-) -> None:
-    """Audit an action of the platform on a tenant, in the logs of both."""
-    target = encode_id(Prefix.TENANT, tenant_id)
-    for chain in (None, tenant_id):
-        record(session, chain, audit, action, target, reason=reason)

@@ -120,10 +120,9 @@ def _prepare(
         check_publications(request.producer, publications)
         with report_addresses_as_given(agent_ids):
             recipients.check(publications)
-        batch = build_batch(session, request.producer, publications, recipients)
+        return build_batch(session, request.producer, publications, recipients)
     except RestanteError as error:
         return error
-    return batch
 
 
 def _require_distinct_keys(requests: Sequence[_ValidRequest]) -> None:

@@ -168,3 +168,9 @@ def test_invalid_project_and_name_are_reported_together(world: World, admin: Bro
     assert "The project's name must be" in admin.page.text
     assert create(admin, project="", new_project="a b").status_code == 422
     assert read_grants(world) is None
+
+
+def test_connect_page_warns_if_the_agent_cannot_claim(world: World, admin: Browser) -> None:
+    reader = world.agent("acme", "reader", verbs("main", "read"))
+    admin.get(f"/inboxes/{reader.id}/connect")
+    assert "cannot claim events in any project" in admin.page.text
