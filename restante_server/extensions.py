@@ -271,7 +271,9 @@ def run_in_db_session(work: Callable[[Session], T]) -> T:
 
     def open_session(info: dict[Any, Any]) -> orm.Session:
         db.session.remove()
-        return db.session(info=info)
+        session = db.session(info=info)
+        session.begin()
+        return session
 
     return app_state().database.run(work, open_session=open_session)
 

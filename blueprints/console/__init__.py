@@ -69,6 +69,8 @@ from restante.inbox.error_text import summarize_error
 __all__ = ["install"]
 
 blueprint = Blueprint("console", __name__)
+blueprint.context_processor(layout.build_template_context)
+blueprint.after_request(responses.add_security_headers)
 blueprint.after_request(responses.redirect_whole_page)
 errors.register_error_pages(blueprint)
 for _module in (

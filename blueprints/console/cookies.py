@@ -11,7 +11,8 @@ import hmac
 import secrets
 from datetime import timedelta
 
-from flask import Request, Response
+from flask import Request
+from werkzeug import Response
 
 from restante_server.extensions import app_state
 

@@ -123,7 +123,7 @@ class EditForm(Form):
     POST request, the form also reads the submitted values.
 
     Attributes:
-        error: Why `create` or `save` failed, for `render_page`.
+        error: Why `create` or `save` failed, for `render_form`.
         fingerprints: The hidden fields that a form needs for `save`.
         error_format: The sentence for a `problem` that the engine reports, with the field's `label`.
         empty_label: How the message about a conflict describes an empty value.

@@ -6,13 +6,14 @@ import logging
 import random
 from dataclasses import dataclass
 
-from flask import Blueprint, Flask, Response, request
+from flask import Blueprint, Flask, make_response, redirect, render_template, request
+from werkzeug import Response
 from werkzeug.exceptions import HTTPException, MethodNotAllowed
 
 from blueprints.api import problems
 from blueprints.api.call import request_id
 from blueprints.console import responses
-from blueprints.console.cookies import SESSION_COOKIE, read_cookie
+from blueprints.console.cookies import SESSION_COOKIE, get_theme, read_cookie
 from blueprints.console.forms import InvalidInput
 from blueprints.console.guard import CsrfFailed, SignedOut, WrongHost, is_background_request
 from blueprints.console.layout import NAV_ITEMS
@@ -101,7 +102,7 @@ def register_routing_errors(app: Flask) -> None:
         signed_in = read_cookie(request, SESSION_COOKIE) is not None and html == json
         if request.path.startswith(API_PREFIXES) or not (html > json or signed_in):
             return problems.handle_http_exception(error)
-        return _render_error(error)
+        return responses.add_security_headers(_render_error(error))
 
     app.register_error_handler(404, handle)
     app.register_error_handler(405, handle)
@@ -110,9 +111,9 @@ def register_routing_errors(app: Flask) -> None:
 def _render_error(error: Exception) -> Response:
     if isinstance(error, SudoRequired):
         if is_background_request():
-            return responses.no_content()
+            return Response(status=204)
         url = sudo_url(error.members.get("draft"))
-        return responses.htmx_redirect(url) if htmx else responses.redirect(url)
+        return responses.htmx_redirect(url) if htmx else redirect(url, 303)
     page = _choose_error_page(error)
     if page is _SERVER_ERROR:
         log.error(
@@ -129,16 +130,20 @@ def _render_error(error: Exception) -> Response:
     sign_in = responses.sign_in_url() if isinstance(error, SignedOut) else None
     suggest = page is _NOT_FOUND and read_cookie(request, SESSION_COOKIE) is not None
     sections = [item for item in NAV_ITEMS if suggest and request.path.startswith(f"{item.path}/")]
-    response = responses.render(
-        "error.html",
+    response = make_response(
+        render_template(
+            "console/error.html",
+            request_id=request_id(request),
+            theme=get_theme(request),
+            title=page.title,
+            text=text,
+            public_url=home,
+            back_url=back,
+            sign_in_url=sign_in,
+            section=sections[0] if sections else None,
+            page_url=responses.nearest_page() if page is _METHOD_NOT_ALLOWED else None,
+        ),
         page.status,
-        title=page.title,
-        text=text,
-        public_url=home,
-        back_url=back,
-        sign_in_url=sign_in,
-        section=sections[0] if sections else None,
-        page_url=responses.nearest_page() if page is _METHOD_NOT_ALLOWED else None,
     )
     if isinstance(error, errors.RateLimited):
         response.headers["Retry-After"] = str(error.retry_after_seconds)

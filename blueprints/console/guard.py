@@ -7,12 +7,12 @@ import hmac
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
 from urllib.parse import urlsplit
 
 import flask_login
-from flask import Response, current_app, request, url_for
-from werkzeug.exceptions import HTTPException
+from flask import current_app, redirect, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 
 from blueprints.api.admission import admit_remembered
 from blueprints.api.auth import requires, signed_in
@@ -28,7 +28,13 @@ from restante.audit.chain import record_refusal
 from restante.audit.entries import Action
 from restante.auth.login.sessions import find_timed_out_operator
 from restante.errors import NotFound, RestanteError
-from restante.permissions.roles import RULES, Permission, SudoRequired, permission_error
+from restante.permissions.roles import (
+    RULES,
+    Permission,
+    PermissionDenied,
+    SudoRequired,
+    permission_error,
+)
 from restante.session import Session
 from restante_server.extensions import (
     app_state,
@@ -38,8 +44,7 @@ from restante_server.extensions import (
     run_in_db_session,
 )
 
-View = Callable[..., Response | RestanteError]
-GuardedView = Callable[..., Response]
+View = Callable[..., ResponseReturnValue]
 
 CSRF_FIELD = "csrf"
 MAX_FORM_BYTES = 16 * 1024
@@ -86,12 +91,13 @@ def permission_required(
     draft_form: type[EditForm] | None = None,
     own_transactions: bool = False,
     max_bytes: int | BodyLimit = MAX_FORM_BYTES,
-) -> Callable[[View], GuardedView]:
+) -> Callable[[View], View]:
     """Require a signed-in operator, and run the view in one transaction on `db.session`.
 
     The view receives the database session, then the URL's variables. `current_user` is loaded in the
-    same transaction, and again if the transaction is retried. A denied request is written to the
-    audit log and committed before the error is raised. A view gets the same by returning `deny()`.
+    same transaction, and again if the transaction is retried. An exception, including `abort`, rolls
+    the transaction back. `PermissionDenied` is then written to the audit log, and `SudoRequired`
+    leads to re-authentication.
 
     Args:
         permission: The permission that the operator's role must include. Some permissions also
@@ -99,7 +105,7 @@ def permission_required(
         sudo_label: Require sudo mode, and save the form while the operator re-authenticates. The
             label is the text of the button that then submits the form.
         draft_label: Like `sudo_label`, but do not require sudo mode. The form is saved if the
-            session has expired, or if the view returns `require_sudo()`.
+            session has expired, or if the view raises `SudoRequired`.
         sudo_resume: The endpoint that receives the saved form instead of this view.
         draft_form: The form whose fields may be saved. None of them may hold a secret.
         own_transactions: The view makes an outbound request or a long computation, which no
@@ -111,27 +117,29 @@ def permission_required(
         permission is not None and RULES[permission].requires_sudo
     )
 
-    def decorate(view: View) -> GuardedView:
-        def authorize(session: Session, path: dict[str, str]) -> Response | RestanteError | None:
-            if (error := _check_access(session, permission, needs_sudo=needs_sudo)) is not None:
-                return error
+    def decorate(view: View) -> View:
+        def authorize(session: Session, path: dict[str, str]) -> ResponseReturnValue | None:
+            if permission is not None and not current_user.can(permission):
+                raise permission_error(permission)
+            if needs_sudo and not current_user.in_sudo_mode:
+                raise SudoRequired
             return None if own_transactions else view(session, **path)
 
         protected = flask_login.login_required(authorize)
 
         @functools.wraps(view)
-        def guarded(**path: str) -> Response:
+        def guarded(**path: str) -> ResponseReturnValue:
             try:
-                result = _run_request(protected, path, max_bytes=max_bytes)
-                if result is None:
-                    result = view(**path)
-                if isinstance(result, responses.Page):
-                    result.render()
+                response = _run_request(protected, path, max_bytes=max_bytes)
+                return view(**path) if response is None else response
+            except (PermissionDenied, CsrfFailed) as error:
+                if current_user.is_authenticated:
+                    run_in_db_session(functools.partial(_record_denial, error=error))
+                raise
+            except SudoRequired:
+                raise SudoRequired(draft=run_in_db_session(_save_sudo_form)) from None
             finally:
                 forget_user()
-            if isinstance(result, RestanteError):
-                raise result
-            return result
 
         if label := sudo_label or draft_label:
             setattr(guarded, _SUDO_FORM, SudoForm(label, sudo_resume, draft_form))
@@ -140,16 +148,12 @@ def permission_required(
     return decorate
 
 
-def login_required(**options: Any) -> Callable[[View], GuardedView]:
-    """Require a signed-in operator of any role. The options are those of `permission_required`."""
-    return permission_required(None, **options)
+def login_required(view: View) -> View:
+    """Require a signed-in operator of any role. See `permission_required`."""
+    return permission_required(None)(view)
 
 
-def deny(session: Session, error: RestanteError) -> RestanteError:
-    """Write a denied request to the audit log, and return the error.
-
-    The view must return the error, not raise it. The guard raises it after the commit.
-    """
+def _record_denial(session: Session, error: RestanteError) -> None:
     path = request.path
     public_id = _PUBLIC_ID.search(path)
     target, reason = (
@@ -157,7 +161,6 @@ def deny(session: Session, error: RestanteError) -> RestanteError:
     )
     tenant_id, audit = current_user.operator.tenant_id, current_user.origin
     record_refusal(session, tenant_id, audit, Action.REQUEST_REFUSE, target, reason=reason)
-    return error
 
 
 def find_sudo_form(path: str) -> SudoForm | None:
@@ -204,11 +207,11 @@ def is_same_origin() -> bool:
 
 
 def _run_request(
-    view: Callable[[Session, dict[str, str]], Response | RestanteError | None],
+    view: Callable[[Session, dict[str, str]], ResponseReturnValue | None],
     path: dict[str, str],
     *,
     max_bytes: int | BodyLimit,
-) -> Response | RestanteError | None:
+) -> ResponseReturnValue | None:
     """Check the host and the CSRF token, then load the user and run the view in one transaction."""
     check_host()
     token = read_cookie(request, SESSION_COOKIE)
@@ -219,32 +222,13 @@ def _run_request(
             return _redirect_to_sign_in()
         raise SignedOut if is_same_origin() else CsrfFailed
 
-    def work(session: Session) -> Response | RestanteError | None:
+    def work(session: Session) -> ResponseReturnValue | None:
         reload_user(extend_session=not is_background_request())
-        if csrf_ok:
-            return view(session, path)
-        if current_user.is_authenticated:
-            return deny(session, CsrfFailed())
-        raise CsrfFailed
+        if not csrf_ok:
+            raise CsrfFailed
+        return view(session, path)
 
-    try:
-        return run_in_db_session(work)
-    except HTTPException as aborted:
-        if isinstance(
-            aborted.response, responses.Page
-        ):  # The view called `abort(page)` to roll back.
-            return aborted.response
-        raise
-
-
-def _check_access(
-    session: Session, permission: Permission | None, *, needs_sudo: bool
-) -> RestanteError | None:
-    if permission is not None and not current_user.can(permission):
-        return deny(session, permission_error(permission))
-    if needs_sudo and not current_user.in_sudo_mode:
-        return require_sudo(session)
-    return None
+    return run_in_db_session(work)
 
 
 def _passes_csrf_check(cookie: str | None, max_bytes: int | BodyLimit = MAX_FORM_BYTES) -> bool:
@@ -264,11 +248,10 @@ def _find_submitted_sudo_form() -> SudoForm | None:
     return find_sudo_form(request.path) if request.method == "POST" else None
 
 
-def require_sudo(session: Session) -> SudoRequired:
-    """Save the form if possible, and return the error that leads to re-authentication."""
-    if submitted := _find_submitted_sudo_form():
-        return SudoRequired(draft=save_form(session, current_user, submitted.form))
-    return SudoRequired()
+def _save_sudo_form(session: Session) -> str | None:
+    """Save the submitted form if its view allows that, and return the draft's id."""
+    submitted = _find_submitted_sudo_form()
+    return None if submitted is None else save_form(session, current_user, submitted.form)
 
 
 def _handle_invalid_session() -> Response:
@@ -294,7 +277,7 @@ def _redirect_to_sign_in(next_url: str | None = None) -> Response:
         return responses.htmx_redirect(
             responses.url_with_next("console.sign_in.index", next_url or responses.referring_page())
         )
-    return responses.redirect(responses.sign_in_url(next_url))
+    return redirect(responses.sign_in_url(next_url), 303)
 
 
 login_manager.unauthorized_handler(_handle_invalid_session)

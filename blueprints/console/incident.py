@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, redirect, request
+from werkzeug import Response
 
 from blueprints.console import responses
 from blueprints.console.cookies import INCIDENT_COOKIE, read_cookie, set_cookie
@@ -30,7 +31,7 @@ def acknowledge(session: Session) -> Response:
     next_url = responses.safe_next_url(
         request.form.get(responses.NEXT_FIELD), max_length=responses.MAX_URL_LENGTH
     )
-    response = responses.redirect(next_url or responses.home_url())
+    response = redirect(next_url or responses.home_url(), 303)
     if (spike := find_spike(session, current_user.admin, cap=0)) is not None:
         value = ".".join([database_now(session).strftime(_TIME_FORMAT), *spike.signatures])
         set_cookie(response, INCIDENT_COOKIE, value, max_age=LIFETIME)

@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-from flask import Blueprint, Response, request, url_for
+from flask import Blueprint, g, redirect, request, url_for
+from werkzeug import Response
 
+from blueprints.api.call import request_id
 from blueprints.console import responses
-from blueprints.console.cookies import THEME_COOKIE, THEMES, delete_cookie, set_cookie
-from blueprints.console.forms import FormError, new_form_key
+from blueprints.console.cookies import (
+    SESSION_COOKIE,
+    THEME_COOKIE,
+    THEMES,
+    csrf_token,
+    delete_cookie,
+    get_theme,
+    read_cookie,
+    set_cookie,
+)
+from blueprints.console.forms import new_form_key
 from blueprints.console.guard import login_required
 from blueprints.console.incident import is_acknowledged
 from blueprints.console.login.passkey_forms import needs_passkey
@@ -29,7 +39,7 @@ from restante.session import Session
 from restante.storage.clock import database_now
 from restante.webhooks.callbacks import COUNT_CAP as APPROVAL_COUNT_CAP
 from restante.webhooks.callbacks import count_callbacks
-from restante_server.extensions import htmx
+from restante_server.extensions import db, get_db_session, htmx
 
 blueprint = Blueprint("layout", __name__)
 
@@ -87,61 +97,59 @@ NAV_ITEMS = (
     NavItem("audit", "Audit log", Permission.AUDIT_READ, group="Tenant"),
     NavItem("platform", "Platform", Permission.TENANTS_READ, group="Server"),
 )
+_SECTIONS = {
+    "callback_attempts": "callbacks",
+    "bulk_cancel": "events",
+    "conversations": "events",
+    "event_list": "events",
+    "test_event": "events",
+    "agent": "inboxes",
+    "device": "inboxes",
+    "erasure": "inboxes",
+    "leases": "inboxes",
+    "new_agent": "inboxes",
+    "retries": "inboxes",
+    "amend": "quarantine",
+    "jobs": "quarantine",
+    "redrive": "quarantine",
+    "question_inboxes": "questions",
+    "source_secrets": "sources",
+}
+"""The navigation item that a blueprint's pages highlight, if it is not named like the blueprint."""
 
 
-class SectionBlueprint(Blueprint):
-    """A blueprint whose pages highlight the navigation item that `section` names.
-
-    A page that belongs elsewhere passes its own `section` to `render_page`.
-    """
-
-    def __init__(self, name: str, import_name: str, *, section: str) -> None:
-        super().__init__(name, import_name)
-        self.context_processor(lambda: {"section": section})
-
-
-def render_page(
-    template: str,
-    session: Session,
-    *,
-    error: FormError | None = None,
-    status: int = 200,
-    badges: Mapping[str, Any] | None = None,
-    poll_url: str | None = None,
-    **context: Any,
-) -> Response:
-    """Render a template inside the layout.
-
-    Every template also receives `now`, `current_url`, `is_first_page` and a new `form_key`.
-
-    Args:
-        template: The template's path under `templates/console/`.
-        session: The request's database session.
-        error: Why the page shows a submitted form again.
-        status: The HTTP status code, if there is no `error`.
-        badges: The result of `load_badges`, if the view has already called it.
-        poll_url: The URL that the page polls. By default, only the response to a GET polls.
-        context: Variables for the template.
-
-    """
-    current_url = _current_url()
-    error = error or FormError(status=status)
-    return responses.render(
-        template,
-        error.status,
-        error=error.message,
-        field=error.field,
-        errors=error.errors or {},
-        nav_items=[item for item in NAV_ITEMS if current_user.can(item.permission)],
-        **(load_badges(session, BADGE_COUNT_CAP) if badges is None else badges),
-        poll_url=poll_url or (current_url if request.method == "GET" else None),
-        suggests_passkey=_should_suggest_passkey(session),
-        now=database_now(session),
-        current_url=current_url,
-        is_first_page="page" not in request.values,
-        form_key=new_form_key(),
+def build_template_context() -> dict[str, Any]:
+    """Return the variables of every console template. A view's own variables take precedence."""
+    context: dict[str, Any] = {
+        "request_id": request_id(request),
+        "theme": get_theme(request),
+        "error": None,
+        "field": None,
+        "errors": {},
+    }
+    if not current_user.is_authenticated:
+        return context
+    name, current_url = str(request.blueprint).removeprefix("console."), _current_url()
+    return {
         **context,
-    )
+        **(_load_layout(get_db_session()) if db.session().in_transaction() else {}),
+        "csrf": csrf_token(read_cookie(request, SESSION_COOKIE) or ""),
+        "form_key": new_form_key(),
+        "nav_items": [item for item in NAV_ITEMS if current_user.can(item.permission)],
+        "section": _SECTIONS.get(name, name),
+        "current_url": current_url,
+        "poll_url": current_url if request.method == "GET" else None,
+        "is_first_page": "page" not in request.values,
+    }
+
+
+def _load_layout(session: Session) -> dict[str, Any]:
+    """Query what the sidebar and the banners show. A view that has the badges sets `g.badges`."""
+    return {
+        **(g.pop("badges", None) or load_badges(session, BADGE_COUNT_CAP)),
+        "suggests_passkey": _should_suggest_passkey(session),
+        "now": database_now(session),
+    }
 
 
 def _should_suggest_passkey(session: Session) -> bool:
@@ -195,15 +203,13 @@ def load_badges(session: Session, cap: int) -> dict[str, Any]:
 
 
 @blueprint.post("/theme")
-@login_required()
+@login_required
 def set_theme(session: Session) -> Response:
     """Set or clear the theme cookie. Return 204 if the page has already changed its colors."""
     next_url = responses.safe_next_url(
         request.form.get(responses.NEXT_FIELD), max_length=responses.MAX_URL_LENGTH
     )
-    response = (
-        responses.no_content() if htmx else responses.redirect(next_url or responses.home_url())
-    )
+    response = Response(status=204) if htmx else redirect(next_url or responses.home_url(), 303)
     theme = request.form.get("theme", "")
     if theme in THEMES:
         set_cookie(response, THEME_COOKIE, theme, max_age=_THEME_COOKIE_LIFETIME)

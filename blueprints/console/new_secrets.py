@@ -10,12 +10,12 @@ from collections.abc import Callable
 from datetime import timedelta
 from urllib.parse import urlsplit
 
-from flask import Response, after_this_request, request
+from flask import after_this_request, redirect, request
+from werkzeug import Response
 
 from blueprints.console.cookies import SECRET_COOKIE, delete_cookie, read_cookie, set_cookie
 from blueprints.console.forms import previous_result, save_result
 from blueprints.console.guard import is_background_request
-from blueprints.console.responses import redirect
 from blueprints.console.sealed import seal, unseal
 from restante.session import Session
 
@@ -30,7 +30,7 @@ def redirect_with_secret(session: Session, url: str, secret: str | None) -> Resp
         url: The page's URL, in which `new` names what was created, such as `secret`.
         secret: None if the form was submitted before.
     """
-    response = redirect(url)
+    response = redirect(url, 303)
     if secret is not None:
         token = seal(session, secret, purpose=f"secret {urlsplit(url).path}", lifetime=_LIFETIME)
         set_cookie(response, SECRET_COOKIE, token, max_age=_LIFETIME)

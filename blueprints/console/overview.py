@@ -6,12 +6,12 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
-from flask import Response, request, url_for
+from flask import Blueprint, g, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
 
 from blueprints.console.guard import login_required
 from blueprints.console.history_charts import ChartSet, find_obstacle, load_charts
-from blueprints.console.layout import SectionBlueprint, load_badges, render_page
-from blueprints.console.responses import redirect
+from blueprints.console.layout import load_badges
 from blueprints.console.sparklines import sparkline
 from blueprints.console.user import current_user
 from restante.lifecycle import Status
@@ -39,7 +39,7 @@ from restante.session import Session
 from restante.storage.clock import database_now
 from restante.webhooks.callbacks import COUNT_CAP as CALLBACK_COUNT_CAP
 
-blueprint = SectionBlueprint("overview", __name__, section="overview")
+blueprint = Blueprint("overview", __name__)
 
 MAX_CALLBACKS_NAMED = 3
 """The number of callbacks awaiting approval that are listed, oldest first."""
@@ -48,21 +48,20 @@ MAX_ALERTS = 6
 
 
 @blueprint.get("/overview")
-@login_required()
-def index(session: Session) -> Response:
+@login_required
+def index(session: Session) -> ResponseReturnValue:
     """Show the tenant's overview. Redirect platform administrators to the platform page."""
     if not current_user.can(Permission.EVENTS_READ):
-        return redirect(url_for("console.platform.index"))
+        return redirect(url_for("console.platform.index"), 303)
     admin = current_user.admin
     history, now = load_charts(session), database_now(session)
     layout_context, show_all = load_badges(session, COUNT_CAP), request.args.get("needs") == "all"
     summary = load_alerts(session, admin, unroutable=layout_context["badges"]["assignments"].count)
     all_alerts = build_alerts(summary, open_questions=layout_context["badges"]["questions"].count)
     alerts = all_alerts if show_all else all_alerts[:MAX_ALERTS]
-    return render_page(
-        "overview.html",
-        session,
-        badges=layout_context,
+    g.badges = layout_context
+    return render_template(
+        "console/overview.html",
         checklist=load_checklist(session, admin),
         show_all=show_all,
         summary=summary,

@@ -13,13 +13,14 @@ from typing import Any
 from urllib.parse import quote
 
 import flask_htmx
-from flask import Response, current_app, make_response, render_template, request, url_for
+from flask import current_app, make_response, render_template, request, url_for
+from werkzeug import Response
 from werkzeug.exceptions import HTTPException
 from werkzeug.routing import RequestRedirect, Rule
 
 from blueprints.api.auth import get_access
-from blueprints.api.call import request_id
 from blueprints.console import cookies
+from blueprints.console.forms import FormError
 from blueprints.console.user import current_user
 from restante_server.extensions import app_state, htmx
 
@@ -45,97 +46,58 @@ _PATH = re.compile(r"/[A-Za-z0-9_.~-][A-Za-z0-9_.~/-]*")
 _QUERY = re.compile(r"[A-Za-z0-9_.~!$&'()*+,;=:@/?%-]*")
 
 
-class Page(Response):
-    """An HTML response whose body is empty until `render` is called.
-
-    `permission_required` renders a page after the commit. A large page then holds no database
-    connection.
-    """
-
-    def __init__(self, template: str, status: int, **context: Any) -> None:
-        super().__init__(status=status)
-        self._template, self._context = template, context
-
-    def render(self) -> None:
-        """Fill the body from the template."""
-        self.set_data(render_template(self._template, **self._context))
+def render_form(template: str, error: FormError | None = None, **context: Any) -> Response:
+    """Render a page that has a form, with the messages and the status code of `error`."""
+    error = error or FormError(status=200)
+    page = render_template(
+        template, error=error.message, field=error.field, errors=error.errors or {}, **context
+    )
+    return make_response(page, error.status)
 
 
-def render(
-    template: str, status: int = 200, *, visitor: str | None = None, **context: Any
+def render_for_visitor(
+    template: str, status: int = 200, *, visitor: str | None, **context: Any
 ) -> Response:
-    """Render a template from `templates/console/`, without the navigation.
-
-    Args:
-        template: The template's path.
-        status: The HTTP status code.
-        visitor: The visitor cookie, which the response sets. The CSRF token is derived from it
-            before sign-in.
-        context: Variables for the template.
-
-    """
-    cookie = (
-        cookies.read_cookie(request, cookies.SESSION_COOKIE)
-        if current_user.is_authenticated
-        else visitor
-    )
-    page = Page(
-        f"console/{template}",
-        status,
-        csrf=None if cookie is None else cookies.csrf_token(cookie),
-        request_id=request_id(request),
-        theme=cookies.get_theme(request),
-        **context,
-    )
+    """Render a page and set the visitor cookie, from which CSRF tokens derive before sign-in."""
+    if visitor is not None and not current_user.is_authenticated:
+        context["csrf"] = cookies.csrf_token(visitor)
+    response = make_response(render_template(template, **context), status)
     if visitor is not None:
-        cookies.set_cookie(page, cookies.VISITOR_COOKIE, visitor)
-    if not current_user.is_authenticated:
-        page.render()
-    return add_security_headers(page)
-
-
-def redirect(url: str) -> Response:
-    """Return a 303 redirect. A URL from the request must pass `safe_next_url` first."""
-    return add_security_headers(make_response("", 303, {"Location": url}))
+        cookies.set_cookie(response, cookies.VISITOR_COOKIE, visitor)
+    return response
 
 
 def htmx_redirect(url: str) -> Response:
     """Return a 401 that makes htmx load `url` as a whole page instead of swapping a fragment."""
-    return add_security_headers(flask_htmx.make_response("", 401, redirect=url))
+    response: Response = flask_htmx.make_response("", 401, redirect=url)
+    return response
 
 
 def render_form_error(message: str, status: int = 422) -> Response:
     """Answer an `hx-post` with only an alert, so that the form keeps its input."""
     alert = render_template("console/_form_error.html", error=message)
-    return add_security_headers(flask_htmx.make_response(alert, status, reswap="none"))
+    response: Response = flask_htmx.make_response(alert, status, reswap="none")
+    return response
 
 
 def redirect_whole_page(response: Response) -> Response:
     """Make htmx open the target of a redirect as a page, instead of swapping it into this one."""
     if htmx and request.method == "POST" and response.status_code == 303:
-        return flask_htmx.make_response(response, 200, redirect=response.headers.pop("Location"))
+        url = response.headers.pop("Location")
+        response = flask_htmx.make_response(response, 200, redirect=url)
     return response
-
-
-def json_response(data: dict[str, Any]) -> Response:
-    """Return a JSON object for one of the console's scripts."""
-    return add_security_headers(make_response(data))
 
 
 def attachment(body: bytes | Iterable[Any], media_type: str, filename: str) -> Response:
     """Return a file to download. The file name must not contain untrusted text."""
     headers = {"Content-Disposition": f'attachment; filename="{filename}"'}
-    return add_security_headers(Response(body, content_type=media_type, headers=headers))
-
-
-def no_content() -> Response:
-    """Return a 204, which leaves the page and its unsent input as they are."""
-    return add_security_headers(make_response("", 204))
+    return Response(body, content_type=media_type, headers=headers)
 
 
 def add_security_headers(response: Response) -> Response:
-    """Add `SECURITY_HEADERS` and HSTS to the response, and return it."""
-    response.headers.update(SECURITY_HEADERS)
+    """Add HSTS and those of `SECURITY_HEADERS` that the view has not set."""
+    for name, value in SECURITY_HEADERS.items():
+        response.headers.setdefault(name, value)
     return add_hsts(response)
 
 
@@ -146,7 +108,7 @@ def allow_form_redirect(response: Response, scheme: str) -> Response:
     enough, because the other site may redirect again, and CSP cannot name an IPv6 address. The
     source `http:` also allows https.
     """
-    policy = response.headers["Content-Security-Policy"]
+    policy = SECURITY_HEADERS["Content-Security-Policy"]
     response.headers["Content-Security-Policy"] = policy.replace(
         "form-action 'self'", f"form-action 'self' {scheme}:"
     )

@@ -8,12 +8,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
 
 from blueprints.console.filter_bar import with_query
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.responses import MAX_URL_LENGTH, redirect, render, safe_next_url
+from blueprints.console.responses import MAX_URL_LENGTH, safe_next_url
 from blueprints.console.user import current_user
 from restante.permissions.roles import Permission
 from restante.reporting.error_search import ErrorMatch, find_errors
@@ -26,7 +26,7 @@ from restante.session import Session
 from restante.storage.ids import Prefix
 from restante_server.extensions import app_state, htmx
 
-blueprint = SectionBlueprint("search", __name__, section="search")
+blueprint = Blueprint("search", __name__)
 
 MAX_QUERY_LENGTH = 320
 MAX_RESULTS = 10
@@ -88,21 +88,20 @@ class Result:
 
 @blueprint.get("/search")
 @permission_required(Permission.EVENTS_READ)
-def index(session: Session) -> Response:
+def index(session: Session) -> ResponseReturnValue:
     """Redirect to the page of an id or of the only matching agent, or list the results by kind."""
     query = _read_query()
     if found := _find_id(session, request.args.get("q", "")[:MAX_URL_LENGTH]):
-        return redirect(found[1].url)
+        return redirect(found[1].url, 303)
     token = request.args.get("page")
     groups, scanned_to = _find_groups(session, query, MAX_RESULTS + 1, token)
     texts = {result.text for results in groups.values() for result in results}
     if texts == {query} and groups.keys() - {"Events by sender"} == {"Agents"}:
-        return redirect(groups["Agents"][0].url)
+        return redirect(groups["Agents"][0].url, 303)
     if list(groups) == ["Events"] and len(texts) == 1:
-        return redirect(groups["Events"][0].url)
-    return render_page(
-        "search.html",
-        session,
+        return redirect(groups["Events"][0].url, 303)
+    return render_template(
+        "console/search.html",
         q=query,
         groups=groups,
         limit=MAX_RESULTS,
@@ -114,14 +113,14 @@ def index(session: Session) -> Response:
 
 @blueprint.get("/search/suggestions")
 @permission_required(Permission.EVENTS_READ)
-def suggestions(session: Session) -> Response:
+def suggestions(session: Session) -> ResponseReturnValue:
     """Return the first results as the options of the search box's list."""
     query = _read_query()
     if not htmx:
-        return redirect(with_query(url_for("console.search.index"), {"q": query}))
+        return redirect(with_query(url_for("console.search.index"), {"q": query}), 303)
     found = _find_id(session, query)
     groups = {found[0]: [found[1]]} if found else _find_groups(session, query, MAX_SUGGESTIONS)[0]
-    return render("_search_suggestions.html", q=query, groups=groups)
+    return render_template("console/_search_suggestions.html", q=query, groups=groups)
 
 
 def _read_query() -> str:

@@ -80,7 +80,7 @@ def is_local_demo() -> bool:
 
 
 def reload_user(*, extend_session: bool) -> None:
-    """Make the next use of `current_user` read the session row in the current transaction.
+    """Load `current_user` from the session row, in the current transaction.
 
     Args:
         extend_session: Count the request as activity, which postpones the idle timeout.
@@ -88,6 +88,7 @@ def reload_user(*, extend_session: bool) -> None:
     """
     forget_user()
     g.extend_session = extend_session
+    current_user.get_id()  # Flask-Login loads the user on first use.
 
 
 def forget_user() -> None:

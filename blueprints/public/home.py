@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, Response, render_template, request
+from flask import Blueprint, redirect, render_template, request
+from werkzeug import Response
 
 from blueprints.api.auth import public, requires
 from blueprints.console.cookies import SESSION_COOKIE, read_cookie
-from blueprints.console.responses import home_url, redirect
+from blueprints.console.responses import add_security_headers, home_url
 from blueprints.public.problems import page_response
 from restante_server.extensions import app_state
 
@@ -18,5 +19,5 @@ blueprint = Blueprint("home", __name__)
 def home() -> Response:
     """Show the home page, or redirect to the console if the browser has a session cookie."""
     if read_cookie(request, SESSION_COOKIE) is not None:
-        return redirect(home_url())
+        return add_security_headers(redirect(home_url(), 303))
     return page_response(render_template("home.html", url=app_state().settings.public_url))

@@ -69,4 +69,5 @@ def page_response(html: str) -> Response:
 def add_security_headers(response: Response) -> Response:
     """Add headers that forbid scripts, framing and resources from other origins."""
     response.headers.extend(_SECURITY_HEADERS)
-    return add_hsts(response)
+    add_hsts(response)
+    return response

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from flask import Response, url_for
+from flask import Blueprint, redirect, render_template, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 
 from blueprints.console.access.callback_health import explain_result
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.permissions.roles import Permission
 from restante.session import Session
@@ -15,22 +15,22 @@ from restante.webhooks.attempts import may_diagnose
 from restante.webhooks.diagnostics import AttemptDetail, read_attempt
 from restante.webhooks.excerpts import EXCERPT_RETENTION, MAX_EXCERPT_LENGTH
 
-blueprint = SectionBlueprint("callback_attempts", __name__, section="callbacks")
+blueprint = Blueprint("callback_attempts", __name__)
 
 
 @blueprint.get("/callbacks/attempts/<attempt_id>")
 @permission_required(Permission.CALLBACKS_READ)
-def show(session: Session, attempt_id: str) -> Response:
+def show(session: Session, attempt_id: str) -> ResponseReturnValue:
     """Show an attempt's result and request headers."""
-    return _render_attempt(session, read_attempt(session, current_user.admin, attempt_id))
+    return _render_attempt(read_attempt(session, current_user.admin, attempt_id))
 
 
 @blueprint.post("/callbacks/attempts/<attempt_id>/response")
 @permission_required(Permission.CALLBACKS_DEBUG)
-def show_response(session: Session, attempt_id: str) -> Response:
+def show_response(session: Session, attempt_id: str) -> ResponseReturnValue:
     """Show an attempt with its response excerpt. This is a POST because it writes an audit entry."""
     detail = read_attempt(session, current_user.admin, attempt_id, with_excerpt=True)
-    return _render_attempt(session, detail)
+    return _render_attempt(detail)
 
 
 @blueprint.get("/callbacks/attempts/<attempt_id>/response")
@@ -38,13 +38,12 @@ def show_response(session: Session, attempt_id: str) -> Response:
 def redirect_from_response(session: Session, attempt_id: str) -> Response:
     """Redirect to the attempt when the browser loads the form's URL with a GET."""
     read_attempt(session, current_user.admin, attempt_id)  # Raises NotFound.
-    return redirect(url_for(".show", attempt_id=attempt_id))
+    return redirect(url_for(".show", attempt_id=attempt_id), 303)
 
 
-def _render_attempt(session: Session, detail: AttemptDetail) -> Response:
-    return render_page(
-        "access/callback_attempt.html",
-        session,
+def _render_attempt(detail: AttemptDetail) -> ResponseReturnValue:
+    return render_template(
+        "console/access/callback_attempt.html",
         detail=detail,
         callback=detail.callback,
         attempt=detail.attempt,

@@ -8,16 +8,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import timedelta
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 
 from blueprints.console import forms
 from blueprints.console.access import callback_status
 from blueprints.console.filters import duration
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
 from blueprints.console.new_secrets import create_secret_once, take_secret
-from blueprints.console.responses import redirect, render_form_error
+from blueprints.console.responses import render_form, render_form_error
 from blueprints.console.user import current_user
 from restante import errors
 from restante.audit.listing import list_entries
@@ -44,7 +45,7 @@ from restante.webhooks.manual import PreparedTest, prepare_test, retry_now, send
 from restante.webhooks.secrets import rotate_secret
 from restante_server.extensions import app_state, htmx, run_in_db_session
 
-blueprint = SectionBlueprint("callbacks", __name__, section="callbacks")
+blueprint = Blueprint("callbacks", __name__)
 
 CALLBACKS_PER_PAGE = 25
 ATTEMPTS_PER_PAGE = 15
@@ -63,7 +64,7 @@ _MAX_ECHOED_LENGTH = 2_000
 
 @blueprint.get("/callbacks")
 @permission_required(Permission.CALLBACKS_READ)
-def index(session: Session) -> Response:
+def index(session: Session) -> ResponseReturnValue:
     """List the callbacks that await approval and then the others, or only those in one state."""
     admin, args = current_user.admin, request.args
     selected = forms.read_state_filter(FILTERS)
@@ -79,9 +80,8 @@ def index(session: Session) -> Response:
         failing=selected == FAILING,
         include_pending=selected is not None,
     )
-    return render_page(
-        "access/callbacks.html",
-        session,
+    return render_template(
+        "console/access/callbacks.html",
         pending=[] if pending is None else load_health(session, admin, pending.items),
         more_pending=pending is not None and pending.next_token is not None,
         listed=load_health(session, admin, page.items),
@@ -120,9 +120,8 @@ def _render_callback(
     )
     history = list_entries(session, admin.tenant_id, limit=MAX_AUDIT_ENTRIES, target=callback_id)
     (health,) = load_health(session, admin, [callback])
-    return render_page(
-        "access/callback.html",
-        session,
+    return render_form(
+        "console/access/callback.html",
         error=error,
         callback=callback,
         health=health,
@@ -220,7 +219,7 @@ def send_test_delivery(callback_id: str) -> Response:
             send_test(state.database, state.challenger.egress, test)
     except (errors.CallbackConflict, errors.RateLimited) as error:
         return _report_failure(callback_id, error)
-    return redirect(url_for("console.callback_attempts.show", attempt_id=test.message_id))
+    return redirect(url_for("console.callback_attempts.show", attempt_id=test.message_id), 303)
 
 
 def _redirect_to_earlier_test(session: Session, callback_id: str, sent_id: bytes) -> Response:
@@ -229,8 +228,8 @@ def _redirect_to_earlier_test(session: Session, callback_id: str, sent_id: bytes
     try:
         read_attempt(session, current_user.admin, attempt_id)
     except errors.NotFound:
-        return redirect(url_for(".show", callback_id=callback_id, notice="testing"))
-    return redirect(url_for("console.callback_attempts.show", attempt_id=attempt_id))
+        return redirect(url_for(".show", callback_id=callback_id, notice="testing"), 303)
+    return redirect(url_for("console.callback_attempts.show", attempt_id=attempt_id), 303)
 
 
 @blueprint.post("/callbacks/<callback_id>/retry")
@@ -242,7 +241,7 @@ def retry(callback_id: str) -> Response:
     except (errors.CallbackConflict, errors.RateLimited) as error:
         return _report_failure(callback_id, error)
     notice = "retrying" if was_waiting else "not-waiting"
-    return redirect(url_for(".show", callback_id=callback_id, notice=notice))
+    return redirect(url_for(".show", callback_id=callback_id, notice=notice), 303)
 
 
 @blueprint.post("/callbacks/<callback_id>/reject")
@@ -281,7 +280,7 @@ def _decide(session: Session, callback_id: str, step: CallbackTransition) -> Res
         return _render_failure(session, callback_id, error)
     if htmx:
         return _render_callback(session, callback_id)
-    return redirect(url_for(".show", callback_id=callback_id))
+    return redirect(url_for(".show", callback_id=callback_id), 303)
 
 
 def _activate(callback_id: str, step: CallbackTransition) -> Response:
@@ -305,7 +304,7 @@ def _run_outbound(callback_id: str, operation: Callable[[], Callback]) -> Respon
         return _report_failure(callback_id, error)
     if htmx:
         return run_in_db_session(lambda session: _render_callback(session, callback_id))
-    return redirect(url_for(".show", callback_id=callback_id))
+    return redirect(url_for(".show", callback_id=callback_id), 303)
 
 
 def _report_failure(callback_id: str, error: errors.RestanteError) -> Response:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 
 from blueprints.console.forms import FormError, field_errors, previous_result, save_result
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.responses import redirect
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.operators import Operator
 from restante.auth.login import members
@@ -18,7 +19,7 @@ from restante.permissions.roles import RULES, Permission, Role, role_allows
 from restante.session import Session
 from restante_server.extensions import app_state
 
-blueprint = SectionBlueprint("members", __name__, section="members")
+blueprint = Blueprint("members", __name__)
 
 PAGE_SIZE = 50
 MAX_LOGINS_SHOWN = 100
@@ -39,14 +40,13 @@ ROLE_DESCRIPTIONS = {
 
 @blueprint.get("/members")
 @permission_required(Permission.OPERATORS_READ)
-def index(session: Session) -> Response:
+def index(session: Session) -> ResponseReturnValue:
     """List one page of members, sorted by email address."""
     page = members.list_members(
         session, current_user.admin, limit=PAGE_SIZE, token=request.args.get("page")
     )
-    return render_page(
-        "access/members.html",
-        session,
+    return render_template(
+        "console/access/members.html",
         members=page.items,
         page_token=page.next_token,
         roles_from_groups=_roles_come_from_groups(),
@@ -57,12 +57,12 @@ def index(session: Session) -> Response:
 @permission_required(Permission.OPERATORS_WRITE)
 def new(session: Session) -> Response:
     """Show the invitation form."""
-    return _render_form(session)
+    return _render_form()
 
 
 @blueprint.post("/members/invite")
 @permission_required(Permission.OPERATORS_WRITE, sudo_label="Invite member")
-def create(session: Session) -> Response:
+def create(session: Session) -> ResponseReturnValue:
     """Invite a member, and show the sign-in link only in this response."""
     email, role = request.form.get("email", ""), request.form.get("role", "")
     try:
@@ -70,7 +70,7 @@ def create(session: Session) -> Response:
             session, current_user.admin, email=email, role=role
         )
     except ValidationFailed as error:
-        return _render_form(session, FormError(errors=field_errors(error)))
+        return _render_form(FormError(errors=field_errors(error)))
     return _render_link(session, operator, secret)
 
 
@@ -83,7 +83,7 @@ def show(session: Session, operator_id: str) -> Response:
 
 @blueprint.post("/members/<operator_id>/invitation")
 @permission_required(Permission.OPERATORS_WRITE, sudo_label="Create new invitation link")
-def reinvite(session: Session, operator_id: str) -> Response:
+def reinvite(session: Session, operator_id: str) -> ResponseReturnValue:
     """Replace the invitation link of a member who has never signed in."""
     operator, secret = members.reinvite_member(session, current_user.admin, operator_id)
     return _render_link(session, operator, secret)
@@ -91,7 +91,7 @@ def reinvite(session: Session, operator_id: str) -> Response:
 
 @blueprint.post("/members/<operator_id>/recovery")
 @permission_required(Permission.OPERATORS_WRITE, sudo_label="Create recovery link")
-def create_recovery_link(session: Session, operator_id: str) -> Response:
+def create_recovery_link(session: Session, operator_id: str) -> ResponseReturnValue:
     """Create a recovery link, and show it only in this response."""
     if not accepts_method(session, LoginMethod.CONSOLE_LINK):
         return _render_member(session, operator_id, FormError(RECOVERY_UNAVAILABLE, status=409))
@@ -180,7 +180,7 @@ def _describe_permissions(role: Role) -> list[str]:
 
 
 def _redirect_to_member(operator_id: str) -> Response:
-    return redirect(url_for(".show", operator_id=operator_id))
+    return redirect(url_for(".show", operator_id=operator_id), 303)
 
 
 def _roles_come_from_groups() -> bool:
@@ -188,10 +188,9 @@ def _roles_come_from_groups() -> bool:
     return bool(app_state().settings.oidc_groups)
 
 
-def _render_form(session: Session, error: FormError | None = None) -> Response:
-    return render_page(
-        "access/member_invite.html",
-        session,
+def _render_form(error: FormError | None = None) -> Response:
+    return render_form(
+        "console/access/member_invite.html",
         error=error,
         email=request.form.get("email", "")[:254],
         role=request.form.get("role", Role.OPERATOR.value),
@@ -202,10 +201,9 @@ def _render_form(session: Session, error: FormError | None = None) -> Response:
 
 def _render_link(
     session: Session, operator: Operator, secret: str, *, is_recovery: bool = False
-) -> Response:
-    return render_page(
-        "access/member_link.html",
-        session,
+) -> ResponseReturnValue:
+    return render_template(
+        "console/access/member_link.html",
         operator=operator,
         is_recovery=is_recovery,
         signs_in=accepts_method(session, LoginMethod.CONSOLE_LINK),
@@ -218,9 +216,8 @@ def _render_member(session: Session, operator_id: str, error: FormError | None =
     member = members.read_member(session, admin, operator_id)
     allowed = _describe_permissions(member.operator.role)
     logins = members.logins_approved_by(session, admin, member, limit=MAX_LOGINS_SHOWN + 1)
-    return render_page(
-        "access/member.html",
-        session,
+    return render_form(
+        "console/access/member.html",
         error=error,
         member=member,
         sessions=members.list_member_sessions(session, admin, member),

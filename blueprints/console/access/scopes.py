@@ -7,14 +7,15 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 
 from blueprints.console.access import scope_labels
 from blueprints.console.forms import FormError, check_reason, parse_count, read_reason
-from blueprints.console.guard import permission_required, require_sudo
-from blueprints.console.layout import SectionBlueprint, render_page
+from blueprints.console.guard import permission_required
 from blueprints.console.lookups import load_grants, load_live_agent, load_names, load_slugs
-from blueprints.console.responses import redirect, render_form_error
+from blueprints.console.responses import render_form, render_form_error
 from blueprints.console.user import current_user
 from restante.accounts import grants
 from restante.accounts.clients import find_client
@@ -28,7 +29,7 @@ from restante.permissions.scopes import ProjectScope, ScopeAction, parse_scope
 from restante.session import Session
 from restante_server.extensions import htmx
 
-blueprint = SectionBlueprint("scopes", __name__, section="scopes")
+blueprint = Blueprint("scopes", __name__)
 
 AGENTS_PER_PAGE = 15
 MAX_PROJECT_COLUMNS = 8
@@ -50,7 +51,7 @@ _WITHDRAWN, _GIVEN, _WHY = "removed: ", "added: ", "reason: "
 
 @blueprint.get("/scopes")
 @permission_required(Permission.AGENTS_READ)
-def index(session: Session) -> Response:
+def index(session: Session) -> ResponseReturnValue:
     """Show the matrix for one page of agents and as many projects as fit."""
     admin, args = current_user.admin, request.args
     slugs = load_slugs(session)
@@ -69,9 +70,8 @@ def index(session: Session) -> Response:
     start_slug = args.get("from", "")
     remaining = [project] if project else [slug for slug in slugs if slug >= start_slug]
     columns = [grants.ALL_PROJECTS, *remaining[:MAX_PROJECT_COLUMNS]]
-    return render_page(
-        "access/scopes.html",
-        session,
+    return render_template(
+        "console/access/scopes.html",
         agents=[
             (agent, [scope_labels.build_cell(agent, slug) for slug in columns]) for agent in agents
         ],
@@ -91,7 +91,7 @@ def index(session: Session) -> Response:
 
 @blueprint.get("/scopes/history")
 @permission_required(Permission.AUDIT_READ)
-def history(session: Session) -> Response:
+def history(session: Session) -> ResponseReturnValue:
     """List granted and withdrawn scopes, newest first."""
     admin, agent = current_user.admin, request.args.get("agent") or None
     page = list_entries(
@@ -104,9 +104,8 @@ def history(session: Session) -> Response:
     )
     changes = group_grant_changes(page.items)
     ids = [text for change in changes for text in (change.agent, change.actor)]
-    return render_page(
-        "access/scope_history.html",
-        session,
+    return render_template(
+        "console/access/scope_history.html",
         entries=changes,
         page_token=page.next_token,
         agent=agent,
@@ -116,7 +115,7 @@ def history(session: Session) -> Response:
 
 @blueprint.get("/scopes/<agent_id>")
 @permission_required(Permission.AGENTS_READ)
-def show(session: Session, agent_id: str) -> Response:
+def show(session: Session, agent_id: str) -> ResponseReturnValue:
     """Show one agent's scopes as a form. The parameter `preset` preselects actions."""
     args = request.args
     agent = load_grants(session, load_live_agent(session, agent_id))
@@ -129,9 +128,8 @@ def show(session: Session, agent_id: str) -> Response:
         scope_labels.build_cell(agent, slug)
         for slug in [grants.ALL_PROJECTS, *remaining[:MAX_PROJECT_ROWS]]
     ]
-    return render_page(
-        "access/agent_scopes.html",
-        session,
+    return render_template(
+        "console/access/agent_scopes.html",
         agent=agent,
         cells=cells,
         checked_actions={
@@ -177,7 +175,7 @@ def preview(session: Session) -> Response:
     draft_label="Preview scope changes",
     sudo_resume="console.scopes.preview",
 )
-def apply(session: Session) -> Response | SudoRequired:
+def apply(session: Session) -> Response:
     """Apply all the changes, or none of them. Only adding a scope requires sudo mode."""
     admin, reason = current_user.admin, read_reason()
     changes = _parse_changes(session)
@@ -188,7 +186,7 @@ def apply(session: Session) -> Response | SudoRequired:
     if message := check_reason(grants.MAX_REASON_LENGTH):
         return _reject(session, changes, message)
     if not current_user.in_sudo_mode and any(change.given for change in changes):
-        return require_sudo(session)
+        raise SudoRequired
     try:
         stale = grants.change_grants(session, admin, changes, reason=reason)
     except ValidationFailed as exc:
@@ -198,7 +196,7 @@ def apply(session: Session) -> Response | SudoRequired:
     if stale:
         remaining = [change for change in changes if change not in stale]
         return _render_preview(session, remaining, FormError(GRANTS_CHANGED, status=409))
-    return redirect(url_for(".index", applied=len(changes)))
+    return redirect(url_for(".index", applied=len(changes)), 303)
 
 
 def _reject(session: Session, changes: Sequence[grants.ScopeChange], problem: str) -> Response:
@@ -216,9 +214,10 @@ def _render_preview(
         changes, error = changes[: grants.MAX_CHANGES], FormError(TOO_MANY_CHANGES)
     agents = [load_live_agent(session, agent) for agent in {change.agent for change in changes}]
     is_fragment = htmx.target == "change-list"
-    return render_page(
-        "access/_scope_changes.html" if is_fragment else "access/scope_preview.html",
-        session,
+    return render_form(
+        "console/access/_scope_changes.html"
+        if is_fragment
+        else "console/access/scope_preview.html",
         error=error,
         agents=sorted(agents, key=lambda agent: agent.name),
         changes=changes,

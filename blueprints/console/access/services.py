@@ -5,15 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.forms import FormError, field_errors
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.new_secrets import create_secret_once, redirect_with_secret, take_secret
 from blueprints.console.onboarding.snippets import format_environment
-from blueprints.console.responses import redirect
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.clients import ClientStatus, list_clients, read_client, set_status
 from restante.accounts.grants import get_grants
@@ -26,7 +27,7 @@ from restante.permissions.scopes import TenantScope
 from restante.session import Session
 from restante_server.extensions import app_state
 
-blueprint = SectionBlueprint("services", __name__, section="services")
+blueprint = Blueprint("services", __name__)
 
 PAGE_SIZE = 50
 MAX_CREDENTIALS = credentials.MAX_SECRETS + credentials.MAX_PUBLIC_KEYS
@@ -62,7 +63,7 @@ PRIVILEGED_SCOPES = (TenantScope.AGENTS_WRITE, TenantScope.GRANTS_WRITE)
 
 @blueprint.get("/services")
 @permission_required(Permission.AGENTS_READ)
-def index(session: Session) -> Response:
+def index(session: Session) -> ResponseReturnValue:
     """List one page of services, sorted by name."""
     args = request.args
     name_part, status = args.get("name", "").strip()[:190], args.get("state", type=ClientStatus)
@@ -75,9 +76,8 @@ def index(session: Session) -> Response:
         status=status,
         name_part=name_part,
     )
-    return render_page(
-        "access/services.html",
-        session,
+    return render_template(
+        "console/access/services.html",
         services=page.items,
         page_token=page.next_token,
         name_part=name_part,
@@ -90,7 +90,7 @@ def index(session: Session) -> Response:
 @permission_required(Permission.GRANTS_WRITE)
 def new(session: Session) -> Response:
     """Show the form for a new service."""
-    return _render_form(session)
+    return _render_form()
 
 
 @blueprint.post("/services/new")
@@ -101,14 +101,14 @@ def create(session: Session) -> Response:
     try:
         service = add_service(session, current_user.admin, name=name, scopes=scopes)
     except ValidationFailed as error:
-        return _render_form(session, FormError(errors=field_errors(error)))
+        return _render_form(FormError(errors=field_errors(error)))
     url = url_for(".show", service_id=service.public_id, new="service")
     return redirect_with_secret(session, url, service.client_secret)
 
 
 @blueprint.get("/services/<service_id>")
 @permission_required(Permission.AGENTS_READ)
-def show(session: Session, service_id: str) -> Response:
+def show(session: Session, service_id: str) -> ResponseReturnValue:
     """Show a service's scopes and credentials, or the secret that was just created."""
     if secret := take_secret(session):
         return _render_secret(session, service_id, secret, is_new=request.args["new"] == "service")
@@ -135,7 +135,7 @@ def create_secret(session: Session, service_id: str) -> Response:
 def revoke(session: Session, service_id: str, credential_id: str) -> Response:
     """Revoke a credential."""
     credentials.revoke_credential(session, current_user.admin, SERVICE, service_id, credential_id)
-    return redirect(url_for(".show", service_id=service_id, _anchor="credentials"))
+    return redirect(url_for(".show", service_id=service_id, _anchor="credentials"), 303)
 
 
 @blueprint.post("/services/<service_id>/disable")
@@ -161,14 +161,13 @@ def remove(session: Session, service_id: str) -> Response:
 
 def _change_status(session: Session, service_id: str, status: ClientStatus) -> Response:
     changed = set_status(session, current_user.admin, SERVICE, service_id, status)
-    return redirect(url_for(".show", service_id=changed.public_id))
+    return redirect(url_for(".show", service_id=changed.public_id), 303)
 
 
-def _render_form(session: Session, error: FormError | None = None) -> Response:
+def _render_form(error: FormError | None = None) -> Response:
     form = request.form
-    return render_page(
-        "access/service_new.html",
-        session,
+    return render_form(
+        "console/access/service_new.html",
         error=error,
         groups=_group_scopes(),
         privileged_scopes=PRIVILEGED_SCOPES,
@@ -183,9 +182,8 @@ def _render_service(session: Session, service_id: str, error: FormError | None =
     service = read_client(session, admin, SERVICE, service_id)
     page = credentials.list_credentials(session, admin, SERVICE, service_id, limit=MAX_CREDENTIALS)
     secrets = [credential for credential in page.items if credential.kind == "client_secret"]
-    return render_page(
-        "access/service.html",
-        session,
+    return render_form(
+        "console/access/service.html",
         error=error,
         service=service,
         scopes=[
@@ -197,11 +195,12 @@ def _render_service(session: Session, service_id: str, error: FormError | None =
     )
 
 
-def _render_secret(session: Session, service_id: str, secret: str, *, is_new: bool) -> Response:
+def _render_secret(
+    session: Session, service_id: str, secret: str, *, is_new: bool
+) -> ResponseReturnValue:
     service = read_client(session, current_user.admin, SERVICE, service_id)
-    return render_page(
-        "access/service_secret.html",
-        session,
+    return render_template(
+        "console/access/service_secret.html",
         service=service,
         secret=secret,
         new=is_new,

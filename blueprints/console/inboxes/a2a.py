@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, Response, url_for
+from flask import Blueprint, redirect, url_for
+from werkzeug import Response
 
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
-from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.agents import change_agent
 from restante.accounts.tenants import load_protocols
@@ -25,7 +25,7 @@ def show(session: Session, agent_id: str) -> Response:
     inbox, public_url = load_inbox(session, agent_id), app_state().settings.public_url
     endpoint_url = f"{public_url}/a2a/{inbox.agent.public_id}"
     return render_agent_page(
-        "inboxes/agent_a2a.html",
+        "console/inboxes/agent_a2a.html",
         session,
         inbox,
         tab="a2a",
@@ -55,4 +55,4 @@ def turn_off(session: Session, agent_id: str) -> Response:
 
 def _set_a2a(session: Session, agent_id: str, *, on: bool) -> Response:
     agent = change_agent(session, current_user.admin, agent_id, {"a2a": on})
-    return redirect(url_for(".show", agent_id=agent.public_id))
+    return redirect(url_for(".show", agent_id=agent.public_id), 303)

@@ -5,14 +5,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, request, url_for
+from werkzeug import Response
 
 from blueprints.console.access.scope_labels import MatrixCell, build_cell
 from blueprints.console.forms import FormError, check_reason, parse_count, read_reason
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_grants, load_names, load_slugs
-from blueprints.console.responses import redirect
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.clients import ClientStatus, set_status
 from restante.accounts.grants import ALL_PROJECTS, AgentGrants, get_grants
@@ -33,7 +33,7 @@ from restante.session import Session
 from restante.webhooks.callbacks import list_for_review
 from restante.webhooks.health import load_health
 
-blueprint = SectionBlueprint("agent", __name__, section="inboxes")
+blueprint = Blueprint("agent", __name__)
 
 EVENTS_PER_PAGE = 20
 MAX_CALLBACKS_SHOWN = 25
@@ -80,9 +80,8 @@ def render_agent_page(
         "memory": has_memory(session, inbox.agent.id),
         "streams": inbox.streams > 0,
     }
-    return render_page(
+    return render_form(
         template,
-        session,
         section="inboxes",
         inbox=inbox,
         tab=tab,
@@ -122,7 +121,7 @@ def in_flight(session: Session, agent_id: str) -> Response:
         newest_first=False,
     )
     return render_agent_page(
-        "inboxes/agent_in_flight.html",
+        "console/inboxes/agent_in_flight.html",
         session,
         inbox,
         tab="in-flight",
@@ -139,7 +138,7 @@ def streams(session: Session, agent_id: str) -> Response:
     """List the agent's open streams."""
     inbox = load_inbox(session, agent_id)
     return render_agent_page(
-        "inboxes/agent_streams.html",
+        "console/inboxes/agent_streams.html",
         session,
         inbox,
         tab="streams",
@@ -155,7 +154,7 @@ def grants(session: Session, agent_id: str) -> Response:
     inbox = load_inbox(session, agent_id)
     granted = load_grants(session, inbox.agent)
     return render_agent_page(
-        "inboxes/agent_grants.html",
+        "console/inboxes/agent_grants.html",
         session,
         inbox,
         tab="grants",
@@ -173,7 +172,7 @@ def callbacks(session: Session, agent_id: str) -> Response:
         session, current_user.admin, limit=MAX_CALLBACKS_SHOWN, agent_id=inbox.agent.id
     )
     return render_agent_page(
-        "inboxes/agent_callbacks.html",
+        "console/inboxes/agent_callbacks.html",
         session,
         inbox,
         tab="callbacks",
@@ -194,7 +193,7 @@ def history(session: Session, agent_id: str) -> Response:
         target=inbox.agent.public_id,
     )
     return render_agent_page(
-        "inboxes/agent_history.html",
+        "console/inboxes/agent_history.html",
         session,
         inbox,
         tab="history",
@@ -241,7 +240,7 @@ def _render_memory(
         key=key or None,
     )
     return render_agent_page(
-        "inboxes/agent_memory.html",
+        "console/inboxes/agent_memory.html",
         session,
         inbox,
         tab="memory",
@@ -275,7 +274,7 @@ def remove(session: Session, agent_id: str) -> Response:
         return _render_removal(session, agent_id, FormError(error, field="typed"))
     admin, kind = current_user.admin, PrincipalKind.AGENT
     changed = set_status(session, admin, kind, agent_id, ClientStatus.REMOVED, reason=read_reason())
-    return redirect(url_for("console.inboxes.show", agent_id=changed.public_id))
+    return redirect(url_for("console.inboxes.show", agent_id=changed.public_id), 303)
 
 
 def _render_removal(session: Session, agent_id: str, error: FormError | None = None) -> Response:
@@ -287,9 +286,8 @@ def _render_removal(session: Session, agent_id: str, error: FormError | None = N
         session, admin, PrincipalKind.AGENT, agent_id, limit=REMOVAL_COUNT_CAP
     )
     webhooks = list_for_review(session, admin, limit=REMOVAL_COUNT_CAP, agent_id=inbox.agent.id)
-    return render_page(
-        "inboxes/agent_remove.html",
-        session,
+    return render_form(
+        "console/inboxes/agent_remove.html",
         error=error,
         inbox=inbox,
         agent=inbox.agent,

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flask import Blueprint, Response, request
+from flask import Blueprint, redirect, request
+from werkzeug import Response
 
 from blueprints.console.csv_format import CSV_MEDIA_TYPE, format_csv_row
 from blueprints.console.forms import InvalidInput, join_errors
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.listing import INBOXES_PER_PAGE, InboxQuery, parse_inbox_query
-from blueprints.console.responses import attachment, redirect
+from blueprints.console.responses import attachment
 from blueprints.console.user import current_user
 from restante.accounts.agents import pause_agents
 from restante.audit.entries import Action
@@ -54,7 +55,7 @@ def _set_paused(session: Session, *, paused: bool) -> Response:
         detail = f"Go back and select 1 to {INBOXES_PER_PAGE} agents. Nothing was changed."
         raise InvalidInput(detail, title="No agents selected", back_url=query.url(page))
     count = pause_agents(session, current_user.admin, agent_ids, paused=paused)
-    return redirect(query.url(page, **{"paused" if paused else "resumed": count}))
+    return redirect(query.url(page, **{"paused" if paused else "resumed": count}), 303)
 
 
 @blueprint.post("/inboxes/export")

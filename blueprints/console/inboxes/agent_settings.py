@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from functools import partial
 
-from flask import Blueprint, Response, url_for
+from flask import Blueprint, redirect, url_for
+from werkzeug import Response
 
 from blueprints.console.edit_form import EditForm, TextField, WholeNumberField, WordsField
 from blueprints.console.forms import parse_count
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
-from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.agents import MAX_DESCRIPTION_LENGTH, change_agent
 from restante.accounts.clients import lock_live_client
@@ -75,7 +75,7 @@ def update(session: Session, agent_id: str) -> Response:
     agent = lock_live_client(session, current_user.admin.tenant_id, PrincipalKind.AGENT, agent_id)
     form = AgentForm(agent)
     if form.save(partial(change_agent, session, current_user.admin, agent_id)):
-        return redirect(url_for(".show", agent_id=agent.public_id, saved="yes"))
+        return redirect(url_for(".show", agent_id=agent.public_id, saved="yes"), 303)
     return render_settings(session, agent_id, form=form)
 
 
@@ -91,7 +91,7 @@ def render_settings(
     form = form or AgentForm(inbox.agent)
     people = people or AnswerersForm(answered_by=list_answerers(session, inbox.agent))
     return render_agent_page(
-        "inboxes/agent_settings.html",
+        "console/inboxes/agent_settings.html",
         session,
         inbox,
         tab="settings",

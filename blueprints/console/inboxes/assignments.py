@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 
 from blueprints.console import forms
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
 from blueprints.console.quarantine.filter import UNKNOWN_ID
-from blueprints.console.responses import redirect
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.names import find_agent_id_by_name
 from restante.coordination.assignments import OPEN_STATES, AssignmentState, cancel_assignment
@@ -22,7 +23,7 @@ from restante.reporting.inboxes import read_inbox
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 
-blueprint = SectionBlueprint("assignments", __name__, section="assignments")
+blueprint = Blueprint("assignments", __name__)
 
 PAGE_SIZE = 25
 ALREADY_ENDED = "This assignment has already finished, so it cannot be changed."
@@ -30,7 +31,7 @@ ALREADY_ENDED = "This assignment has already finished, so it cannot be changed."
 
 @blueprint.get("/assignments")
 @permission_required(Permission.EVENTS_READ)
-def index(session: Session) -> Response:
+def index(session: Session) -> ResponseReturnValue:
     """List assignments, the unroutable ones first."""
     admin, args = current_user.admin, request.args
     state = forms.read_state_filter(AssignmentState)
@@ -47,9 +48,8 @@ def index(session: Session) -> Response:
         agent_id=agent_id,
     )
     parties = [name for item in assignments for name in (item.agent_id, item.created_by)]
-    return render_page(
-        "inboxes/assignments.html",
-        session,
+    return render_template(
+        "console/inboxes/assignments.html",
         assignments=assignments,
         page_token=token,
         selected_state=state,
@@ -79,7 +79,7 @@ def cancel(session: Session, assignment_id: str) -> Response:
         return _render_assignment(
             session, assignment_id, forms.FormError(ALREADY_ENDED, status=409)
         )
-    return redirect(url_for(".show", assignment_id=assignment_id))
+    return redirect(url_for(".show", assignment_id=assignment_id), 303)
 
 
 def _render_assignment(
@@ -96,9 +96,8 @@ def _render_assignment(
         *(e.agent_id for e in details.events),
     ]
     unread = bool(details.events) and details.events[-1].status is Status.PENDING
-    return render_page(
-        "inboxes/assignment.html",
-        session,
+    return render_form(
+        "console/inboxes/assignment.html",
         error=error,
         assignment=assignment,
         decisions=details.decisions,

@@ -8,16 +8,17 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Any
 
-from flask import Response, request, url_for
+from flask import Blueprint, request, url_for
+from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console import forms
 from blueprints.console.guard import CSRF_FIELD, permission_required
 from blueprints.console.inboxes.event_filter import MAX_VALUE_LENGTH, VERBATIM_FIELDS
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
 from blueprints.console.quarantine.filter import COUNTED_AT_FIELD, MAX_SELECTED_EVENTS, TIME_RANGES
 from blueprints.console.quarantine.jobs import start_job_once
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.errors import NotFound, ValidationFailed
 from restante.lifecycle import Status
@@ -29,7 +30,7 @@ from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 
-blueprint = SectionBlueprint("bulk_cancel", __name__, section="events")
+blueprint = Blueprint("bulk_cancel", __name__)
 
 TEXT_FILTERS = {
     "recipient": "Inbox",
@@ -156,9 +157,8 @@ def _render_form(
     except (NotFound, ValidationFailed) as exc:
         error = forms.FormError(errors=_describe(exc), status=422 if error else 200)
     inboxes = preview.inboxes[:MAX_LISTED_INBOXES] if preview else ()
-    return render_page(
-        "inboxes/bulk_cancel.html",
-        session,
+    return render_form(
+        "console/inboxes/bulk_cancel.html",
         error=error,
         text_filters=TEXT_FILTERS,
         time_filters=TIME_FILTERS,

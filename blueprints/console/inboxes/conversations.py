@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.waterfall import build_waterfall
 from blueprints.console.json_viewer import choose_message_bytes
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
-from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.accounts.projects import load_projects
 from restante.permissions.roles import Permission
@@ -19,7 +19,7 @@ from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 
-blueprint = SectionBlueprint("conversations", __name__, section="events")
+blueprint = Blueprint("conversations", __name__)
 
 PAGE_SIZE = 25
 MAX_CORRELATION_ID_LENGTH = 128
@@ -27,7 +27,7 @@ MAX_CORRELATION_ID_LENGTH = 128
 
 @blueprint.get("/conversations")
 @permission_required(Permission.EVENTS_READ)
-def show(session: Session) -> Response:
+def show(session: Session) -> ResponseReturnValue:
     """Show one page of a conversation, or ask for a correlation id if no event has the given one.
 
     `start` is the id of the page's first event, and `view` is the token that shows the contents.
@@ -43,20 +43,18 @@ def show(session: Session) -> Response:
         access_token=request.args.get("view"),
     )
     if conversation is None:
-        return render_page(
-            "inboxes/conversation_lookup.html",
-            session,
-            status=404 if correlation_id else 200,
+        html = render_template(
+            "console/inboxes/conversation_lookup.html",
             correlation_id=correlation_id[:MAX_CORRELATION_ID_LENGTH],
             max_length=MAX_CORRELATION_ID_LENGTH,
         )
+        return html, 404 if correlation_id else 200
     messages = conversation.messages
     parties = [party for m in messages for party in (m.producer["id"], m.event.recipient_id)]
     contents = [message.content for message in messages if message.content]
     slugs = {message.project for message in messages}
-    return render_page(
-        "inboxes/conversation.html",
-        session,
+    return render_template(
+        "console/inboxes/conversation.html",
         correlation_id=correlation_id,
         conversation=conversation,
         waterfall=build_waterfall(messages, database_now(session)),
@@ -81,7 +79,7 @@ def show_contents(session: Session) -> Response:
     correlation_id = request.form.get("correlation_id", "")
     view = open_conversation(session, current_user.admin, correlation_id)
     start = _parse_start(request.form.get("start", ""))
-    return redirect(url_for(".show", correlation_id=correlation_id, start=start, view=view))
+    return redirect(url_for(".show", correlation_id=correlation_id, start=start, view=view), 303)
 
 
 def _parse_start(text: str) -> str | None:

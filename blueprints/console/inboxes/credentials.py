@@ -5,14 +5,14 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from flask import Blueprint, Response, request, url_for
+from flask import Blueprint, redirect, request, url_for
+from werkzeug import Response
 
 from blueprints.console.forms import FormError, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from blueprints.console.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.onboarding.snippets import format_environment
-from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.auth import credentials
 from restante.errors import TooManyKeys, ValidationFailed
@@ -71,7 +71,7 @@ def create_key(session: Session, agent_id: str) -> Response:
         return _render_list(session, agent_id, FormError(error))
     except TooManyKeys as exc:
         return _render_list(session, agent_id, FormError(exc.detail, status=409))
-    return redirect(url_for(".index", agent_id=agent_id, created=credential.public_id))
+    return redirect(url_for(".index", agent_id=agent_id, created=credential.public_id), 303)
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/<credential_id>/extend")
@@ -81,7 +81,7 @@ def extend(session: Session, agent_id: str, credential_id: str) -> Response:
     if not credentials.extend_login(session, current_user.admin, agent_id, credential_id):
         error = "Only a login that has not ended can be extended. Log in again on the device."
         return _render_list(session, agent_id, FormError(error, status=409))
-    return redirect(url_for(".index", agent_id=agent_id, created=credential_id))
+    return redirect(url_for(".index", agent_id=agent_id, created=credential_id), 303)
 
 
 @blueprint.post("/inboxes/<agent_id>/credentials/<credential_id>/revoke")
@@ -90,8 +90,8 @@ def revoke(session: Session, agent_id: str, credential_id: str) -> Response:
     """Revoke a credential with its tokens, signing keys and login, at once on all nodes."""
     credentials.revoke_credential(session, current_user.admin, AGENT, agent_id, credential_id)
     if "dismiss" in request.form:
-        return redirect(url_for("console.overview.index"))
-    return redirect(url_for(".index", agent_id=agent_id))
+        return redirect(url_for("console.overview.index"), 303)
+    return redirect(url_for(".index", agent_id=agent_id), 303)
 
 
 def _redirect_to_secret(
@@ -123,7 +123,7 @@ def _render_list(
         token=request.args.get("page"),
     )
     return render_agent_page(
-        "inboxes/agent_credentials.html",
+        "console/inboxes/agent_credentials.html",
         session,
         inbox,
         tab="credentials",

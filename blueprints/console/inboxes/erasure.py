@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, request, url_for
+from werkzeug import Response
 
 from blueprints.console.forms import FormError, check_reason, read_reason, read_typed_reason
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.quarantine.jobs import redirect_to_job
-from blueprints.console.responses import redirect
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.clients import Client, ClientStatus, read_client
 from restante.erasure import agents, events
@@ -20,7 +20,7 @@ from restante.reporting.event_detail import inspect_event
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 
-blueprint = SectionBlueprint("erasure", __name__, section="inboxes")
+blueprint = Blueprint("erasure", __name__)
 
 MAX_REASON_LENGTH = 400
 """Short enough for the audit log to hold the whole reason."""
@@ -42,7 +42,7 @@ def erase_event(session: Session, event_id: str) -> Response:
     events.erase_event(
         session, current_user.admin, decode_id(Prefix.EVENT, event_id), read_reason()
     )
-    return redirect(url_for("console.events.show", event_id=event_id))
+    return redirect(url_for("console.events.show", event_id=event_id), 303)
 
 
 @blueprint.get("/inboxes/<agent_id>/erase")
@@ -76,15 +76,13 @@ def _check_reason() -> dict[str, str]:
 
 def _render_event_form(session: Session, event_id: str, error: FormError | None = None) -> Response:
     event = inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
-    return _render_form("inboxes/event_erase.html", session, error=error, event=event)
+    return _render_form("console/inboxes/event_erase.html", session, error=error, event=event)
 
 
 def _render_agent_form(session: Session, agent: Client, error: FormError | None = None) -> Response:
-    return _render_form("inboxes/agent_erase.html", session, error=error, agent=agent)
+    return _render_form("console/inboxes/agent_erase.html", session, error=error, agent=agent)
 
 
 def _render_form(template: str, session: Session, **context: Any) -> Response:
     reason = read_typed_reason()[:MAX_REASON_LENGTH]
-    return render_page(
-        template, session, reason=reason, max_reason_length=MAX_REASON_LENGTH, **context
-    )
+    return render_form(template, reason=reason, max_reason_length=MAX_REASON_LENGTH, **context)

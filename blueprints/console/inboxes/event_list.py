@@ -6,7 +6,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, request, url_for
+from werkzeug import Response
 
 from blueprints.console.filter_bar import MAX_SUGGESTIONS, with_query
 from blueprints.console.filters import term
@@ -14,10 +15,9 @@ from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.event_filter import FILTER_FIELDS, ParsedFilter, parse_event_filter
 from blueprints.console.json_format import with_redaction_labels
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names, load_slugs
 from blueprints.console.quarantine.filter import TIME_RANGES, UNKNOWN_ID
-from blueprints.console.responses import redirect
+from blueprints.console.responses import render_form
 from blueprints.console.sealed import seal, unseal
 from blueprints.console.user import current_user
 from restante.accounts.projects import load_projects
@@ -39,7 +39,7 @@ from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante_server.extensions import app_state, run_in_db_session
 
-blueprint = SectionBlueprint("event_list", __name__, section="events")
+blueprint = Blueprint("event_list", __name__)
 
 PAGE_SIZE = 25
 MAX_TEXT_LENGTH = 200
@@ -70,7 +70,7 @@ def open_payloads(session: Session) -> Response:
         parsed = replace(parsed, errors={**parsed.errors, "payload text": error})
         return _render(session, parsed, EventPage([]), status=422, text=text[:2_000])
     view = seal(session, text, purpose=request.path)
-    return redirect(with_query(request.path, _read_parameters(), {"view": view}))
+    return redirect(with_query(request.path, _read_parameters(), {"view": view}), 303)
 
 
 @blueprint.get("/events/payloads")
@@ -120,7 +120,7 @@ def _read_view(session: Session) -> str | None:
 
 def _render_without_view(session: Session) -> Response:
     if "view" not in request.args:
-        return redirect(_build_list_url())
+        return redirect(_build_list_url(), 303)
     return render_event_list(session, is_view_expired=True)
 
 
@@ -164,9 +164,8 @@ def _render(
     recipients = [event.recipient_id for event in (*page.events, selected) if event is not None]
     names = load_names(session, recipients)
     inbox_id = parsed.filter.recipient_id
-    return render_page(
-        "inboxes/events.html",
-        session,
+    return render_form(
+        "console/inboxes/events.html",
         poll_url=_build_list_url(),  # A poll must not read payloads again.
         page=page,
         filters=parsed.fields,

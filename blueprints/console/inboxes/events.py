@@ -4,24 +4,24 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, request, url_for
+from werkzeug import Response
 
 from blueprints.console.forms import FormError, check_reason, read_reason
-from blueprints.console.guard import deny, permission_required
+from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.event_list import render_event_list
 from blueprints.console.inboxes.timeline import build_timeline, find_replacement
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
-from blueprints.console.responses import attachment, redirect
+from blueprints.console.responses import attachment, render_form
 from blueprints.console.sealed import seal, unseal
 from blueprints.console.user import current_user
 from restante.accounts.projects import load_projects
 from restante.accounts.tenants import load_redacted_paths
-from restante.errors import EventFinal, NotFound, RepublishRefused, RestanteError
+from restante.errors import EventFinal, NotFound, RepublishRefused
 from restante.inbox.cancel import cancel_as_administrator
 from restante.inbox.provenance import WORK_ASSIGNMENT, is_server_type
 from restante.lifecycle import FINAL_STATUSES, Status
-from restante.permissions.roles import Permission, PermissionDenied
+from restante.permissions.roles import Permission
 from restante.quarantine.listing import COUNT_CAP, count_by_cause
 from restante.quarantine.republish import republish
 from restante.questions.answerers import is_answerer
@@ -40,7 +40,7 @@ from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 
-blueprint = SectionBlueprint("events", __name__, section="events")
+blueprint = Blueprint("events", __name__)
 
 MAX_CHAIN_EVENTS = 20
 MAX_THREAD_EVENTS = 20
@@ -66,7 +66,7 @@ def open_payload(session: Session, event_id: str) -> Response:
     """Redirect to the event with its payload. As a POST, no other site can cause the audited read."""
     inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))  # Or NotFound.
     view = seal(session, "", purpose=request.path)
-    return redirect(url_for(".show_payload", event_id=event_id, view=view))
+    return redirect(url_for(".show_payload", event_id=event_id, view=view), 303)
 
 
 @blueprint.get("/events/<event_id>/cancel")
@@ -84,17 +84,14 @@ def show_payload(session: Session, event_id: str) -> Response:
     if unseal(session, request.args.get("view", ""), purpose=request.path) is not None:
         return _render_event(session, event_id, content=read_content(session, admin, raw_id))
     inspect_event(session, admin, raw_id)  # Raises NotFound.
-    return redirect(url_for(".show", event_id=event_id))
+    return redirect(url_for(".show", event_id=event_id), 303)
 
 
 @blueprint.post("/events/<event_id>/raw")
 @permission_required(Permission.EVENTS_READ)
-def download(session: Session, event_id: str) -> Response | RestanteError:
+def download(session: Session, event_id: str) -> Response:
     """Return the exact payload as a file. The operator must be allowed to see it unredacted."""
-    try:
-        payload = read_payload(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
-    except PermissionDenied as denied:
-        return deny(session, denied)
+    payload = read_payload(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
     if payload is None:
         raise NotFound
     return attachment(payload, "application/json", f"{event_id}.json")
@@ -113,7 +110,7 @@ def cancel(session: Session, event_id: str) -> Response:
     except EventFinal as exc:
         error = f"This event is already {exc.members['event_status']}, so you cannot cancel it."
         return _render_event(session, event_id, FormError(error, status=409))
-    return redirect(url_for(".show", event_id=event_id))
+    return redirect(url_for(".show", event_id=event_id), 303)
 
 
 @blueprint.post("/events/<event_id>/republish")
@@ -130,7 +127,7 @@ def republish_event(session: Session, event_id: str) -> Response:
         if "republished_as" not in exc.members:
             return _render_event(session, event_id, FormError(exc.detail, status=409))
         copy_id = exc.members["republished_as"]
-    return redirect(url_for(".show", event_id=copy_id))
+    return redirect(url_for(".show", event_id=copy_id), 303)
 
 
 def _render_event(
@@ -159,9 +156,8 @@ def _render_event(
     same_cause = 0
     if quarantined and event.failure_signature is not None:
         same_cause = count_by_cause(session, admin, event.failure_signature)
-    return render_page(
-        "inboxes/event.html",
-        session,
+    return render_form(
+        "console/inboxes/event.html",
         section="inboxes",
         error=error,
         confirming_cancel=confirming_cancel,

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import re
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, request, url_for
+from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.console import forms
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox
-from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.responses import redirect
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.clients import Client
 from restante.inbox.deliver_now import deliver_now
@@ -22,7 +22,7 @@ from restante.reporting.inbox_events import list_leases
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
 
-blueprint = SectionBlueprint("leases", __name__, section="inboxes")
+blueprint = Blueprint("leases", __name__)
 
 _LEASE = re.compile(r"evt_([0-9a-f]{32}):([0-9]{1,15})")
 """A lease in a URL or form: the event's id and the claim generation."""
@@ -56,10 +56,12 @@ def release(session: Session, agent_id: str) -> Response:
         forms.save_result(session, count.to_bytes(2))
     if len(generations) == 1:
         (event_id,) = generations
-        return redirect(url_for("console.events.show", event_id=encode_id(Prefix.EVENT, event_id)))
+        return redirect(
+            url_for("console.events.show", event_id=encode_id(Prefix.EVENT, event_id)), 303
+        )
     ended = len(generations) - count or None
     return redirect(
-        url_for("console.agent.in_flight", agent_id=agent_id, released=count, ended=ended)
+        url_for("console.agent.in_flight", agent_id=agent_id, released=count, ended=ended), 303
     )
 
 
@@ -69,7 +71,7 @@ def deliver(session: Session, event_id: str) -> Response:
     """Make a waiting event available. The event's page shows the outcome, also of a repeat."""
     generation = forms.parse_count(request.form.get("generation", "")) or 0
     deliver_now(session, current_user.admin, decode_id(Prefix.EVENT, event_id), generation)
-    return redirect(url_for("console.events.show", event_id=event_id))
+    return redirect(url_for("console.events.show", event_id=event_id), 303)
 
 
 def _parse_leases(agent: Client, fields: MultiDict[str, str]) -> dict[bytes, int]:
@@ -102,9 +104,8 @@ def _render_form(
         generations=generations,
         limit=MAX_LEASES + 1,
     )
-    return render_page(
-        "inboxes/release.html",
-        session,
+    return render_form(
+        "console/inboxes/release.html",
         error=error,
         agent=agent,
         leases=leases[:MAX_LEASES],

@@ -6,7 +6,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.filter_bar import with_query
@@ -14,9 +16,7 @@ from blueprints.console.forms import INVALID_CHOICE, parse_count, read_state_fil
 from blueprints.console.guard import permission_required
 from blueprints.console.history_charts import load_charts
 from blueprints.console.inboxes.agent import load_cells, render_agent_page
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_grants, load_slugs
-from blueprints.console.responses import redirect
 from blueprints.console.sparklines import sparkline
 from blueprints.console.user import current_user
 from restante.accounts.agents import pause_agent
@@ -29,7 +29,7 @@ from restante.reporting import inbox_events, inboxes
 from restante.reporting.stats.inbox_history import SLOT, SLOTS, load_pending_history
 from restante.session import Session
 
-blueprint = SectionBlueprint("inboxes", __name__, section="inboxes")
+blueprint = Blueprint("inboxes", __name__)
 
 INBOXES_PER_PAGE = 25
 EVENTS_PER_PAGE = 25
@@ -53,16 +53,15 @@ DEFAULT_SORT = inboxes.InboxSort.PENDING
 
 @blueprint.get("/inboxes")
 @permission_required(Permission.EVENTS_READ)
-def index(session: Session) -> Response:
+def index(session: Session) -> ResponseReturnValue:
     """List one page of inboxes, filtered and sorted by the query string."""
     admin, query = current_user.admin, parse_inbox_query(request.args)
     page = inboxes.InboxOverviewPage([], None, None)
     if not query.errors:
         page = query.load_page(session, limit=INBOXES_PER_PAGE, token=request.args.get("page"))
     ids = [inbox.agent.id for inbox in page.lines]
-    return render_page(
-        "inboxes/list.html",
-        session,
+    return render_template(
+        "console/inboxes/list.html",
         inboxes=page.lines,
         page_token=page.next_page_token,
         sampled_until=None if page.slot_at is None else page.slot_at + SLOT,
@@ -113,7 +112,7 @@ def show(session: Session, agent_id: str) -> Response:
     )
     cells = load_cells(session, load_grants(session, inbox.agent))
     return render_agent_page(
-        "inboxes/agent_inbox.html",
+        "console/inboxes/agent_inbox.html",
         session,
         inbox,
         tab="inbox",
@@ -167,7 +166,7 @@ def enable(session: Session, agent_id: str) -> Response:
 
 
 def _redirect_to_inbox(public_id: str) -> Response:
-    return redirect(url_for(".show", agent_id=public_id, _anchor="actions"))
+    return redirect(url_for(".show", agent_id=public_id, _anchor="actions"), 303)
 
 
 class Column(NamedTuple):

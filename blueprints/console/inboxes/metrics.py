@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, Response
+from flask import Blueprint
+from werkzeug import Response
 
 from blueprints.console.guard import permission_required
 from blueprints.console.history_charts import load_charts
@@ -20,5 +21,5 @@ def show(session: Session, agent_id: str) -> Response:
     inbox = load_inbox(session, agent_id)
     history = load_charts(session, inbox)
     return render_agent_page(
-        "inboxes/agent_metrics.html", session, inbox, tab="metrics", history=history
+        "console/inboxes/agent_metrics.html", session, inbox, tab="metrics", history=history
     )

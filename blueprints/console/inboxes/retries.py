@@ -5,13 +5,12 @@ from __future__ import annotations
 from datetime import datetime
 from functools import partial
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, request, url_for
+from werkzeug import Response
 
 from blueprints.console.forms import InvalidInput
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox
-from blueprints.console.layout import SectionBlueprint
-from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.inbox.deliver_now import retry_failed
 from restante.lifecycle import Status
@@ -20,7 +19,7 @@ from restante.reporting.inbox_events import list_events
 from restante.session import Session
 from restante_server.extensions import run_in_db_session
 
-blueprint = SectionBlueprint("retries", __name__, section="inboxes")
+blueprint = Blueprint("retries", __name__)
 
 EVENTS_PER_TRANSACTION = 200
 EVENTS_PER_REQUEST = 10_000
@@ -59,4 +58,4 @@ def retry_all(agent_id: str) -> Response:
     while token and retried < EVENTS_PER_REQUEST:
         count, token = run_in_db_session(partial(retry_page, token=token))
         retried += count
-    return redirect(list_url(retried=retried, more="yes" if token else None))
+    return redirect(list_url(retried=retried, more="yes" if token else None), 303)

@@ -5,45 +5,45 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from flask import Blueprint, Response, request, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 
 from blueprints.console.guard import login_required
-from blueprints.console.responses import redirect, render
 from blueprints.console.user import current_user
 from restante.auth.login.passkeys import MAX_NAME_LENGTH, list_passkeys
 from restante.auth.login.sessions import list_sessions, revoke_all_sessions, revoke_session
 from restante.context import SessionTimeouts
 from restante.member_notifications.channels import find_channel
 from restante.session import Session
-from restante.storage.clock import database_now
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("account", __name__)
 
 
 @blueprint.get("/account")
-@login_required()
-def index(session: Session) -> Response:
+@login_required
+def index(session: Session) -> ResponseReturnValue:
     """List the operator's passkeys and sessions. `?rename=` opens the form for one passkey."""
     return render_account(session, renaming=request.args.get("rename"))
 
 
 @blueprint.post("/account/sessions/<session_id>/revoke")
-@login_required()
+@login_required
 def revoke(session: Session, session_id: str) -> Response:
     """End one of the operator's own sessions."""
     revoke_session(session, current_user.operator, session_id, audit=current_user.origin)
-    return redirect(url_for(".index"))
+    return redirect(url_for(".index"), 303)
 
 
 @blueprint.post("/account/sessions/revoke-others")
-@login_required()
+@login_required
 def revoke_other_sessions(session: Session) -> Response:
     """End all of the operator's sessions except the current one."""
     revoke_all_sessions(
         session, current_user.operator, except_id=current_user.session_id, audit=current_user.origin
     )
-    return redirect(url_for(".index"))
+    return redirect(url_for(".index"), 303)
 
 
 def render_account(
@@ -53,16 +53,15 @@ def render_account(
     renaming: str | None = None,
     error: str | None = None,
     errors: Mapping[str, str] | None = None,
-) -> Response:
+) -> ResponseReturnValue:
     """Render the account page.
 
     `renaming` is the id of the passkey that `error` is about. `errors` belong to the notification
     forms, by field.
     """
     sessions, party = list_sessions(session, current_user.operator.id), app_state().relying_party
-    return render(
-        "login/account.html",
-        status,
+    html = render_template(
+        "console/login/account.html",
         passkeys=list_passkeys(session, current_user.operator),
         rp_id=party and party.id,
         renaming=renaming,
@@ -72,8 +71,8 @@ def render_account(
         channel=find_channel(session, current_user.operator.id),
         # The sort is stable, so the other sessions keep their order.
         sessions=sorted(sessions, key=lambda login: login.session_id != current_user.session_id),
-        now=database_now(session),
     )
+    return html, status
 
 
 @dataclass(frozen=True, slots=True)

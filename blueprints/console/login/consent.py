@@ -10,7 +10,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from urllib.parse import parse_qsl, urlencode
 
-from flask import Blueprint, Response, request, url_for
+from flask import Blueprint, make_response, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
 from blueprints.api.auth import public, requires
@@ -62,20 +64,22 @@ class _PendingLogin:
 
 
 @blueprint.errorhandler(authorization_code.InvalidAuthorizationRequest)
-def _render_invalid_request(error: authorization_code.InvalidAuthorizationRequest) -> Response:
+def _render_invalid_request(
+    error: authorization_code.InvalidAuthorizationRequest,
+) -> ResponseReturnValue:
     url = error.response_url
-    return responses.render(
-        "login/consent_error.html",
-        400,
+    html = render_template(
+        "console/login/consent_error.html",
         text=error.description,
         response_url=url,
         redirect_host=url and parse_redirect_uri(url.partition("?")[0]).authority,
     )
+    return html, 400
 
 
 @blueprint.get(authorization_code.PATH)
 @requires(public("checks the client, then requires a signed-in tenant admin"))
-def authorize() -> Response:
+def authorize() -> ResponseReturnValue:
     """Start a browser login (RFC 6749, section 4.1.1)."""
     check_host()
     query = urlencode(list(request.args.items(multi=True)))
@@ -86,7 +90,7 @@ def authorize() -> Response:
     sign_in = app_state().database.run(_find_sign_in_url)
     if sign_in is None:
         return _start()
-    response = responses.redirect(sign_in)
+    response = redirect(sign_in, 303)
     cookies.set_cookie(
         response, cookies.AUTHORIZATION_COOKIE, query, max_age=responses.NEXT_COOKIE_LIFETIME
     )
@@ -121,13 +125,13 @@ def _start() -> Response:
         # open redirect (RFC 9700, section 4.11.2). The error page links to the client instead.
         if error.response_url is None or not client.is_verified:
             raise
-        return responses.redirect(error.response_url)
+        return redirect(error.response_url, 303)
     return run_in_db_session(lambda session: _render_consent(session, pending))
 
 
 @blueprint.get("/consent")
 @permission_required(Permission.DEVICES_APPROVE, own_transactions=True)
-def resume() -> Response:
+def resume() -> ResponseReturnValue:
     """Continue with the request that waited while the operator signed in.
 
     An error is never redirected from here, because the sign-in form's CSP would block that.
@@ -137,14 +141,14 @@ def resume() -> Response:
         return _render_expired()
     parameters = _parse_query(query)
     pending = _save_request(parameters, _load_client(parameters))
-    response = responses.redirect(url_for(".show", draft_id=pending.draft_id))
+    response = redirect(url_for(".show", draft_id=pending.draft_id), 303)
     cookies.delete_cookie(response, cookies.AUTHORIZATION_COOKIE)
     return response
 
 
 @blueprint.get("/consent/<draft_id>")
 @permission_required(Permission.DEVICES_APPROVE)
-def show(session: Session, draft_id: str) -> Response:
+def show(session: Session, draft_id: str) -> ResponseReturnValue:
     """Ask the operator to choose an agent, unless `agent` names the one that they just created."""
     pending = _load_request(session, draft_id)
     return _render_expired() if pending is None else _render_consent(session, pending)
@@ -152,7 +156,7 @@ def show(session: Session, draft_id: str) -> Response:
 
 @blueprint.post("/consent/<draft_id>")
 @permission_required(Permission.DEVICES_APPROVE)
-def decide(session: Session, draft_id: str) -> Response:
+def decide(session: Session, draft_id: str) -> ResponseReturnValue:
     """Send the operator's decision to the client. Without a decision, show the next step."""
     pending, decision = _load_request(session, draft_id), request.form.get("decision")
     if pending is None:
@@ -177,10 +181,11 @@ def decide(session: Session, draft_id: str) -> Response:
     else:
         return _render_consent(session, pending)
     client = pending.request.client
-    return responses.redirect(
+    return redirect(
         authorization_code.build_authorization_response(
             session, pending.parameters, client, approval
-        )
+        ),
+        303,
     )
 
 
@@ -262,31 +267,36 @@ def _render_consent(
         except NotFound:
             error = NO_AGENT
     if offer is None:
-        template, step = "login/consent_agent.html", load_agent_picker(session, admin.tenant_id)
+        template, step = (
+            "console/login/consent_agent.html",
+            load_agent_picker(session, admin.tenant_id),
+        )
     else:
         selected = request.form.getlist("scope") if error else list(map(str, offer.suggested))
         scopes = list(map(describe_scope, offer.scopes))
-        template = "login/consent_scopes.html"
+        template = "console/login/consent_scopes.html"
         step = {"offer": offer, "scopes": scopes, "selected": selected}
     target = parse_redirect_uri(login.redirect_uri)
-    response = responses.render(
-        template,
+    response = make_response(
+        render_template(
+            template,
+            action=url_for("console.consent.decide", draft_id=pending.draft_id),
+            login=login,
+            client_host=login_clients.get_document_host(login.client.client_id),
+            target=target,
+            login_lifetime=FAMILY_LIFETIME,
+            error=error,
+            **step,
+        ),
         422 if error else 200,
-        action=url_for("console.consent.decide", draft_id=pending.draft_id),
-        login=login,
-        client_host=login_clients.get_document_host(login.client.client_id),
-        target=target,
-        login_lifetime=FAMILY_LIFETIME,
-        error=error,
-        **step,
     )
     return responses.allow_form_redirect(response, target.scheme)
 
 
-def _render_expired() -> Response:
-    return responses.render(
-        "error.html",
-        404,
+def _render_expired() -> ResponseReturnValue:
+    html = render_template(
+        "console/error.html",
         title="Login request not found",
         text="The request has expired. Start the login again in your client.",
     )
+    return html, 404

@@ -8,14 +8,16 @@ from __future__ import annotations
 
 from typing import Any
 
-from flask import Response, abort, request
+from flask import Blueprint, abort, render_template, request
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 
 from blueprints.console.access.scope_labels import describe_scope
 from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_slugs
 from blueprints.console.onboarding import new_agent
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.auth.oauth.device_approval import (
     DeviceRequest,
@@ -34,28 +36,28 @@ from restante.permissions.token_scopes import MAX_SCOPES, InvalidScope
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 
-blueprint = SectionBlueprint("device", __name__, section="inboxes")
+blueprint = Blueprint("device", __name__)
 
 _MAX_CODE_LENGTH = 64
 _UNKNOWN_AGENT_ID = bytes(16)
 _NEW_AGENT = "new"
 NO_AGENT = "That agent does not exist or is no longer active. Select another agent."
-_REVIEW, _PICKER = "login/device_review.html", "login/device_agent.html"
+_REVIEW, _PICKER = "console/login/device_review.html", "console/login/device_agent.html"
 _NOW_EXISTS = "Someone has just created an agent with this name. Review its scopes."
 _NOT_CONFIRMED = "To approve the device, confirm that it shows exactly this code."
 
 
 @blueprint.get("/device")
 @permission_required(Permission.DEVICES_APPROVE)
-def new(session: Session) -> Response:
+def new(session: Session) -> ResponseReturnValue:
     """Ask for the user code, filled in from the link if there is one."""
     user_code = request.args.get("user_code", "")[:_MAX_CODE_LENGTH]
-    return render_page("login/device_code.html", session, user_code=user_code)
+    return render_template("console/login/device_code.html", user_code=user_code)
 
 
 @blueprint.post("/device")
 @permission_required(Permission.DEVICES_APPROVE, sudo_label="Review device request")
-def confirm(session: Session) -> Response:
+def confirm(session: Session) -> ResponseReturnValue:
     """Show the device and the scopes that approving it would grant."""
     return _render_review(session, _find_device(session))
 
@@ -65,7 +67,7 @@ def confirm(session: Session) -> Response:
     Permission.DEVICES_APPROVE,
     sudo_label="Approve device",
 )
-def approve(session: Session) -> Response:
+def approve(session: Session) -> ResponseReturnValue:
     """Approve the device login with the selected scopes, after creating its agent if it is new."""
     device = _find_device(session)
     if device is None or device.decided or request.form.get("same") != "yes":
@@ -85,12 +87,12 @@ def approve(session: Session) -> Response:
 
 @blueprint.post("/device/refuse")
 @permission_required(Permission.DEVICES_APPROVE, sudo_label="Deny device request")
-def deny(session: Session) -> Response:
+def deny(session: Session) -> ResponseReturnValue:
     """Deny the device login."""
     device = deny_device(
         session, current_user.operator, user_code=_user_code(), audit=current_user.origin
     )
-    return _render_decision(session, device)
+    return _render_decision(device)
 
 
 def _find_device(session: Session) -> DeviceRequest | None:
@@ -99,7 +101,7 @@ def _find_device(session: Session) -> DeviceRequest | None:
     return find_device_request(session, _user_code(), operator=operator, audit=audit)
 
 
-def _approve_as(session: Session, agent_id: bytes | None) -> Response:
+def _approve_as(session: Session, agent_id: bytes | None) -> ResponseReturnValue:
     device = approve_device(
         session,
         current_user.operator,
@@ -108,10 +110,10 @@ def _approve_as(session: Session, agent_id: bytes | None) -> Response:
         scopes=_selected_scopes(),
         audit=current_user.origin,
     )
-    return _render_decision(session, device)
+    return _render_decision(device)
 
 
-def _create_and_approve(session: Session, device: DeviceRequest) -> Response:
+def _create_and_approve(session: Session, device: DeviceRequest) -> ResponseReturnValue:
     if device.principal_id is not None:
         return _render_review(session, device, FormError(errors={"same": _NOW_EXISTS}, status=409))
     slugs = load_slugs(session)
@@ -124,15 +126,15 @@ def _create_and_approve(session: Session, device: DeviceRequest) -> Response:
         problem = FormError(errors={"scope": error.detail})
     # Raising rolls the transaction back, so that no new agent or project is left behind.
     fields = new_agent.build_fields(slugs, device.requested_scopes or "")
-    return abort(_render_step(session, _REVIEW, device, problem, **fields))
+    return abort(_render_step(_REVIEW, device, problem, **fields))
 
 
 def _render_review(
     session: Session, device: DeviceRequest | None, error: FormError | None = None
-) -> Response:
+) -> ResponseReturnValue:
     """Render the approval form, or first the list of agents if the operator has to choose one."""
     if device is None or device.decided:
-        return _render_decision(session, device)
+        return _render_decision(device)
     tenant_id, agent = current_user.admin.tenant_id, device.principal_id
     if agent is None and (
         device.requested_agent
@@ -141,28 +143,25 @@ def _render_review(
     ):
         slugs = load_slugs(session)
         fields = new_agent.build_fields(slugs, device.requested_scopes or "")
-        return _render_step(session, _REVIEW, device, error, **fields)
+        return _render_step(_REVIEW, device, error, **fields)
     agent = agent or decode_id(Prefix.AGENT, _agent()) or _UNKNOWN_AGENT_ID
     try:
         review = review_device(session, tenant_id, device, principal_id=agent)
     except NotFound:
         error = FormError(NO_AGENT) if _agent() else error
-        return _render_step(
-            session, _PICKER, device, error, **load_agent_picker(session, tenant_id)
-        )
+        return _render_step(_PICKER, device, error, **load_agent_picker(session, tenant_id))
     scopes, selected = list(map(describe_scope, review.granted_scopes)), _selected_scopes()
     if selected is None:
         selected = [label.scope for label in scopes[:MAX_SCOPES]]
     fields = {"review": review, "scopes": scopes, "selected": selected, "max_scopes": MAX_SCOPES}
-    return _render_step(session, _REVIEW, device, error, **fields)
+    return _render_step(_REVIEW, device, error, **fields)
 
 
 def _render_step(
-    session: Session, template: str, device: DeviceRequest, error: FormError | None, **fields: Any
+    template: str, device: DeviceRequest, error: FormError | None, **fields: Any
 ) -> Response:
-    return render_page(
+    return render_form(
         template,
-        session,
         error=error,
         code=format_user_code(_user_code()),
         device=device,
@@ -180,15 +179,16 @@ def load_agent_picker(session: Session, tenant_id: bytes) -> dict[str, Any]:
     return {"name_prefix": name_prefix, "after": after, "choices": choices}
 
 
-def _render_decision(session: Session, device: DeviceRequest | None) -> Response:
+def _render_decision(device: DeviceRequest | None) -> ResponseReturnValue:
     """Show the decision, or ask for the code again if no device has it."""
     if device is None:
-        return render_page(
-            "login/device_code.html", session, status=404, user_code=_user_code(), unknown=True
+        html = render_template(
+            "console/login/device_code.html", user_code=_user_code(), unknown=True
         )
+        return html, 404
     scopes = [parse_scope(text) for text in (device.granted_scopes or "").split()]
     labels = [describe_scope(scope) for scope in scopes if scope is not None]
-    return render_page("login/device_result.html", session, device=device, granted_scopes=labels)
+    return render_template("console/login/device_result.html", device=device, granted_scopes=labels)
 
 
 def _user_code() -> str:

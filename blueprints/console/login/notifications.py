@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import time
 
-from flask import Blueprint, Response, request, url_for
+from flask import Blueprint, redirect, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 
 from blueprints.console.forms import field_errors
 from blueprints.console.guard import permission_required
 from blueprints.console.login.account import render_account
-from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.errors import RateLimited, ValidationFailed
 from restante.member_notifications.channels import delete_channel, save_channel
@@ -24,7 +25,7 @@ blueprint = Blueprint("notifications", __name__)
 
 @blueprint.post("/account/notifications")
 @permission_required(Permission.EVENTS_READ)
-def save(session: Session) -> Response:
+def save(session: Session) -> ResponseReturnValue:
     """Save the URL, the format and the token. They are secrets, so the form is never a draft."""
     settings = app_state().settings
     try:
@@ -45,7 +46,7 @@ def save(session: Session) -> Response:
 
 @blueprint.post("/account/notifications/test")
 @permission_required(Permission.EVENTS_READ, own_transactions=True)
-def send_test() -> Response:
+def send_test() -> ResponseReturnValue:
     """Send a test message, and show the result."""
     state, started = app_state(), time.monotonic()
     notifier = make_member_notifier(state.database, state.settings, state.egress)
@@ -70,4 +71,4 @@ def turn_off(session: Session) -> Response:
 
 
 def _redirect_to_account() -> Response:
-    return redirect(url_for("console.account.index", _anchor="notifications"))
+    return redirect(url_for("console.account.index", _anchor="notifications"), 303)

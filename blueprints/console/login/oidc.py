@@ -9,13 +9,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from flask import Blueprint, Response, request, url_for
+from flask import Blueprint, redirect, request, url_for
+from werkzeug import Response
 from werkzeug.exceptions import MethodNotAllowed, NotFound
 
 from blueprints.api.auth import public, requires
 from blueprints.console import cookies
 from blueprints.console.guard import check_host, check_public_request
-from blueprints.console.responses import redirect, render, url_after_sign_in, url_with_next
+from blueprints.console.responses import render_for_visitor, url_after_sign_in, url_with_next
 from blueprints.console.user import anonymous_origin
 from restante.auth.login import oidc_users
 from restante.auth.login.oidc_flow import AuthorizationResponse, BrowserRequest, OidcFlow
@@ -62,7 +63,8 @@ def callback() -> Response:
     response = redirect(
         url_for("console.sign_in.choose_tenant")
         if result.has_multiple_operators
-        else result.return_path
+        else result.return_path,
+        303,
     )
     cookies.set_cookie(response, cookies.SESSION_COOKIE, result.token)
     cookies.delete_cookie(response, cookies.VISITOR_COOKIE)
@@ -87,15 +89,17 @@ def redirect_to_provider(
     )
     if isinstance(url, oidc_users.LoginFailed):
         return _render_failure(url, flow)
-    return render("login/oidc_redirect.html", visitor=visitor, provider=flow.name, url=url)
+    return render_for_visitor(
+        "console/login/oidc_redirect.html", visitor=visitor, provider=flow.name, url=url
+    )
 
 
 def _render_failure(failure: oidc_users.LoginFailed, flow: OidcFlow) -> Response:
     """Show why the sign-in failed, without revealing anything about tenants or other operators."""
     page = _FAILURE_PAGES[failure.reason]
     visitor = cookies.read_cookie(request, cookies.VISITOR_COOKIE) or cookies.new_visitor_token()
-    response = render(
-        "login/oidc_error.html",
+    response = render_for_visitor(
+        "console/login/oidc_error.html",
         page.status,
         title=page.title,
         text=page.text,

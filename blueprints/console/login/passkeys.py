@@ -6,15 +6,17 @@ the browser, and submits the form with the answer in the field `credential`.
 
 from __future__ import annotations
 
-from flask import Blueprint, Response, request, url_for
+from flask import Blueprint, jsonify, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 
 from blueprints.console.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.filters import describe_browser
 from blueprints.console.forms import field_errors
-from blueprints.console.guard import login_required, require_sudo
+from blueprints.console.guard import login_required, permission_required
 from blueprints.console.login import passkey_forms
 from blueprints.console.login.account import render_account
-from blueprints.console.responses import NEXT_FIELD, json_response, redirect, render, safe_next_url
+from blueprints.console.responses import NEXT_FIELD, safe_next_url
 from blueprints.console.user import current_user
 from restante.auth.login import passkeys
 from restante.auth.login.relying_party import PasskeyFailure
@@ -27,30 +29,30 @@ blueprint = Blueprint("passkeys", __name__)
 
 
 @blueprint.get("/account/passkeys/new")
-@login_required()
-def new(session: Session) -> Response | SudoRequired:
+@login_required
+def new(session: Session) -> ResponseReturnValue:
     """Offer to create a passkey, or explain why this server has none."""
     if app_state().relying_party is not None and not current_user.in_sudo_mode:
-        return require_sudo(session)
+        raise SudoRequired
     return _render_form(session)
 
 
 @blueprint.post("/account/passkeys/options")
-@login_required()
-def start_registration(session: Session) -> Response | SudoRequired:
+@login_required
+def start_registration(session: Session) -> Response:
     """Return the options with which the browser creates a passkey."""
     party, cookie = (
         passkey_forms.require_relying_party(),
         read_cookie(request, SESSION_COOKIE) or "",
     )
     if not current_user.in_sudo_mode:
-        return require_sudo(session)
-    return json_response(party.start_registration(session, current_user.operator, cookie))
+        raise SudoRequired
+    return jsonify(party.start_registration(session, current_user.operator, cookie))
 
 
 @blueprint.post("/account/passkeys/new")
-@login_required()
-def create(session: Session) -> Response:
+@login_required
+def create(session: Session) -> ResponseReturnValue:
     """Verify and store the passkey that the browser created."""
     try:
         failure = passkey_forms.require_relying_party().register(
@@ -64,12 +66,12 @@ def create(session: Session) -> Response:
         return _render_form(session, status=422, error=_describe_invalid_name(error))
     if failure is not None:
         return _render_form(session, status=422, error=passkey_forms.FAILURE_MESSAGES[failure])
-    return redirect(_next_url())
+    return redirect(_next_url(), 303)
 
 
 @blueprint.post("/account/passkeys/<passkey_id>/rename")
-@login_required()
-def rename(session: Session, passkey_id: str) -> Response:
+@login_required
+def rename(session: Session, passkey_id: str) -> ResponseReturnValue:
     """Rename a passkey."""
     name = request.form.get("name", "")
     try:
@@ -80,23 +82,24 @@ def rename(session: Session, passkey_id: str) -> Response:
         return render_account(
             session, status=422, renaming=passkey_id, error=_describe_invalid_name(error)
         )
-    return redirect(url_for("console.account.index"))
+    return redirect(url_for("console.account.index"), 303)
 
 
 @blueprint.post("/account/passkeys/<passkey_id>/remove")
-@login_required(sudo_label="Remove passkey")
+@permission_required(None, sudo_label="Remove passkey")
 def remove(session: Session, passkey_id: str) -> Response:
     """Remove a passkey. This needs sudo mode, so that a stolen session cannot lock its owner out."""
     passkeys.remove_passkey(session, current_user.operator, passkey_id, audit=current_user.origin)
-    return redirect(url_for("console.account.index"))
+    return redirect(url_for("console.account.index"), 303)
 
 
-def _render_form(session: Session, *, status: int = 200, error: str | None = None) -> Response:
+def _render_form(
+    session: Session, *, status: int = 200, error: str | None = None
+) -> ResponseReturnValue:
     count = len(passkeys.list_passkeys(session, current_user.operator))
     is_full = count >= passkeys.MAX_PASSKEYS
-    return render(
-        "login/passkey_new.html",
-        status,
+    html = render_template(
+        "console/login/passkey_new.html",
         is_first=count == 0,
         is_full=is_full,
         name=request.form.get("name", _suggest_name()),
@@ -104,6 +107,7 @@ def _render_form(session: Session, *, status: int = 200, error: str | None = Non
         next_url=_next_url(),
         error=passkey_forms.FAILURE_MESSAGES[PasskeyFailure.TOO_MANY] if is_full else error,
     )
+    return html, status
 
 
 def _describe_invalid_name(error: ValidationFailed) -> str:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, Response, request, url_for
+from flask import Blueprint, jsonify, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 
 from blueprints.api.auth import public, requires
 from blueprints.console import responses
@@ -47,7 +49,7 @@ def start_passkey() -> Response:
     check_public_request(visitor)
     party = passkey_forms.require_relying_party()
     options = run_in_db_session(lambda s: party.start_authentication(s, None, visitor or ""))
-    return responses.json_response(options)
+    return jsonify(options)
 
 
 @blueprint.post("/sign-in")
@@ -79,8 +81,8 @@ def _render_options(*, status: int = 200, error: str | None = None) -> Response:
     )
     if flow is not None or state.relying_party is not None:
         visitor = read_cookie(request, VISITOR_COOKIE) or new_visitor_token()
-    response = responses.render(
-        "login/sign_in.html",
+    response = responses.render_for_visitor(
+        "console/login/sign_in.html",
         status,
         visitor=visitor,
         provider=flow and flow.name,
@@ -95,7 +97,7 @@ def _render_options(*, status: int = 200, error: str | None = None) -> Response:
 
 def _enter(token: str, next_url: str) -> Response:
     """Redirect with the new session's cookie, and delete the cookies of the sign-in."""
-    response = responses.redirect(next_url)
+    response = redirect(next_url, 303)
     set_cookie(response, SESSION_COOKIE, token)
     delete_cookie(response, VISITOR_COOKIE)
     delete_cookie(response, NEXT_COOKIE)
@@ -104,17 +106,17 @@ def _enter(token: str, next_url: str) -> Response:
 
 @blueprint.get("/sign-in/<secret>")
 @requires(public("the link is the credential"))
-def confirm(secret: str) -> Response:
+def confirm(secret: str) -> ResponseReturnValue:
     """Show which operator a link signs in. Mail scanners open links, so a GET does not use it up."""
     check_public_request(None)
 
-    def render_link(session: Session) -> Response:
+    def render_link(session: Session) -> ResponseReturnValue:
         operator = links.inspect_link(session, secret)
         if isinstance(operator, links.LinkRejected):
             return _render_invalid_link(operator)
         visitor = read_cookie(request, VISITOR_COOKIE) or new_visitor_token()
-        return responses.render(
-            "login/link_confirm.html",
+        return responses.render_for_visitor(
+            "console/login/link_confirm.html",
             operator=operator,
             is_recovery=links.is_recovery_link(session, secret),
             visitor=visitor,
@@ -125,13 +127,13 @@ def confirm(secret: str) -> Response:
 
 @blueprint.post("/sign-in/<secret>")
 @requires(public("the link is the credential"))
-def create(secret: str) -> Response:
+def create(secret: str) -> ResponseReturnValue:
     """Use the link and start a session. The session id is always new, to prevent session fixation."""
     check_public_request(read_cookie(request, VISITOR_COOKIE))
     origin, old_token = anonymous_origin(), read_cookie(request, SESSION_COOKIE)
     user_agent = request.headers.get("User-Agent")
 
-    def use_link(session: Session) -> Response:
+    def use_link(session: Session) -> ResponseReturnValue:
         token = links.sign_in_by_link(
             session, secret, audit=origin, user_agent=user_agent, replaces=old_token
         )
@@ -150,11 +152,11 @@ def create(secret: str) -> Response:
 
 
 @blueprint.post("/sign-out")
-@login_required()
+@login_required
 def sign_out(session: Session) -> Response:
     """End the session on the server and delete its cookie."""
     end_session(session, read_cookie(request, SESSION_COOKIE) or "", audit=current_user.origin)
-    response = responses.redirect(url_for(".signed_out"))
+    response = redirect(url_for(".signed_out"), 303)
     response.headers["Clear-Site-Data"] = '"cache"'
     delete_cookie(response, SESSION_COOKIE)
     return response
@@ -162,46 +164,45 @@ def sign_out(session: Session) -> Response:
 
 @blueprint.get("/signed-out")
 @requires(public("confirms the sign-out"))
-def signed_out() -> Response:
+def signed_out() -> ResponseReturnValue:
     """Confirm the sign-out, and link to the identity provider's sign-out page if it has one."""
     check_public_request(None)
     flow = app_state().oidc_flow
-    return responses.render(
-        "login/signed_out.html",
+    return render_template(
+        "console/login/signed_out.html",
         provider=flow and flow.name,
         provider_sign_out_url=flow and flow.sign_out_url,
     )
 
 
-def _render_invalid_link(failure: links.LinkRejected) -> Response:
+def _render_invalid_link(failure: links.LinkRejected) -> ResponseReturnValue:
     if failure.reason is links.LinkRejectionReason.NEEDS_PROVIDER:
-        return responses.redirect(url_for(".index"))
+        return redirect(url_for(".index"), 303)
     if failure.reason is links.LinkRejectionReason.DISABLED:
-        return responses.render("login/link_error.html", 403, reason=failure.reason)
-    return responses.render(
-        "login/link_error.html", 410 if failure.reason in _GONE else 404, reason=failure.reason
-    )
+        return render_template("console/login/link_error.html", reason=failure.reason), 403
+    html = render_template("console/login/link_error.html", reason=failure.reason)
+    return html, 410 if failure.reason in _GONE else 404
 
 
 @blueprint.get("/sign-in/which")
-@login_required()
-def choose_tenant(session: Session) -> Response:
+@login_required
+def choose_tenant(session: Session) -> ResponseReturnValue:
     """List the tenants in which the signed-in person is an operator."""
-    return responses.render(
-        "login/select_tenant.html",
+    return render_template(
+        "console/login/select_tenant.html",
         others=list_other_operators(session, current_user),
         next_url=responses.url_after_sign_in(),
     )
 
 
 @blueprint.post("/sign-in/which")
-@login_required()
+@login_required
 def switch_tenant(session: Session) -> Response:
     """End this session and start one as the chosen operator."""
     token = switch_to_operator(
         session, current_user, request.form.get("operator", ""), audit=current_user.origin
     )
-    response = responses.redirect(responses.url_after_sign_in())
+    response = redirect(responses.url_after_sign_in(), 303)
     set_cookie(response, SESSION_COOKIE, token)
     delete_cookie(response, NEXT_COOKIE)
     return response

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, Response, request, url_for
+from flask import Blueprint, jsonify, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 
 from blueprints.api.auth import requires, signed_in
 from blueprints.console import responses
@@ -41,8 +43,8 @@ EDITABLE_FIELDS = {
 
 
 @blueprint.get("/sign-in/again")
-@login_required()
-def new(session: Session) -> Response:
+@login_required
+def new(session: Session) -> ResponseReturnValue:
     """Ask the operator to re-authenticate, with a passkey, the identity provider or a link."""
     method = _choose_method(session)
     if (
@@ -50,15 +52,15 @@ def new(session: Session) -> Response:
         and current_user.in_sudo_mode
         and responses.NEXT_FIELD in request.args
     ):
-        return responses.redirect(
-            _next_url()
+        return redirect(
+            _next_url(), 303
         )  # For example, the operator has just signed in on this page.
     return _render_form(session, method)
 
 
 @blueprint.post("/sign-in/again")
-@login_required()
-def create(session: Session) -> Response:
+@login_required
+def create(session: Session) -> ResponseReturnValue:
     """Enter sudo mode with one of the operator's own sign-in links, and rotate the session cookie."""
     secret = request.form.get("link", "").strip().rpartition("/")[2]
     token = reauthenticate_by_link(session, current_user, secret, audit=current_user.origin)
@@ -68,18 +70,16 @@ def create(session: Session) -> Response:
 
 
 @blueprint.post("/sign-in/again/passkey/options")
-@login_required()
+@login_required
 def start_passkey(session: Session) -> Response:
     """Return the options with which the browser asks for one of the operator's passkeys."""
     party, cookie = require_relying_party(), read_cookie(request, SESSION_COOKIE) or ""
-    return responses.json_response(
-        party.start_authentication(session, current_user.operator, cookie)
-    )
+    return jsonify(party.start_authentication(session, current_user.operator, cookie))
 
 
 @blueprint.post("/sign-in/again/passkey")
-@login_required()
-def create_with_passkey(session: Session) -> Response:
+@login_required
+def create_with_passkey(session: Session) -> ResponseReturnValue:
     """Enter sudo mode with one of the operator's own passkeys, and rotate the session cookie."""
     result = require_relying_party().reauthenticate(
         session, current_user, read_response(SESSION_COOKIE), audit=current_user.origin
@@ -96,21 +96,21 @@ def start_oidc() -> Response:
     flow, token = app_state().oidc_flow, read_cookie(request, SESSION_COOKIE)
     check_public_request(token)
     if flow is None or token is None:
-        return responses.redirect(url_for(".new"))
+        return redirect(url_for(".new"), 303)
     visitor = read_cookie(request, VISITOR_COOKIE)
     return redirect_to_provider(flow, visitor, next_url=_next_url(), reauthenticate=True)
 
 
 @blueprint.get("/sign-in/again/kept/<draft_id>")
-@login_required()
-def show_draft(session: Session, draft_id: str) -> Response:
+@login_required
+def show_draft(session: Session, draft_id: str) -> ResponseReturnValue:
     """Show the form that was saved before re-authentication, ready to be submitted."""
     draft = read_draft(session, current_user, draft_id)
     form = None if draft is None else find_sudo_form(draft.action)
     if draft is None or form is None:
         raise NotFound
-    return responses.render(
-        "login/resume_form.html",
+    return render_template(
+        "console/login/resume_form.html",
         action_label=form.label,
         action=draft.action if form.resume is None else url_for(form.resume),
         fields=draft.fields,
@@ -147,14 +147,15 @@ def _choose_method(session: Session) -> LoginMethod:
     return LoginMethod.PASSKEY
 
 
-def _render_form(session: Session, method: LoginMethod, *, error: str | None = None) -> Response:
+def _render_form(
+    session: Session, method: LoginMethod, *, error: str | None = None
+) -> ResponseReturnValue:
     flow, next_url = app_state().oidc_flow, _next_url()
     draft_id = parse_draft_url(next_url)
     draft = None if draft_id is None else read_draft(session, current_user, draft_id)
     form = None if draft is None else find_sudo_form(draft.action)
-    return responses.render(
-        "login/sudo.html",
-        200 if error is None else 403,
+    html = render_template(
+        "console/login/sudo.html",
         method=method,
         provider=flow and flow.name,
         needs_passkey=needs_passkey(session, current_user.operator),
@@ -164,6 +165,7 @@ def _render_form(session: Session, method: LoginMethod, *, error: str | None = N
         action_label=None if form is None else form.label,
         error=error,
     )
+    return html, 200 if error is None else 403
 
 
 def _find_cancel_url(next_url: str) -> str:
@@ -175,7 +177,7 @@ def _find_cancel_url(next_url: str) -> str:
 
 
 def _continue(token: str, next_url: str) -> Response:
-    response = responses.redirect(next_url)
+    response = redirect(next_url, 303)
     set_cookie(response, SESSION_COOKIE, token)
     return response
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from flask import Blueprint, Response
+from flask import Blueprint, redirect
+from werkzeug import Response
 
 from blueprints.console.guard import permission_required
-from blueprints.console.responses import home_url, redirect
+from blueprints.console.responses import home_url
 from blueprints.console.user import current_user
 from restante.accounts.tenants import dismiss_checklist
 from restante.permissions.roles import Permission
@@ -19,4 +20,4 @@ blueprint = Blueprint("checklist", __name__)
 def dismiss(session: Session) -> Response:
     """Hide the checklist for all of the tenant's operators."""
     dismiss_checklist(session, current_user.admin)
-    return redirect(home_url())
+    return redirect(home_url(), 303)

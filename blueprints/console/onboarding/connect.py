@@ -5,7 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from flask import Blueprint, Response, request, url_for
+from flask import Blueprint, request, url_for
+from werkzeug import Response
 
 from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
@@ -74,7 +75,7 @@ def _render_tab(
     )
     client = request.values.get("client")
     return render_agent_page(
-        "onboarding/connect.html",
+        "console/onboarding/connect.html",
         session,
         inbox,
         tab="connect",

@@ -10,17 +10,17 @@ from collections.abc import Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
-from flask import Response, abort, request, url_for
+from flask import Blueprint, abort, redirect, request, url_for
+from werkzeug import Response
 
 from blueprints.console.access.scope_labels import PRESETS, PRESETS_BY_NAME
 from blueprints.console.edit_form import split_words
 from blueprints.console.forms import FormError, field_errors, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_slugs
 from blueprints.console.new_secrets import redirect_with_secret
-from blueprints.console.responses import NEXT_FIELD, match_rule, redirect, safe_next_url
+from blueprints.console.responses import NEXT_FIELD, match_rule, render_form, safe_next_url
 from blueprints.console.user import current_user
 from restante.accounts.agents import add_agent
 from restante.accounts.enrollment import EnrolledClient
@@ -32,7 +32,7 @@ from restante.permissions.scopes import ProjectScope, parse_scope
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 
-blueprint = SectionBlueprint("new_agent", __name__, section="inboxes")
+blueprint = Blueprint("new_agent", __name__)
 
 DEFAULT_PRESET = "consumer_publisher"
 _CONSENT = "console.consent.show"
@@ -51,7 +51,7 @@ _ERRORS = {
 @permission_required(Permission.GRANTS_WRITE)
 def new(session: Session) -> Response:
     """Show the form."""
-    return _render_form(session, load_slugs(session))
+    return _render_form(load_slugs(session))
 
 
 @blueprint.post("/inboxes/new")
@@ -70,12 +70,12 @@ def create(session: Session) -> Response:
             agent = create_from_form(session, slugs, with_secret=approval_url is None)
         except (ValidationFailed, LimitReached) as error:
             # Raising rolls the transaction back, so that no new project is left behind.
-            abort(_render_form(session, slugs, describe_error(error)))
+            abort(_render_form(slugs, describe_error(error)))
         agent_id, secret = agent.id, agent.client_secret
         save_result(session, agent_id)
     public_id = encode_id(Prefix.AGENT, agent_id)
     if approval_url is not None:
-        return redirect(f"{urlsplit(approval_url).path}?agent={public_id}")
+        return redirect(f"{urlsplit(approval_url).path}?agent={public_id}", 303)
     url = url_for("console.connect.show", agent_id=public_id, project=_read_project(), new="agent")
     return redirect_with_secret(session, url, secret)
 
@@ -165,11 +165,7 @@ def build_fields(slugs: Sequence[str], requested: str) -> dict[str, Any]:
     }
 
 
-def _render_form(
-    session: Session, slugs: Sequence[str], error: FormError | None = None
-) -> Response:
+def _render_form(slugs: Sequence[str], error: FormError | None = None) -> Response:
     url = _find_approval_url()
     fields = build_fields(slugs, request.values.get("requested", "") if url else "")
-    return render_page(
-        "onboarding/new_agent.html", session, error=error, approval_url=url, **fields
-    )
+    return render_form("console/onboarding/new_agent.html", error=error, approval_url=url, **fields)

@@ -7,17 +7,17 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, request, url_for
+from werkzeug import Response
 from wtforms import ValidationError
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.console.edit_form import EditField, EditForm, TextField
 from blueprints.console.forms import FormError, create_once
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_live_agent, load_slugs
 from blueprints.console.quarantine.amend import validate_json
-from blueprints.console.responses import redirect
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante import errors
 from restante.accounts.clients import Client, list_clients, read_client
@@ -32,7 +32,7 @@ from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante_server.extensions import app_state, get_db_session
 
-blueprint = SectionBlueprint("test_event", __name__, section="events")
+blueprint = Blueprint("test_event", __name__)
 
 MAX_SUGGESTIONS = 100
 DEFAULT_TYPE = "test.hello"
@@ -108,7 +108,7 @@ def create(session: Session) -> Response:
     form = EventForm()
     if (event_id := form.create(partial(_publish, session))) is None:
         return _render_form(session, form)
-    return redirect(url_for("console.events.show", event_id=encode_id(Prefix.EVENT, event_id)))
+    return redirect(url_for("console.events.show", event_id=encode_id(Prefix.EVENT, event_id)), 303)
 
 
 @blueprint.post("/events/<event_id>/again")
@@ -118,7 +118,7 @@ def copy(session: Session, event_id: str) -> Response:
     event = inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
     payload = read_payload(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
     if payload is None:  # The event's page says whether it was erased or is no longer kept.
-        return redirect(url_for("console.events.show", event_id=event_id, _anchor="payload"))
+        return redirect(url_for("console.events.show", event_id=event_id, _anchor="payload"), 303)
     names = ("project", "type", "correlation_id", "ordering_key")
     values = {name: event.envelope.get(name) for name in names}
     agent = read_client(session, current_user.admin, PrincipalKind.AGENT, event.recipient_id)
@@ -164,9 +164,8 @@ def _render_form(session: Session, form: EventForm) -> Response:
         list_projects = partial(list_granted_projects, session, admin.tenant_id, agent.id)
         claimable = list_projects(ScopeAction.CLAIM)
         projects = claimable or list_projects(ScopeAction.READ)
-    return render_page(
-        "onboarding/send_event.html",
-        session,
+    return render_form(
+        "console/onboarding/send_event.html",
         form=form,
         error=form.error,
         agents=agents,

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 
 from blueprints.console.edit_form import EditForm, TextField
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
-from blueprints.console.responses import redirect
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.redaction import RedactedJson
 from restante.permissions.roles import Permission
@@ -20,7 +21,7 @@ from restante.schedules.cron import explain_expression, load_zone
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
 
-blueprint = SectionBlueprint("schedules", __name__, section="schedules")
+blueprint = Blueprint("schedules", __name__)
 
 PAGE_SIZE = 50
 OCCURRENCES_SHOWN = 5
@@ -36,15 +37,14 @@ class TimeForm(EditForm):
 
 @blueprint.get("/schedules")
 @permission_required(Permission.SCHEDULES_READ)
-def index(session: Session) -> Response:
+def index(session: Session) -> ResponseReturnValue:
     """List one page of schedules, oldest first."""
     admin = current_user.admin
     schedules, token = manage.list_schedules(
         session, admin, limit=PAGE_SIZE, token=request.args.get("page")
     )
-    return render_page(
-        "publishing/schedules.html",
-        session,
+    return render_template(
+        "console/publishing/schedules.html",
         schedules=schedules,
         page_token=token,
         names=load_names(session, [item.created_by for item in schedules]),
@@ -74,7 +74,7 @@ def change_time(session: Session, schedule_id: str) -> Response:
     admin, audit, raw_id = current_user.admin, current_user.origin, _decode(schedule_id)
     form = TimeForm(manage.lock_schedule(session, admin, raw_id))
     if form.save(lambda edits: manage.update_schedule(session, admin, audit, raw_id, **edits)):
-        return redirect(url_for(".show", schedule_id=schedule_id))
+        return redirect(url_for(".show", schedule_id=schedule_id), 303)
     return _render_schedule(session, schedule_id, form)
 
 
@@ -83,7 +83,7 @@ def change_time(session: Session, schedule_id: str) -> Response:
 def pause(session: Session, schedule_id: str) -> Response:
     """Pause the schedule."""
     manage.pause_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))
-    return redirect(url_for(".show", schedule_id=schedule_id))
+    return redirect(url_for(".show", schedule_id=schedule_id), 303)
 
 
 @blueprint.post("/schedules/<schedule_id>/resume")
@@ -91,7 +91,7 @@ def pause(session: Session, schedule_id: str) -> Response:
 def resume(session: Session, schedule_id: str) -> Response:
     """Resume the schedule at its next occurrence."""
     manage.resume_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))
-    return redirect(url_for(".show", schedule_id=schedule_id))
+    return redirect(url_for(".show", schedule_id=schedule_id), 303)
 
 
 @blueprint.post("/schedules/<schedule_id>/delete")
@@ -99,7 +99,7 @@ def resume(session: Session, schedule_id: str) -> Response:
 def delete(session: Session, schedule_id: str) -> Response:
     """Delete the schedule. The events that it published are kept."""
     manage.delete_schedule(session, current_user.admin, current_user.origin, _decode(schedule_id))
-    return redirect(url_for(".index"))
+    return redirect(url_for(".index"), 303)
 
 
 def _decode(schedule_id: str) -> bytes | None:
@@ -117,9 +117,8 @@ def _render_schedule(
     schedule = manage.get_schedule(session, admin, _decode(schedule_id))
     publication = manage.load_publication(session, schedule)
     recipients = [encode_id(Prefix.AGENT, raw_id) for raw_id in publication.recipients]
-    return render_page(
-        "publishing/schedule.html",
-        session,
+    return render_form(
+        "console/publishing/schedule.html",
         form=form or TimeForm(schedule),
         error=form.error if form else None,
         schedule=schedule,

@@ -6,13 +6,14 @@ is never saved in a draft or shown again. A generated secret is shown once.
 
 from __future__ import annotations
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 
 from blueprints.console.forms import FormError, field_errors
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.new_secrets import create_secret_once, take_secret
-from blueprints.console.responses import redirect
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.errors import ValidationFailed
 from restante.permissions.roles import Permission
@@ -21,19 +22,18 @@ from restante.sources.manage import SourceDetails, get_source, update_source
 from restante.sources.secrets import CHOSEN_SECRET_SCHEMES, generate_secret
 from restante_server.extensions import app_state
 
-blueprint = SectionBlueprint("source_secrets", __name__, section="sources")
+blueprint = Blueprint("source_secrets", __name__)
 
 
 @blueprint.get("/sources/<source_id>/secret")
 @permission_required(Permission.SOURCES_WRITE)
-def edit(session: Session, source_id: str) -> Response:
+def edit(session: Session, source_id: str) -> ResponseReturnValue:
     """Show the form that sets or replaces the secret, or the secret that was just generated."""
     source = get_source(session, current_user.admin, source_id)
     if (secret := take_secret(session)) is None:
-        return _render_form(session, source)
-    return render_page(
-        "publishing/source_secret_shown.html",
-        session,
+        return _render_form(source)
+    return render_template(
+        "console/publishing/source_secret_shown.html",
         source=source,
         secret=secret,
         url=source.build_url(app_state().settings.public_url),
@@ -53,8 +53,8 @@ def update(session: Session, source_id: str) -> Response:
         _save_secret(session, source, secret)
     except ValidationFailed as error:
         message = f"The secret {field_errors(error)['secret']}"
-        return _render_form(session, source, FormError(errors={"secret": message}))
-    return redirect(url_for("console.sources.show", source_id=source_id))
+        return _render_form(source, FormError(errors={"secret": message}))
+    return redirect(url_for("console.sources.show", source_id=source_id), 303)
 
 
 @blueprint.post("/sources/<source_id>/revoke-old-secrets")
@@ -64,7 +64,7 @@ def revoke_old(session: Session, source_id: str) -> Response:
     update_source(
         session, current_user.admin, app_state().source_secrets, source_id, revoke_old_secrets=True
     )
-    return redirect(url_for("console.sources.show", source_id=source_id))
+    return redirect(url_for("console.sources.show", source_id=source_id), 303)
 
 
 def _generate(session: Session, source: SourceDetails) -> str:
@@ -84,12 +84,9 @@ def _save_secret(session: Session, source: SourceDetails, secret: str) -> None:
     )
 
 
-def _render_form(
-    session: Session, source: SourceDetails, error: FormError | None = None
-) -> Response:
-    return render_page(
-        "publishing/source_secret.html",
-        session,
+def _render_form(source: SourceDetails, error: FormError | None = None) -> Response:
+    return render_form(
+        "console/publishing/source_secret.html",
         error=error,
         source=source,
         can_generate=source.scheme in CHOSEN_SECRET_SCHEMES,

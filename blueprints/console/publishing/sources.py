@@ -9,16 +9,17 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 from wtforms import ValidationError
 
 from blueprints.console.edit_form import CheckboxField, EditField, EditForm, LinesField, TextField
 from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names, load_slugs
 from blueprints.console.new_secrets import redirect_with_secret
-from blueprints.console.responses import redirect
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.names import find_agent_id_by_name
 from restante.errors import RecipientRefused, RestanteError
@@ -32,7 +33,7 @@ from restante.sources.schemes import Scheme
 from restante.sources.secrets import generate_secret
 from restante_server.extensions import app_state, get_db_session
 
-blueprint = SectionBlueprint("sources", __name__, section="sources")
+blueprint = Blueprint("sources", __name__)
 
 PAGE_SIZE = 50
 MAX_FORM_BYTES = 64 * 1024
@@ -93,14 +94,13 @@ class NewSourceForm(SourceForm):
 
 @blueprint.get("/sources")
 @permission_required(Permission.SOURCES_READ)
-def index(session: Session) -> Response:
+def index(session: Session) -> ResponseReturnValue:
     """List one page of sources with their health, sorted by name."""
     sources, token = manage.list_sources(
         session, current_user.admin, limit=PAGE_SIZE, token=request.args.get("page")
     )
-    return render_page(
-        "publishing/sources.html",
-        session,
+    return render_template(
+        "console/publishing/sources.html",
         sources=sources,
         page_token=token,
         refusal_window=REFUSAL_WINDOW,
@@ -133,18 +133,17 @@ def create(session: Session) -> Response:
     if secret is not None:
         url = url_for("console.source_secrets.edit", source_id=source.public_id, new="secret")
         return redirect_with_secret(session, url, secret)
-    return redirect(url_for(".show", source_id=source.public_id))
+    return redirect(url_for(".show", source_id=source.public_id), 303)
 
 
 @blueprint.get("/sources/<source_id>")
 @permission_required(Permission.SOURCES_READ)
-def show(session: Session, source_id: str) -> Response:
+def show(session: Session, source_id: str) -> ResponseReturnValue:
     """Show a source's URL, set-up steps, delivery counts and settings."""
     source = manage.get_source(session, current_user.admin, source_id)
     agents = load_recipients(session, source.tenant_id, source.recipients, [source.project])
-    return render_page(
-        "publishing/source.html",
-        session,
+    return render_template(
+        "console/publishing/source.html",
         source=source,
         url=source.build_url(app_state().settings.public_url),
         names=load_names(session, source.recipients),
@@ -181,16 +180,16 @@ def update(session: Session, source_id: str) -> Response:
     if form.save(
         lambda changes: manage.update_source(session, admin, secrets, source_id, **changes)
     ):
-        return redirect(url_for(".show", source_id=source_id))
+        return redirect(url_for(".show", source_id=source_id), 303)
     return _render_form(session, form, source)
 
 
 @blueprint.get("/sources/<source_id>/delete")
 @permission_required(Permission.SOURCES_WRITE)
-def confirm_delete(session: Session, source_id: str) -> Response:
+def confirm_delete(session: Session, source_id: str) -> ResponseReturnValue:
     """Explain what deleting the source does, and ask for confirmation."""
     source = manage.get_source(session, current_user.admin, source_id)
-    return render_page("publishing/source_delete.html", session, source=source)
+    return render_template("console/publishing/source_delete.html", source=source)
 
 
 @blueprint.post("/sources/<source_id>/delete")
@@ -198,7 +197,7 @@ def confirm_delete(session: Session, source_id: str) -> Response:
 def delete(session: Session, source_id: str) -> Response:
     """Delete the source. Its events are kept."""
     manage.delete_source(session, current_user.admin, source_id)
-    return redirect(url_for(".index"))
+    return redirect(url_for(".index"), 303)
 
 
 def _load_form(session: Session, source: manage.Source) -> SourceForm:
@@ -211,9 +210,8 @@ def _render_form(
     session: Session, form: SourceForm, source: manage.Source | None = None
 ) -> Response:
     """Render the form that edits `source`, or that creates a source if it is None."""
-    return render_page(
-        "publishing/source_form.html",
-        session,
+    return render_form(
+        "console/publishing/source_form.html",
         source=source,
         form=form,
         error=form.error,

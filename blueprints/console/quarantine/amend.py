@@ -6,22 +6,23 @@ import json
 from dataclasses import replace
 
 import orjson
-from flask import Response, request
+from flask import Blueprint, render_template, request
+from flask.typing import ResponseReturnValue
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.console import forms
-from blueprints.console.guard import deny, permission_required
+from blueprints.console.guard import permission_required
 from blueprints.console.json_format import format_json
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
 from blueprints.console.quarantine.jobs import redirect_to_job, start_job_once
 from blueprints.console.quarantine.line_diff import diff_lines
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.operators import Administrator
-from restante.errors import RestanteError, ValidationFailed
+from restante.errors import ValidationFailed
 from restante.inbox.json_text import MAX_DEPTH, NESTED
 from restante.lifecycle import Status
-from restante.permissions.roles import Permission, PermissionDenied
+from restante.permissions.roles import Permission
 from restante.quarantine import jobs
 from restante.quarantine.amend import check_may_amend
 from restante.quarantine.jobs import TriageAction, TriageRequest
@@ -30,12 +31,12 @@ from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
 
-blueprint = SectionBlueprint("amend", __name__, section="quarantine")
+blueprint = Blueprint("amend", __name__)
 
 
 @blueprint.post("/events/<event_id>/amend")
 @permission_required(Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM)
-def single(session: Session, event_id: str) -> Response | RestanteError:
+def single(session: Session, event_id: str) -> ResponseReturnValue:
     """Open the editor, preview the change or apply it, depending on the field `step`."""
     admin, raw_id = current_user.admin, decode_id(Prefix.EVENT, event_id)
     event = inspect_event(session, admin, raw_id)
@@ -45,12 +46,9 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
         return redirect_to_job(job_id)
     quarantined = event.status is Status.QUARANTINED and event.superseded_by is None
     if event.assigned or not quarantined:
-        return render_page("quarantine/no_matches.html", session, status=409, assigned=quarantined)
-    try:
-        check_may_amend(session, admin)
-        original = format_json(read_payload(session, admin, raw_id) or b"{}", max_bytes=None)
-    except PermissionDenied as denied:
-        return deny(session, denied)
+        return render_template("console/quarantine/no_matches.html", assigned=quarantined), 409
+    check_may_amend(session, admin)
+    original = format_json(read_payload(session, admin, raw_id) or b"{}", max_bytes=None)
     order = TriageRequest(
         action=TriageAction.AMEND,
         chosen=[raw_id],
@@ -73,10 +71,9 @@ def single(session: Session, event_id: str) -> Response | RestanteError:
         try:
             return start_job_once(session, order)
         except ValidationFailed:
-            return render_page("quarantine/no_matches.html", session, status=409)
-    return render_page(
-        "quarantine/amend_event.html",
-        session,
+            return render_template("console/quarantine/no_matches.html"), 409
+    return render_form(
+        "console/quarantine/amend_event.html",
         event=event,
         json_text=edited,
         reason=forms.read_typed_reason(),

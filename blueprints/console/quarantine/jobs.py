@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 
 from blueprints.console.forms import create_once
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
-from blueprints.console.responses import redirect
 from blueprints.console.user import current_user
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs, remaining
@@ -18,20 +18,19 @@ from restante.reporting.canaries import load_canary
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
 
-blueprint = SectionBlueprint("jobs", __name__, section="quarantine")
+blueprint = Blueprint("jobs", __name__)
 
 PAGE_SIZE = 25
 
 
 @blueprint.get("/jobs")
 @permission_required(Permission.QUARANTINE_READ)
-def index(session: Session) -> Response:
+def index(session: Session) -> ResponseReturnValue:
     """List triage jobs, newest first."""
     admin = current_user.admin
     page, token = list_jobs(session, admin, limit=PAGE_SIZE, token=request.args.get("page"))
-    return render_page(
-        "quarantine/jobs.html",
-        session,
+    return render_template(
+        "console/quarantine/jobs.html",
         jobs=page,
         page_token=token,
         names=load_names(session, [job.actor_id for job in page]),
@@ -40,16 +39,15 @@ def index(session: Session) -> Response:
 
 @blueprint.get("/jobs/<job_id>")
 @permission_required(Permission.QUARANTINE_READ)
-def show(session: Session, job_id: str) -> Response:
+def show(session: Session, job_id: str) -> ResponseReturnValue:
     """Show a job."""
     admin = current_user.admin
     job = jobs.read_job(session, admin, decode_id(Prefix.JOB, job_id))
     stopper_id = find_cancelling_actor(session, admin, job)
     running = list_job_progress(session, admin, job_id=job.job_id)
     is_halted = job.awaits_canary or job.state is JobState.CANCELLED
-    return render_page(
-        "quarantine/job.html",
-        session,
+    return render_template(
+        "console/quarantine/job.html",
         section="events" if job.action in ("cancel", "erase") else "quarantine",
         job=job,
         progress=running[0] if running else None,
@@ -67,7 +65,7 @@ def show(session: Session, job_id: str) -> Response:
 def cancel(session: Session, job_id: str) -> Response:
     """Stop a job. Events that it has already processed stay as they are."""
     job = jobs.cancel_job(session, current_user.admin, decode_id(Prefix.JOB, job_id))
-    return redirect(url_for(".show", job_id=job.public_id))
+    return redirect(url_for(".show", job_id=job.public_id), 303)
 
 
 @blueprint.post("/jobs/<job_id>/continue")
@@ -83,7 +81,7 @@ def resume(session: Session, job_id: str) -> Response:
         remaining.skip_canary(session, admin, raw_id)
     elif new_id := remaining.continue_job(session, admin, raw_id, canary="test" in request.form):
         job_id = encode_id(Prefix.JOB, new_id)
-    return redirect(url_for(".show", job_id=job_id))
+    return redirect(url_for(".show", job_id=job_id), 303)
 
 
 @blueprint.post("/jobs/<job_id>/dismiss")
@@ -91,7 +89,7 @@ def resume(session: Session, job_id: str) -> Response:
 def dismiss(session: Session, job_id: str) -> Response:
     """Remove a stopped job from the overview's alerts."""
     remaining.dismiss_job(session, current_user.admin, decode_id(Prefix.JOB, job_id))
-    return redirect(url_for(".show", job_id=job_id))
+    return redirect(url_for(".show", job_id=job_id), 303)
 
 
 def start_job_once(session: Session, order: jobs.TriageRequest) -> Response:
@@ -102,4 +100,4 @@ def start_job_once(session: Session, order: jobs.TriageRequest) -> Response:
 
 def redirect_to_job(job_id: bytes) -> Response:
     """Redirect to a job's page."""
-    return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)))
+    return redirect(url_for("console.jobs.show", job_id=encode_id(Prefix.JOB, job_id)), 303)

@@ -6,12 +6,12 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from flask import Response, request, url_for
+from flask import Blueprint, render_template, request, url_for
+from flask.typing import ResponseReturnValue
 
 from blueprints.console.filter_bar import MAX_SUGGESTIONS
 from blueprints.console.forms import InvalidInput, join_errors
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names, load_slugs
 from blueprints.console.quarantine.filter import REASON_LABELS, TIME_RANGES, parse_filter
 from blueprints.console.user import current_user
@@ -29,7 +29,7 @@ from restante.reporting.search_terms import list_recent_terms
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 
-blueprint = SectionBlueprint("quarantine", __name__, section="quarantine")
+blueprint = Blueprint("quarantine", __name__)
 
 PAGE_SIZE = 20
 MAX_SHARES = 5
@@ -40,7 +40,7 @@ CAUSE_COUNT_CAP = 2_000
 
 @blueprint.get("/quarantine")
 @permission_required(Permission.QUARANTINE_READ)
-def index(session: Session) -> Response:
+def index(session: Session) -> ResponseReturnValue:
     """List the causes of failure, most frequent first, with the jobs that are running."""
     admin = current_user.admin
     selection = parse_filter(session, request.args)
@@ -49,9 +49,8 @@ def index(session: Session) -> Response:
     running = list_job_progress(session, admin, selection.filter)
     groups = causes.list_groups(session, admin, selection.filter, cap=CAUSE_COUNT_CAP)
     actor_ids = [progress.job.actor_id for progress in running] + [job.actor_id for job in jobs]
-    return render_page(
-        "quarantine/causes.html",
-        session,
+    return render_template(
+        "console/quarantine/causes.html",
         selection=selection,
         groups=causes.mark_variants(session, admin, selection.filter, groups),
         trends=causes.load_trends(
@@ -69,21 +68,21 @@ def index(session: Session) -> Response:
 
 @blueprint.get("/quarantine/events")
 @permission_required(Permission.QUARANTINE_READ)
-def events(session: Session) -> Response:
+def events(session: Session) -> ResponseReturnValue:
     """List quarantined events, newest first."""
     return _render_events(session, cause=None)
 
 
 @blueprint.get("/quarantine/causes/<signature>")
 @permission_required(Permission.QUARANTINE_READ)
-def show_cause(session: Session, signature: str) -> Response:
+def show_cause(session: Session, signature: str) -> ResponseReturnValue:
     """Show one cause with its events."""
     return _render_events(session, cause=signature)
 
 
 @blueprint.post("/quarantine/causes/<signature>")
 @permission_required(Permission.QUARANTINE_READ)
-def show_sample(session: Session, signature: str) -> Response:
+def show_sample(session: Session, signature: str) -> ResponseReturnValue:
     """Show a cause with its latest payload. This is a POST because it writes an audit entry."""
     return _render_events(session, cause=signature)
 
@@ -109,7 +108,7 @@ def _describe_cause(
     }
 
 
-def _render_events(session: Session, *, cause: str | None) -> Response:
+def _render_events(session: Session, *, cause: str | None) -> ResponseReturnValue:
     admin, args = current_user.admin, request.args.copy()
     group, running = None, []
     if cause is not None:
@@ -123,7 +122,7 @@ def _render_events(session: Session, *, cause: str | None) -> Response:
             )
         groups = causes.list_groups(session, admin, selection.filter)
         if not groups:  # A resolved cause looks the same as an unknown one.
-            return render_page("quarantine/no_matches.html", session, status=404)
+            return render_template("console/quarantine/no_matches.html"), 404
         (group,) = causes.mark_variants(session, admin, selection.filter, groups[:1])
         running = [
             progress
@@ -140,9 +139,8 @@ def _render_events(session: Session, *, cause: str | None) -> Response:
     )
     rows = [_parse_row(text) for text in documents]
     actor_ids = [progress.job.actor_id for progress in running]
-    return render_page(
-        "quarantine/events.html",
-        session,
+    return render_template(
+        "console/quarantine/events.html",
         selection=selection,
         group=group,
         **({} if group is None else _describe_cause(session, selection.filter, group)),

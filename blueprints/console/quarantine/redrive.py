@@ -5,19 +5,20 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.console import forms
 from blueprints.console.drafts import DRAFT_FIELD, TRIAGE_FORMS, load_triage_form, save_triage_form
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
 from blueprints.console.quarantine import filter as quarantine_filter
 from blueprints.console.quarantine.jobs import start_job_once
 from blueprints.console.quarantine.listing import CAUSE_COUNT_CAP
-from blueprints.console.responses import redirect, render_form_error
+from blueprints.console.responses import render_form, render_form_error
 from blueprints.console.user import current_user
 from restante.errors import ValidationFailed
 from restante.permissions.roles import Permission
@@ -33,7 +34,7 @@ from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import htmx
 
-blueprint = SectionBlueprint("redrive", __name__, section="quarantine")
+blueprint = Blueprint("redrive", __name__)
 
 MAX_INBOXES_SHOWN = 6
 """The number of affected inboxes that a dry run names."""
@@ -48,47 +49,46 @@ INVALID_REASON = (
 
 @blueprint.get("/quarantine/redrive")
 @permission_required(Permission.EVENTS_REDRIVE)
-def confirm(session: Session) -> Response:
+def confirm(session: Session) -> ResponseReturnValue:
     """Show a dry run of redriving the selected events."""
     return _render_dry_run(session, TriageAction.REDRIVE)
 
 
 @blueprint.post("/quarantine/redrive")
 @permission_required(Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM)
-def create(session: Session) -> Response:
+def create(session: Session) -> ResponseReturnValue:
     """Start a job that redrives the counted events."""
     return _start_job(session, TriageAction.REDRIVE)
 
 
 @blueprint.get("/quarantine/discard")
 @permission_required(Permission.EVENTS_DISCARD)
-def confirm_discard(session: Session) -> Response:
+def confirm_discard(session: Session) -> ResponseReturnValue:
     """Show a dry run of discarding the selected events."""
     return _render_dry_run(session, TriageAction.DISCARD)
 
 
 @blueprint.post("/quarantine/discard")
 @permission_required(Permission.EVENTS_DISCARD, max_bytes=BodyLimit.PAYLOAD_FORM)
-def discard(session: Session) -> Response:
+def discard(session: Session) -> ResponseReturnValue:
     """Start a job that discards the counted events."""
     return _start_job(session, TriageAction.DISCARD)
 
 
-def _render_dry_run(session: Session, action: TriageAction) -> Response:
+def _render_dry_run(session: Session, action: TriageAction) -> ResponseReturnValue:
     admin, draft = current_user.admin, load_triage_form(session)
     selection = _load_selection(session, draft)
     order = TriageRequest(action=action, chosen=selection.target, reason="", canary=True)
     try:
         dry_run = jobs.preview_job(session, admin, order)
     except ValidationFailed:
-        return _render_no_matches(session, action, status=404)
+        return _render_no_matches(action, status=404)
     if not dry_run.matched:
         # A cause without events is treated as unknown.
         status = 404 if "cause" in selection.fields else 200
-        return _render_no_matches(session, action, status=status, selected=selection.fields)
-    return render_page(
-        "quarantine/redrive_or_discard.html",
-        session,
+        return _render_no_matches(action, status=status, selected=selection.fields)
+    return render_form(
+        "console/quarantine/redrive_or_discard.html",
         action=action,
         **_describe_dry_run(session, selection, dry_run, draft),
         force="force" in draft,
@@ -97,13 +97,14 @@ def _render_dry_run(session: Session, action: TriageAction) -> Response:
 
 
 def _render_no_matches(
-    session: Session, action: str, *, status: int, selected: Collection[str] = ()
-) -> Response:
+    action: str, *, status: int, selected: Collection[str] = ()
+) -> ResponseReturnValue:
     """Show that no selected event is in quarantine. `selected` names the selection's fields."""
     everything = quarantine_filter.ALL_FIELD in selected
-    return render_page(
-        "quarantine/no_matches.html", session, status=status, action=action, everything=everything
+    html = render_template(
+        "console/quarantine/no_matches.html", action=action, everything=everything
     )
+    return html, status
 
 
 def _load_selection(
@@ -134,7 +135,7 @@ def _redirect_to_form(
     overrides = {DRAFT_FIELD: save_triage_form(session, **extra)}
     if recount:
         overrides[quarantine_filter.COUNTED_AT_FIELD] = ""
-    return redirect(url_for(TRIAGE_FORMS[action]) + selection.query(**overrides))
+    return redirect(url_for(TRIAGE_FORMS[action]) + selection.query(**overrides), 303)
 
 
 def _show_error(session: Session, action: str, error: str, field: str = "") -> Response:
@@ -183,7 +184,7 @@ def _describe_dry_run(
     }
 
 
-def _start_job(session: Session, action: TriageAction) -> Response:
+def _start_job(session: Session, action: TriageAction) -> ResponseReturnValue:
     form = request.form
     if form.get("to") in TRIAGE_FORMS:  # Switch the action or refresh the counts.
         return _redirect_to_form(session, form["to"], {}, recount=True)
@@ -213,4 +214,4 @@ def _start_job(session: Session, action: TriageAction) -> Response:
     except SelectionChanged:
         return _show_error(session, action, SELECTION_CHANGED)
     except ValidationFailed:
-        return _render_no_matches(session, action, status=404)
+        return _render_no_matches(action, status=404)

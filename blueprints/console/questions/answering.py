@@ -6,17 +6,18 @@ from collections.abc import Callable, Collection
 from itertools import count, takewhile
 from typing import Any
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 
 from blueprints.api.body_limits import BodyLimit
 from blueprints.console.forms import FormError, field_errors
-from blueprints.console.guard import deny, is_background_request, permission_required
+from blueprints.console.guard import is_background_request, permission_required
 from blueprints.console.json_format import format_json
-from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.responses import redirect
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.clients import Client, lookup_client
-from restante.errors import RestanteError, ValidationFailed
+from restante.errors import ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.questions import answering, listing
@@ -24,23 +25,23 @@ from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.pagination import Page
 
-blueprint = SectionBlueprint("questions", __name__, section="questions")
+blueprint = Blueprint("questions", __name__)
 
 PAGE_SIZE = 25
 
 
 @blueprint.get("/questions")
 @permission_required(Permission.EVENTS_READ)
-def index(session: Session) -> Response:
+def index(session: Session) -> ResponseReturnValue:
     """List the questions that the operator can answer now, oldest first."""
-    return _render_list(session, "questions/open.html", listing.list_open)
+    return _render_list(session, "console/questions/open.html", listing.list_open)
 
 
 @blueprint.get("/questions/answered")
 @permission_required(Permission.EVENTS_READ)
-def answered(session: Session) -> Response:
+def answered(session: Session) -> ResponseReturnValue:
     """List the answers in the operator's inboxes, newest first."""
-    return _render_list(session, "questions/answered.html", listing.list_answered)
+    return _render_list(session, "console/questions/answered.html", listing.list_answered)
 
 
 @blueprint.get("/questions/<event_id>")
@@ -50,12 +51,12 @@ def show(session: Session, event_id: str) -> Response:
     try:
         return _render_question(session, _load_question(session, event_id))
     except answering.NotAnAnswerer:
-        return redirect(url_for("console.events.show", event_id=event_id))
+        return redirect(url_for("console.events.show", event_id=event_id), 303)
 
 
 @blueprint.post("/questions/<event_id>")
 @permission_required(Permission.EVENTS_READ, max_bytes=BodyLimit.PAYLOAD_FORM)
-def answer(session: Session, event_id: str) -> Response | RestanteError:
+def answer(session: Session, event_id: str) -> Response:
     """Save an answer, and go on to the next question."""
     person, raw_id = current_user.operator, decode_id(Prefix.EVENT, event_id)
     try:
@@ -64,11 +65,9 @@ def answer(session: Session, event_id: str) -> Response | RestanteError:
         except ValidationFailed as error:
             question = _load_question(session, event_id)
             return _render_question(session, question, FormError(errors=field_errors(error)))
-    except answering.NotAnAnswerer as error:
-        return deny(session, error)
     except answering.QuestionClosed:
         return _render_question(session, _load_question(session, event_id), FormError(status=409))
-    return redirect(url_for(".next_question", answered=event_id))
+    return redirect(url_for(".next_question", answered=event_id), 303)
 
 
 @blueprint.get("/questions/next")
@@ -80,8 +79,8 @@ def next_question(session: Session) -> Response:
     sent = _load_sent_answer(session)
     query: dict[str, Any] = {"answered": sent and sent.public_id}
     if not queue:
-        return redirect(url_for(".index", **query))
-    return redirect(url_for(".show", event_id=queue[0].public_id, **query))
+        return redirect(url_for(".index", **query), 303)
+    return redirect(url_for(".show", event_id=queue[0].public_id, **query), 303)
 
 
 def _parse_reply() -> answering.Reply:
@@ -135,14 +134,15 @@ def _audit_reads(session: Session, event_ids: Collection[str], reason: str, *, o
     listing.audit_reads(session, person, audit, event_ids, reason=reason, once=once)
 
 
-def _render_list(session: Session, template: str, load_page: Callable[..., Page[Any]]) -> Response:
+def _render_list(
+    session: Session, template: str, load_page: Callable[..., Page[Any]]
+) -> ResponseReturnValue:
     person, token = current_user.operator, request.args.get("page")
     inboxes = listing.list_inboxes(session, person)
     items, next_token = load_page(session, person, inboxes, limit=PAGE_SIZE, token=token)
     _audit_reads(session, [item.public_id for item in items], "question preview", once=True)
-    return render_page(
+    return render_template(
         template,
-        session,
         items=items,
         inboxes={agent.id: agent for agent in inboxes},
         page_token=next_token,
@@ -161,9 +161,8 @@ def _render_question(
     proposal = None if content is None else content.proposed_text
     if proposal is None and content is not None and content.proposal is not None:
         proposal = format_json(content.proposal, max_bytes=None)
-    return render_page(
-        "questions/question.html",
-        session,
+    return render_form(
+        "console/questions/question.html",
         error=error,
         question=question,
         edited_proposal=typed.get("proposal", proposal or ""),

@@ -5,15 +5,15 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from flask import Response, url_for
+from flask import Blueprint, redirect, url_for
+from werkzeug import Response
 
 from blueprints.console.edit_form import EditForm, TextField, WordsField
 from blueprints.console.forms import create_once
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent_settings import MAX_FORM_BYTES, AnswerersForm, render_settings
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_slugs
-from blueprints.console.responses import redirect
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.agents import MAX_DESCRIPTION_LENGTH
 from restante.accounts.clients import lock_live_client
@@ -25,7 +25,7 @@ from restante.questions.inboxes import create_question_inbox
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
 
-blueprint = SectionBlueprint("question_inboxes", __name__, section="questions")
+blueprint = Blueprint("question_inboxes", __name__)
 
 
 class QuestionInboxForm(EditForm):
@@ -63,7 +63,9 @@ def create(session: Session) -> Response:
 
     if (agent_id := form.create(create_inbox)) is None:
         return _render_form(session, form)
-    return redirect(url_for("console.questions.index", created=encode_id(Prefix.AGENT, agent_id)))
+    return redirect(
+        url_for("console.questions.index", created=encode_id(Prefix.AGENT, agent_id)), 303
+    )
 
 
 @blueprint.post("/inboxes/<agent_id>/answerers")
@@ -80,13 +82,14 @@ def update_answerers(session: Session, agent_id: str) -> Response:
     form = AnswerersForm(answered_by=list_answerers(session, agent))
     if not form.save(lambda edited: set_answerers(session, admin, agent_id, edited["answered_by"])):
         return render_settings(session, agent_id, people=form)
-    return redirect(url_for("console.agent_settings.show", agent_id=agent.public_id, saved="yes"))
+    return redirect(
+        url_for("console.agent_settings.show", agent_id=agent.public_id, saved="yes"), 303
+    )
 
 
 def _render_form(session: Session, form: QuestionInboxForm) -> Response:
-    return render_page(
-        "questions/inbox_new.html",
-        session,
+    return render_form(
+        "console/questions/inbox_new.html",
         form=form,
         error=form.error,
         projects=load_slugs(session),

@@ -7,7 +7,9 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 import orjson
-from flask import Response, request
+from flask import Blueprint, render_template, request
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 from werkzeug.datastructures import MultiDict
 
 from blueprints.console.cookies import SESSION_COOKIE, read_cookie
@@ -15,7 +17,6 @@ from blueprints.console.csv_format import CSV_MEDIA_TYPE, format_csv_row
 from blueprints.console.filter_bar import with_query
 from blueprints.console.forms import InvalidInput, join_errors, parse_times
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
 from blueprints.console.lookups import load_names
 from blueprints.console.responses import attachment
 from blueprints.console.user import current_user
@@ -31,7 +32,7 @@ from restante.storage.clock import format_timestamp
 from restante.storage.pagination import Page
 from restante_server.extensions import app_state
 
-blueprint = SectionBlueprint("audit", __name__, section="audit")
+blueprint = Blueprint("audit", __name__)
 
 PAGE_SIZE = 20
 VERIFY_BATCH_SIZE = 2_000
@@ -73,7 +74,7 @@ EXPORT_COLUMNS = (
 
 @blueprint.get("/audit")
 @permission_required(Permission.AUDIT_READ)
-def index(session: Session) -> Response:
+def index(session: Session) -> ResponseReturnValue:
     """List one page of entries, newest first."""
     admin = current_user.admin
     admin.require(Permission.AUDIT_READ)
@@ -86,9 +87,8 @@ def index(session: Session) -> Response:
         )
     ids = [id_ for entry in page.items for id_ in (entry.actor_id, entry.target)]
     names = load_names(session, ids)
-    return render_page(
-        "tenant/audit.html",
-        session,
+    return render_template(
+        "console/tenant/audit.html",
         audit_filter=audit_filter,
         filter_labels=FILTER_LABELS,
         entries=page.items,
@@ -101,14 +101,13 @@ def index(session: Session) -> Response:
 
 @blueprint.get("/audit/entries/<entry_id>")
 @permission_required(Permission.AUDIT_READ)
-def show(session: Session, entry_id: str) -> Response:
+def show(session: Session, entry_id: str) -> ResponseReturnValue:
     """Show an entry and its position in the hash chain."""
     admin = current_user.admin
     admin.require(Permission.AUDIT_READ)
     details = read_entry(session, admin.tenant_id, entry_id)
-    return render_page(
-        "tenant/audit_entry.html",
-        session,
+    return render_template(
+        "console/tenant/audit_entry.html",
         details=details,
         entry=details.entry,
         entry_json=_serialize_entry(details.entry),
@@ -118,7 +117,7 @@ def show(session: Session, entry_id: str) -> Response:
 
 @blueprint.get("/audit/verification")
 @permission_required(Permission.AUDIT_READ)
-def verify(session: Session) -> Response:
+def verify(session: Session) -> ResponseReturnValue:
     """Verify the next batch of the chain. The page requests further batches until it is done."""
     admin = current_user.admin
     admin.require(Permission.AUDIT_READ)
@@ -141,7 +140,7 @@ def verify(session: Session) -> Response:
     if has_more:
         position = [progress.number, progress.last_hash.hex(), progress.entries]
         token = pagination.encode(session, token_scope, position)
-    return render_page("tenant/audit_verification.html", session, progress=progress, token=token)
+    return render_template("console/tenant/audit_verification.html", progress=progress, token=token)
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,12 +6,13 @@ import sys
 from collections.abc import Sequence
 from datetime import datetime
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
+from flask.typing import ResponseReturnValue
+from werkzeug import Response
 
 from blueprints.console.forms import FormError
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.responses import redirect
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante import __version__
 from restante.accounts.names import display_names
@@ -26,7 +27,7 @@ from restante.session import Session
 from restante.storage.clock import database_now
 from restante_server.extensions import app_state
 
-blueprint = SectionBlueprint("platform", __name__, section="platform")
+blueprint = Blueprint("platform", __name__)
 
 TENANTS_PER_PAGE = 25
 ENTRIES_PER_PAGE = 15
@@ -34,14 +35,13 @@ ENTRIES_PER_PAGE = 15
 
 @blueprint.get("/platform")
 @permission_required(Permission.TENANTS_READ)
-def index(session: Session) -> Response:
+def index(session: Session) -> ResponseReturnValue:
     """Show the server's version, database, processes and keys."""
     now = database_now(session)
     keys = list_server_keys(session, now)
     server, revision = database_report(session, current_user.operator)
-    return render_page(
-        "tenant/platform.html",
-        session,
+    return render_template(
+        "console/tenant/platform.html",
         version=__version__,
         python=".".join(map(str, sys.version_info[:3])),
         public_url=app_state().settings.public_url,
@@ -71,7 +71,7 @@ def create_tenant(session: Session) -> Response:
         add_tenant(session, current_user.operator, name, require_signatures=signed, audit=origin)
     except ValidationFailed as error:
         return _render_tenants(session, FormError(error.members["errors"][0]["detail"]), name=name)
-    return redirect(url_for(".tenants"))
+    return redirect(url_for(".tenants"), 303)
 
 
 @blueprint.post("/platform/tenants/<tenant_id>/suspend")
@@ -90,12 +90,11 @@ def resume_tenant(session: Session, tenant_id: str) -> Response:
 
 @blueprint.get("/platform/audit")
 @permission_required(Permission.PLATFORM_AUDIT_READ)
-def audit(session: Session) -> Response:
+def audit(session: Session) -> ResponseReturnValue:
     """List the audit entries that belong to no tenant."""
     page = list_entries(session, None, limit=ENTRIES_PER_PAGE, token=request.args.get("page"))
-    return render_page(
-        "tenant/platform_audit.html",
-        session,
+    return render_template(
+        "console/tenant/platform_audit.html",
         page=page,
         names=display_names(
             session,
@@ -109,7 +108,7 @@ def audit(session: Session) -> Response:
 def _change_suspension(session: Session, tenant_id: str, *, suspended: bool) -> Response:
     operator, audit = current_user.operator, current_user.origin
     change_suspension(session, operator, tenant_id, suspended=suspended, audit=audit)
-    return redirect(url_for(".tenants", page=request.form.get("page") or None))
+    return redirect(url_for(".tenants", page=request.form.get("page") or None), 303)
 
 
 def _describe_keys(keys: Sequence[ServerKey], now: datetime) -> list[tuple[ServerKey, str]]:
@@ -132,9 +131,8 @@ def _render_tenants(
     rows, token = list_tenants(
         session, current_user.operator, limit=TENANTS_PER_PAGE, token=request.args.get("page")
     )
-    return render_page(
-        "tenant/platform_tenants.html",
-        session,
+    return render_form(
+        "console/tenant/platform_tenants.html",
         error=error,
         tenants=rows,
         count_cap=COUNT_CAP,

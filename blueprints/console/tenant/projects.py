@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from functools import partial
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, request, url_for
+from werkzeug import Response
 
 from blueprints.console.edit_form import EditField, EditForm, WholeNumberField
 from blueprints.console.forms import FormError, field_errors
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.responses import redirect
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts import projects
 from restante.context import context
@@ -18,7 +18,7 @@ from restante.errors import RestanteError, ValidationFailed
 from restante.permissions.roles import Permission
 from restante.session import Session
 
-blueprint = SectionBlueprint("projects", __name__, section="projects")
+blueprint = Blueprint("projects", __name__)
 
 PAGE_SIZE = 50
 UNIT_SECONDS = {"s": 1, "min": 60, "h": 3_600, "d": 86_400}
@@ -126,7 +126,7 @@ def create(session: Session) -> Response:
         )
     except ValidationFailed as error:
         return _render_list(session, FormError(errors=field_errors(error)))
-    return redirect(url_for(".show", slug=project.slug))
+    return redirect(url_for(".show", slug=project.slug), 303)
 
 
 @blueprint.get("/projects/<slug>")
@@ -144,16 +144,15 @@ def update(session: Session, slug: str) -> Response:
     project = projects.read_project(session, current_user.admin, slug, locked=True)
     form = ProjectForm(project)
     if form.save(partial(projects.change_project, session, current_user.admin, slug)):
-        return redirect(url_for(".show", slug=project.slug, set="yes"))
+        return redirect(url_for(".show", slug=project.slug, set="yes"), 303)
     return _render_project(session, project, form)
 
 
 def _render_list(session: Session, error: FormError | None = None) -> Response:
     admin = current_user.admin
     page = projects.list_projects(session, admin, limit=PAGE_SIZE, token=request.args.get("page"))
-    return render_page(
-        "tenant/projects.html",
-        session,
+    return render_form(
+        "console/tenant/projects.html",
         error=error,
         projects=page.items,
         page_token=page.next_token,
@@ -164,9 +163,8 @@ def _render_list(session: Session, error: FormError | None = None) -> Response:
 def _render_project(
     session: Session, project: projects.ProjectSettings, form: ProjectForm
 ) -> Response:
-    return render_page(
-        "tenant/project.html",
-        session,
+    return render_form(
+        "console/tenant/project.html",
         project=project,
         form=form,
         error=form.error,

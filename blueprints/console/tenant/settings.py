@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 
-from flask import Response, request, url_for
+from flask import Blueprint, redirect, request, url_for
+from werkzeug import Response
 
 from blueprints.console import edit_form
 from blueprints.console.guard import permission_required
-from blueprints.console.layout import SectionBlueprint, render_page
-from blueprints.console.responses import redirect
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.projects import list_projects
 from restante.accounts.tenants import TenantSettings, change_settings, read_settings
@@ -19,7 +19,7 @@ from restante.permissions.roles import Permission
 from restante.session import Session
 from restante_server.extensions import app_state
 
-blueprint = SectionBlueprint("settings", __name__, section="settings")
+blueprint = Blueprint("settings", __name__)
 
 MAX_PROJECTS_SHOWN = 20
 """The number of projects whose quarantine policy is listed."""
@@ -61,15 +61,14 @@ def update(session: Session) -> Response:
     settings = read_settings(session, current_user.admin, locked=True)
     form = SettingsForm(settings)
     if form.save(partial(change_settings, session, current_user.admin)):
-        return redirect(url_for(".index", set="yes"))
+        return redirect(url_for(".index", set="yes"), 303)
     return _render_settings(session, settings, form)
 
 
 def _render_settings(session: Session, settings: TenantSettings, form: SettingsForm) -> Response:
     projects = list_projects(session, current_user.admin, limit=MAX_PROJECTS_SHOWN)
-    return render_page(
-        "tenant/settings.html",
-        session,
+    return render_form(
+        "console/tenant/settings.html",
         settings=settings,
         form=form,
         error=form.error,
