@@ -5,7 +5,9 @@
   const isPost = ({ detail }) => detail.requestConfig.verb === "post";
   const showNoResponse = () => {
     const slot = document.getElementById("form-error");
-    slot.replaceChildren(document.getElementById("no-response").content.cloneNode(true));
+    slot.innerHTML = `<div class="alert red" role="alert"><div><strong>
+      The server did not respond, so the change may not have been made. Submit the form again.
+    </strong></div></div>`;
     slot.focus();
   };
 
