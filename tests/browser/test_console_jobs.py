@@ -120,7 +120,7 @@ def test_changing_scopes_closes_the_agents_stream(server: SeededServer, page: Pa
     page.get_by_role("row").filter(has_text="research").get_by_role("checkbox").first.check()
     page.get_by_role("button", name="Preview changes").click()
     page.get_by_label("Reason").fill("another team plans routes")
-    page.get_by_role("button", name=re.compile(r"^Apply \d")).click()
+    page.get_by_role("button", name="Apply selected changes").click()
     expect(page.get_by_role("heading", level=1)).to_be_visible()
     while (line := lines.readline()) and b"revoked" not in line:
         assert b"reconnect" not in line
