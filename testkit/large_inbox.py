@@ -34,6 +34,11 @@ class Amounts:
     scheduled: int = 100_000
     delayed: int = 100_000
 
+    @property
+    def pending(self) -> int:
+        """The number of events in all pending states."""
+        return self.claimable + self.waiting + self.elsewhere + self.delayed
+
     def scaled(self, by: float) -> Amounts:
         """Return the same proportions at another size."""
         return Amounts(*(int(part * by) for part in astuple(self)))
@@ -69,7 +74,7 @@ def fill(
         )
     ).one()
     values = {"r": recipient_id, "p": project_id, "e": envelope, "y": payload}
-    labels = select(agent_inbox.c["tenant_id", "type", "sender"]).filter_by(
+    labels = select(*agent_inbox.c["tenant_id", "type", "sender"]).filter_by(
         recipient_id=recipient_id, sequence_number=head
     )
     values |= connection.execute(labels).one()._asdict()

@@ -30,12 +30,11 @@ from restante.permissions.roles import Role
 from restante.permissions.scopes import ScopeAction
 from restante.reporting.alerts import SCAN_LIMIT, list_stalled_events
 from restante.reporting.inbox_events import (
-    COMPLETED_SCAN_LIMIT,
-    FINAL_COUNT_CAP,
     count_finished,
     list_events,
 )
-from restante.reporting.inboxes import InboxSort, list_inboxes, read_inbox
+from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxSort, list_inboxes, read_inbox
+from restante.reporting.stats.depths import measure_tenant
 from restante.session import Session
 from restante.storage.session import FastSession
 from testkit.factories import AgentInbox, pass_time
@@ -175,13 +174,16 @@ def states(large: Large) -> Iterator[Guard]:
     inbox = large.inbox
     who = Administrator(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
     overview = inbox.run(lambda s: read_inbox(s, who, inbox.agent.public_id))
-    counts = partial(count_finished, overview=overview)
-    yield Guard("finished events", counts, 12 * FINAL_COUNT_CAP, sorts=True)
+    counts = partial(count_finished, agent=overview.agent)
+    yield Guard("finished events", counts, LOOK + 2 * INBOX_COUNT_CAP, sorts=True)
     for status in (None, *Status):
         work = partial(
             list_events, administrator=who, agent=overview.agent, status=status, limit=25
         )
-        scanned = 2 * COMPLETED_SCAN_LIMIT if status is Status.COMPLETED else 0
+        # Pending events are read and sorted. The newest completed event lies behind them.
+        scanned = {None: 2, Status.PENDING: 2, Status.COMPLETED: 1}.get(
+            status, 0
+        ) * large.amounts.pending
         yield Guard(f"{status} events", work, 1_000 + scanned, sorts=True)
 
 
@@ -189,11 +191,15 @@ def tables(large: Large) -> Iterator[Guard]:
     """Return budgets for the console's table of inboxes."""
     inbox = large.inbox
     who = Administrator(inbox.tenant.id, IN_PROCESS, role=Role.OPERATOR)
+    counted = LOOK + 6 * INBOX_COUNT_CAP
+    # Grouping reads each unfinished event and looks up its group.
+    grouped = 2 * (large.amounts.pending + large.amounts.scheduled)
+    yield Guard("depths", lambda s: measure_tenant(s, inbox.tenant.id), LOOK + grouped, sorts=True)
     for by in InboxSort:
         work = partial(list_inboxes, administrator=who, limit=25, sort_by=by)
-        # Counts stop at 100 first, and continue only if there is no recent sample.
-        yield Guard(f"inboxes by {by}", work, LOOK + 6 * (101 + 10_001), sorts=True)
-    lines = inbox.run(lambda s: list_inboxes(s, who, limit=25)).lines
+        rows = counted if by in (InboxSort.NAME, InboxSort.SEEN) else counted + grouped
+        yield Guard(f"inboxes by {by}", work, rows, sorts=True)
+    lines = inbox.run(lambda s: list_inboxes(s, who, limit=25)).items
     heads = partial(list_stalled_events, administrator=who, overviews=lines)
     yield Guard("leases that nobody took up", heads, 8 * SCAN_LIMIT, sorts=True)
 

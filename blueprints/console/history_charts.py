@@ -154,7 +154,6 @@ def load_charts(
     elif inbox is not None and (slug is None or drain.trend is not Trend.EMPTY):
         drain = DrainEstimate(Trend.UNKNOWN) if drain.trend is Trend.EMPTY else drain
         obstacle = find_obstacle(inbox, now)
-    quarantined = inbox.counts[Status.QUARANTINED] if inbox and slug is None else None
     return ChartSet(
         scope=scope,
         query=query,
@@ -163,7 +162,7 @@ def load_charts(
         points=points,
         charts=build_charts(points),
         drain=drain,
-        recently_quarantined=count_recently_quarantined(recent, quarantined),
+        recently_quarantined=count_recently_quarantined(recent),
         obstacle=obstacle,
     )
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -30,11 +30,10 @@ from restante.reporting.assignments import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.reporting.attention import Alert, build_alerts
 from restante.reporting.checklist import load_checklist
 from restante.reporting.inboxes import INBOX_COUNT_CAP
-from restante.reporting.stats.depths import EMPTY
+from restante.reporting.stats.depths import EMPTY, sum_depths
 from restante.reporting.stats.inbox_history import load_pending_history
 from restante.reporting.stats.series import read_slots, sum_counts
 from restante.reporting.stats.slots import MINUTE
-from restante.reporting.stats.tenant_history import load_fresh_total
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.webhooks.callbacks import COUNT_CAP as CALLBACK_COUNT_CAP
@@ -76,7 +75,7 @@ def index(session: Session) -> ResponseReturnValue:
             "filling": NEARLY_FULL_COUNT_CAP,
             "producers": MAX_PRODUCERS,
         },
-        figures=_load_figures(session, summary, history, layout_context, now),
+        figures=_load_figures(session, summary, history, now),
         scan_limit=MAX_INBOXES,
         count_cap=COUNT_CAP,
         inbox_count_cap=INBOX_COUNT_CAP,
@@ -89,29 +88,18 @@ def index(session: Session) -> ResponseReturnValue:
 
 
 def _load_figures(
-    session: Session,
-    summary: Alerts,
-    history: ChartSet,
-    layout_context: Mapping[str, Any],
-    now: datetime,
+    session: Session, summary: Alerts, history: ChartSet, now: datetime
 ) -> dict[str, Any]:
-    """Return the values of the six figures. A project's depth comes from the last sample."""
+    """Return the values of the six figures."""
     admin, scope = current_user.admin, history.scope
     hour = sum_counts(read_slots(session, admin, scope, MINUTE, now - timedelta(hours=1)))
     statuses = (Status.PENDING, Status.CLAIMED, Status.SCHEDULED, Status.QUARANTINED)
-    if scope.project_id is None:
-        oldest_at = summary.oldest_pending_at
-        totals = {status: summary.total(status) for status in statuses}
-        totals[Status.QUARANTINED] = (
-            layout_context["quarantined_count"],
-            layout_context["quarantined_capped"],
-        )
-        counts = {status: f"{n:,}{'+' if capped else ''}" for status, (n, capped) in totals.items()}
-    else:
-        depth = load_fresh_total(session, admin.tenant_id, now, scope.project_id)
-        oldest_at = (depth or EMPTY).oldest_at
-        counts = {s: f"{getattr(depth, s):,}" if depth else "\N{EN DASH}" for s in statuses}
-    return {"counts": counts, "oldest_at": oldest_at, "hour": hour}
+    depth = sum_depths(
+        inbox.projects.get(scope.project_id, EMPTY) if scope.project_id else inbox.total
+        for inbox in summary.depths
+    )
+    counts = {status: f"{getattr(depth, status):,}" for status in statuses}
+    return {"counts": counts, "oldest_at": depth.oldest_at, "hour": hour}
 
 
 def _load_alert_trends(

@@ -9,6 +9,7 @@ down_revision = "0005"
 
 # Each entry is a table without its prefix, followed by columns.
 INDEXES = [
+    ("presence", "tenant_id", "last_seen_at", "recipient_id"),
     ("credential", "expires_at"),
     ("ordering_key", "recipient_id", "idle_since"),
 ]
@@ -21,6 +22,7 @@ COLUMNS = [
     ("project", "unread_after_seconds", "unread_escalate_to"),
 ]
 TABLES = [
+    "inbox_depth",
     "read_mark",
     "scope_template",
     "unread_escalation",

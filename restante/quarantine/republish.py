@@ -67,13 +67,20 @@ def republish(
     administrator.require(Permission.EVENTS_REDRIVE)
     tenant_id, actor = administrator.tenant_id, administrator.audit.actor
     recipient_id = rows.find_tenant_event(session, tenant_id, event_id).recipient_id
-    head = lock_inboxes(session, [recipient_id])[recipient_id].head
+    inbox = lock_inboxes(session, [recipient_id])[recipient_id]
     # Read it again under the lock, which a concurrent republish holds until it commits.
     found = rows.find_tenant_event(session, tenant_id, event_id)
     _check_eligible(session, tenant_id, found)
     copy_id, now = new_id(), database_now(session)
     publish_correction(
-        session, tenant_id, found, found.row.payload, event_id=copy_id, by=actor, head=head, now=now
+        session,
+        tenant_id,
+        found,
+        found.row.payload,
+        event_id=copy_id,
+        by=actor,
+        inbox=inbox,
+        now=now,
     )
     session.execute(
         update(archived_event)

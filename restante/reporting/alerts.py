@@ -2,9 +2,6 @@
 
 These are causes of quarantine, refused webhooks, schedules that paused themselves, long outages,
 ending logins, a full disk, and inboxes that are nearly full, growing, stalled or unattended.
-
-Inboxes are chosen by their last sampled depth, then by the upper bound that publishing maintains,
-so no events are counted to find them.
 """
 
 from __future__ import annotations
@@ -18,14 +15,13 @@ from typing import NamedTuple
 
 from sqlalchemy import bindparam, func, select
 
-from restante.accounts.clients import CLIENTS, Client, ClientStatus, find_client
+from restante.accounts.clients import Client, ClientStatus, find_client
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.context import context
 from restante.inbox.indexes import select_events
 from restante.inbox.leasing.claim_order import select_claimable
 from restante.inbox.outages import LONG_OUTAGE, MAX_REPORT_GAP
-from restante.inbox.publishing.capacity import select_inbox_limit
 from restante.lifecycle import ClaimEnd, Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission, role_allows
@@ -37,10 +33,8 @@ from restante.reporting import inboxes as inbox_reports
 from restante.reporting.assignments import count_unroutable
 from restante.reporting.ending_logins import EndingLogin, list_ending_logins
 from restante.reporting.sources import RefusingSource, list_refusing_sources
-from restante.reporting.stats.depths import Depth
-from restante.reporting.stats.inbox_history import load_fresh_depths
+from restante.reporting.stats.depths import InboxDepth, measure_tenant
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
-from restante.reporting.stats.tenant_history import load_fresh_total
 from restante.reporting.stuck_events import StuckEvent, list_stuck_events
 from restante.schedules.manage import Schedule, list_self_paused
 from restante.session import Session
@@ -48,9 +42,10 @@ from restante.storage.clock import database_now
 from restante.storage.diagnostics import LowDisk, find_low_disk
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
-from restante.storage.tables.inbox import agent_inbox, inbox, inbox_outage, lease_entry, timer_entry
+from restante.storage.tables.accounts import principal
+from restante.storage.tables.inbox import agent_inbox, inbox_outage, lease_entry, timer_entry
 from restante.storage.tables.quarantine import event_failure
-from restante.storage.tables.stats import inbox_depth, sample
+from restante.storage.tables.stats import sample
 from restante.webhooks import callbacks
 from restante.webhooks.health import UnhealthyCallbacks, list_unhealthy
 
@@ -59,44 +54,34 @@ MAX_NEARLY_FULL = 20
 
 @dataclass(frozen=True, slots=True)
 class NearlyFullInbox:
-    """An inbox that had `unsettled` events in one project at the last sample, close to its `limit`."""
+    """An inbox that has `unsettled` events in one project, close to its `limit`."""
 
     agent: Client
     unsettled: int
     limit: int
 
 
-def list_nearly_full_inboxes(
-    session: Session, administrator: Administrator
+def _list_nearly_full(
+    session: Session, tenant_id: bytes, depths: Sequence[InboxDepth]
 ) -> list[NearlyFullInbox]:
-    """Return up to 20 inboxes that were at least 80% full at the last sample, fullest first."""
-    administrator.require(Permission.EVENTS_READ)
+    """Return up to 20 inboxes that are at least 80% full, fullest first."""
     default_limit = context(session).limits.max_pending
-    inboxes = inbox_reports.InboxFilter(
-        tenant_id=administrator.tenant_id, now=database_now(session), default_limit=default_limit
+    lower_limits = select(principal.c.principal_id, principal.c.max_pending).where(
+        principal.c.tenant_id == tenant_id, principal.c.max_pending < default_limit
     )
-    limit = select_inbox_limit(default_limit)
-    # Two queries, so that the many inboxes with the default limit are found through an index.
-    with_default_limit = inboxes.select_by_index(inbox_reports.DEPTH.unsettled).where(
-        limit == default_limit,
-        inbox_reports.DEPTH.unsettled >= inbox_reports.NEARLY_FULL * default_limit,
-    )
-    with_custom_limit = inboxes.select_with_custom_limit().where(
-        limit < default_limit, inbox_reports.DEPTH.unsettled >= inbox_reports.NEARLY_FULL * limit
-    )
-    found = []
-    for query in (
-        with_default_limit.order_by(inbox_reports.DEPTH.unsettled.desc()),
-        with_custom_limit.order_by((inbox_reports.DEPTH.unsettled / limit).desc()),
+    limits = {row.principal_id: row.max_pending for row in session.execute(lower_limits)}
+    found: list[NearlyFullInbox] = []
+    for depth in sorted(
+        depths, key=lambda d: -d.unsettled / limits.get(d.recipient_id, default_limit)
     ):
-        rows = session.execute(
-            query.add_columns(inbox_reports.DEPTH.unsettled, limit.label("limit")).limit(
-                MAX_NEARLY_FULL
-            )
-        )
-        found += [NearlyFullInbox(CLIENTS.build(row), row.unsettled, row.limit) for row in rows]
-    found.sort(key=lambda item: (-item.unsettled / item.limit, item.agent.name))
-    return found[:MAX_NEARLY_FULL]
+        limit = limits.get(depth.recipient_id, default_limit)
+        if depth.unsettled < inbox_reports.NEARLY_FULL * limit or len(found) == MAX_NEARLY_FULL:
+            break
+        public_id = encode_id(Prefix.AGENT, depth.recipient_id)
+        agent = find_client(session, tenant_id, PrincipalKind.AGENT, public_id)
+        if agent.status is not ClientStatus.REMOVED:
+            found.append(NearlyFullInbox(agent, depth.unsettled, limit))
+    return found
 
 
 STALL_THRESHOLD = timedelta(minutes=1)
@@ -242,7 +227,7 @@ class Alerts:
         unroutable: The number of assignments that no agent can take.
         suspended: The suspended outbound webhooks.
         to_approve: The outbound webhooks that await approval, if the reader may approve them.
-        sampled: The tenant's totals at the last sample, or None if there is no recent sample.
+        depths: The depths of all inboxes that have unfinished events.
     """
 
     causes: Sequence[FailureCause]
@@ -268,7 +253,7 @@ class Alerts:
     unroutable: int
     suspended: Sequence[callbacks.Callback]
     to_approve: Sequence[callbacks.Callback]
-    sampled: Depth | None
+    depths: Sequence[InboxDepth]
 
     @property
     def growing(self) -> list[inbox_reports.InboxOverview]:
@@ -276,35 +261,11 @@ class Alerts:
         found = [item for item in self.inboxes if item.agent.public_id in self.growth]
         return sorted(found, key=lambda item: -self.growth[item.agent.public_id])
 
-    def total(self, status: Status) -> tuple[int, bool]:
-        """Return the number of events with a status in all inboxes, and whether there may be more.
-
-        If only some inboxes were examined, the last sample supplies the total.
-        """
-        counts = [overview.counts[status] for overview in self.inboxes]
-        lower_bound, capped = (
-            sum(min(count, inbox_reports.INBOX_COUNT_CAP) for count in counts),
-            max(counts, default=0) > inbox_reports.INBOX_COUNT_CAP,
-        )
-        if self.covers_all_inboxes:
-            return lower_bound, capped
-        if self.sampled is None:
-            return lower_bound, True
-        return max(lower_bound, getattr(self.sampled, status)), False
-
-    @property
-    def oldest_pending_at(self) -> datetime | None:
-        """The time at which the oldest pending event became available."""
-        known = [overview.oldest_pending_at for overview in self.inboxes]
-        if self.sampled is not None and not self.covers_all_inboxes:
-            known.append(self.sampled.oldest_at)
-        return min((item for item in known if item is not None), default=None)
-
 
 def load_alerts(
     session: Session, administrator: Administrator, *, unroutable: int | None = None
 ) -> Alerts:
-    """Load the tenant's current alerts, with a few index-bounded queries per examined inbox.
+    """Load the tenant's current alerts. This counts all of its unfinished events.
 
     A caller that has already counted the unroutable assignments passes the count in `unroutable`.
     """
@@ -314,10 +275,10 @@ def load_alerts(
     if len(groups) == len(causes) + 1:  # Merging a single cause would save no row.
         causes = groups
     now = database_now(session)
-    ids = _find_deepest_inboxes(session, administrator.tenant_id, MAX_INBOXES + 1)
-    deepest = _iter_overviews(session, administrator.tenant_id, ids[:MAX_INBOXES], now)
-    overviews = [overview for overview in deepest if any(overview.counts.values())]
-    overviews.sort(key=lambda overview: -overview.counts[Status.PENDING])
+    depths = measure_tenant(session, administrator.tenant_id)
+    depths.sort(key=lambda depth: (-depth.total.pending, -depth.total.claimed, depth.recipient_id))
+    ids = [depth.recipient_id for depth in depths]
+    overviews = list(_iter_overviews(session, administrator.tenant_id, ids[:MAX_INBOXES], now))
     not_removed = [item for item in overviews if item.agent.status is not ClientStatus.REMOVED]
     waiting = [overview for overview in not_removed if overview.counts[Status.PENDING]]
     active = [item for item in waiting if item.agent.status is ClientStatus.ACTIVE]
@@ -339,7 +300,7 @@ def load_alerts(
             if expiries[item.agent.id] or now - (item.oldest_pending_at or now) >= OFFLINE_WAIT
         ],
         first_expiry_at=min(filter(None, expiries.values()), default=None),
-        nearly_full=list_nearly_full_inboxes(session, administrator),
+        nearly_full=_list_nearly_full(session, administrator.tenant_id, depths),
         outages=_list_long_outages(session, administrator.tenant_id, now),
         stuck_events=list_stuck_events(session, administrator.tenant_id, now, limit=MAX_INBOXES),
         ending_logins=[login for login in reversed(logins) if not login.has_ended(now)],
@@ -356,18 +317,17 @@ def load_alerts(
         unroutable=count_unroutable(session, administrator) if unroutable is None else unroutable,
         suspended=review(status=callbacks.Status.SUSPENDED).items,
         to_approve=review(status=callbacks.Status.PENDING_APPROVAL).items if can_approve else (),
-        sampled=load_fresh_total(session, administrator.tenant_id, now),
+        depths=depths,
     )
 
 
 def _iter_overviews(
     session: Session, tenant_id: bytes, ids: Sequence[bytes], now: datetime
 ) -> Iterator[inbox_reports.InboxOverview]:
-    sampled = load_fresh_depths(session, tenant_id, ids, now) if ids else {}
     for recipient_id in ids:
         public_id = encode_id(Prefix.AGENT, recipient_id)
         agent = find_client(session, tenant_id, PrincipalKind.AGENT, public_id)
-        yield inbox_reports.load_inbox_overview(session, agent, now, sampled)
+        yield inbox_reports.load_inbox_overview(session, agent, now)
 
 
 def _list_long_outages(
@@ -385,27 +345,6 @@ def _list_long_outages(
     )
     overviews = _iter_overviews(session, tenant_id, session.scalars(query).all(), now)
     return list(islice((overview for overview in overviews if overview.outage), MAX_INBOXES))
-
-
-def _find_deepest_inboxes(session: Session, tenant_id: bytes, limit: int) -> list[bytes]:
-    """Return the deepest sampled inboxes, then others that may have received events since."""
-    query = (
-        select(inbox_depth.c.recipient_id)
-        .where(inbox_depth.c.tenant_id == tenant_id)
-        .order_by(inbox_depth.c.pending.desc(), inbox_depth.c.recipient_id.desc())
-        .limit(limit)
-    )
-    ids = list(session.execute(query).scalars())
-    if len(ids) < limit:
-        bound = inbox.c.unsettled_bound + inbox.c.scheduled_total
-        others = (
-            select(inbox.c.recipient_id)
-            .where(inbox.c.tenant_id == tenant_id, bound > 0, inbox.c.recipient_id.not_in(ids))
-            .order_by(bound.desc())
-            .limit(limit - len(ids))
-        )
-        ids += session.execute(others).scalars()
-    return ids
 
 
 def find_near_expiry(session: Session, recipient_id: bytes, now: datetime) -> datetime | None:

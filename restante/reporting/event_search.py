@@ -130,9 +130,10 @@ def find_matches(
     """Return the keys of up to `limit` matching events that follow `after`."""
     administrator.require(Permission.EVENTS_READ)
     tenant_id, table, last = administrator.tenant_id, filters.table, None
-    query = select_in_order(tenant_id, filters, after)
+    candidates = _find_candidates(session, tenant_id, filters)
+    query = select_in_order(tenant_id, filters, after, by_id=candidates is not None)
     conditions = filters.conditions(database_now(session))
-    if (candidates := _find_candidates(session, tenant_id, filters)) is not None:
+    if candidates is not None:
         index = "uq_restante_agent_inbox_event_id" if table is agent_inbox else "PRIMARY"
         query = (
             query.join_from(candidates, table, table.c.event_id == candidates.c.event_id)
@@ -149,17 +150,21 @@ def find_matches(
 
 
 def select_in_order(
-    tenant_id: bytes, filters: EventFilter, after: EventKey | None = None
+    tenant_id: bytes, filters: EventFilter, after: EventKey | None = None, *, by_id: bool = False
 ) -> Select[Any]:
     """Select the `EventKey` of each event after `after`, in the filter's inbox and time range.
 
     The query follows an index. Scheduled events come soonest first, and all others newest first.
+    With `by_id`, the caller joins it to a list of event IDs, and the database sorts those events.
     """
     table, event = filters.table, filters.table.c
     owner = "tenant_id" if filters.recipient_id is None else "recipient_id"
     at = event.available_at if table is agent_inbox else event.due_at
     index = f"ix_{table.name}_{owner}_{at.name}_event_id"
-    query: Select[Any] = select(at, event.event_id).where(event.tenant_id == tenant_id)
+    query: Select[Any] = select(at, event.event_id)
+    in_scope = event[owner] == (filters.recipient_id or tenant_id)
+    # SQLite has no hints, but it uses no index for a condition inside IS TRUE.
+    query = query.where(in_scope.is_(True) if by_id else in_scope)
     if table is scheduled_event:
         query = query.where(at.is_not(None)).order_by(at, event.event_id)
         if after is not None:
@@ -176,7 +181,7 @@ def select_in_order(
         if after is not None:
             query = query.where(number < after.sequence_number)
     if filters.recipient_id is not None:
-        query = query.where(event.recipient_id == filters.recipient_id)
+        query = query.where((event.tenant_id == tenant_id).is_(True))
     if filters.since is not None:
         query = query.where(at >= filters.since)
     if filters.until is not None:

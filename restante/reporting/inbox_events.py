@@ -8,26 +8,24 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import ColumnElement, Select, and_, func, or_, select
+from sqlalchemy import ColumnElement, Select, and_, or_, select, union_all
 
 from restante.accounts.clients import Client
 from restante.accounts.operators import Administrator
-from restante.accounts.projects import load_projects
 from restante.inbox import indexes
 from restante.inbox.leasing.claim_id import claimed_by
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
 from restante.inbox.rows import join_content, select_by_pk
-from restante.inbox.stats import iter_ranks
 from restante.lifecycle import FINAL_STATUSES, STATUS_BY_STATE, State, Status, effective_state
 from restante.permissions.roles import Permission
-from restante.reporting.inboxes import InboxOverview
+from restante.reporting.inboxes import INBOX_COUNT_CAP
 from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.loading import count_rows
-from restante.storage.numbering import load_numbering
 from restante.storage.pagination import Page
+from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import (
     agent_inbox,
     event_content,
@@ -37,11 +35,6 @@ from restante.storage.tables.inbox import (
     scheduled_event,
 )
 
-COMPLETED_SCAN_LIMIT = 10_000
-"""The maximum number of events scanned for a page of completed events, which have no index."""
-FINAL_COUNT_CAP = 1_000
-"""The number of entries that a count of finished events reads."""
-DELAYED_COUNT_CAP = 1_000
 _NUMBER = agent_inbox.c.sequence_number
 
 
@@ -109,9 +102,7 @@ def list_events(
 ) -> Page[InboxEvent]:
     """Return a page of an inbox's events.
 
-    Events that have no sequence number yet count as the newest, in the order of their due time. A
-    page of completed events ends after it has examined `COMPLETED_SCAN_LIMIT` events, so it can be
-    short or empty and still have a next page.
+    Events that have no sequence number yet count as the newest, in the order of their due time.
 
     `agent` is an agent that the caller has already loaded for this tenant. `status` is the status
     to list, or None for all unfinished events. `only_delayed` narrows the pending events to those
@@ -130,26 +121,20 @@ def list_events(
     page = _Range(agent.id, newest_first, limit + 1)
     numbered: Sequence[Any] = []
     unnumbered: Sequence[Any] = []
-    next_position: Any = None
     if not isinstance(after, list) or newest_first:
         part = page._replace(after=after if isinstance(after, int) else None)
-        if status is Status.COMPLETED:
-            numbers, next_position = _find_completed(session, part)
-        else:
-            numbers = _find_by_state(session, administrator.tenant_id, states, part)
-        numbered = _load_events(session, part, numbers)
+        numbered = _load_events(session, part, _find_numbers(session, states, part))
     if not isinstance(after, int) or not newest_first:
         part = page._replace(after=after if isinstance(after, list) else None)
         unnumbered = _load_unnumbered(session, statuses, part)
     rows = [*unnumbered, *numbered] if newest_first else [*numbered, *unnumbered]
-    if len(rows) > limit:
-        last = rows[limit - 1]
-        next_position = getattr(last, "sequence_number", [last.due_at, last.event_id])
     now = database_now(session)
-    events = [_build_event(row, now) for row in rows[:limit]]
-    if next_position is None:
-        return Page(events)
-    return Page(events, pagination.encode(session, list_key, next_position))
+    found = pagination.paginate(session, list_key, rows, limit, _get_position)
+    return found.map(lambda row: _build_event(row, now))
+
+
+def _get_position(row: Any) -> Any:
+    return getattr(row, "sequence_number", [row.due_at, row.event_id])
 
 
 def list_leases(
@@ -187,109 +172,56 @@ def list_leases(
     ]
 
 
-class EventCount(NamedTuple):
-    """A number of events. There may be more if `is_partial` is true."""
-
-    events: int
-    is_partial: bool
+def count_delayed(session: Session, agent: Client) -> int:
+    """Count an inbox's events that wait for a retry, up to `INBOX_COUNT_CAP` + 1."""
+    return _count(session, _select_numbers(session, agent.id, State.DELAYED))
 
 
-def count_delayed(session: Session, agent: Client) -> EventCount:
-    """Count an inbox's events that wait for a retry, up to `DELAYED_COUNT_CAP`."""
-    query = indexes.select_in_states(State.DELAYED).where(inbox.c.recipient_id == agent.id)
-    count = count_rows(session, query.limit(DELAYED_COUNT_CAP + 1))
-    return EventCount(min(count, DELAYED_COUNT_CAP), count > DELAYED_COUNT_CAP)
+def count_finished(session: Session, agent: Client) -> dict[Status, int]:
+    """Count an inbox's finished events that are not archived yet, by status.
 
-
-def count_finished(session: Session, overview: InboxOverview) -> dict[Status, EventCount]:
-    """Count an inbox's completed, cancelled and expired events that are not archived yet.
-
-    Completed events have no index, so only FINAL_COUNT_CAP events at each end of the inbox are
-    examined for them.
+    A count above `INBOX_COUNT_CAP` means that there may be more.
     """
-    recipient_id = overview.agent.id
-    numbering = load_numbering(session, recipient_id)
-    first, last = overview.oldest_cursor + 1, numbering.counter
-    if numbering.has_skip_after(max(0, overview.oldest_cursor - 1)):
-        # A restore has moved the oldest cursor past events that are still in the inbox.
-        oldest = select(func.min(_NUMBER)).where(agent_inbox.c.recipient_id == recipient_id)
-        first = session.scalar(oldest) or first
-    middle = numbering.advance(first - 1, FINAL_COUNT_CAP)
-    tail = max(middle, numbering.rewind(FINAL_COUNT_CAP)) + 1
-    completed = select_by_pk(_NUMBER).filter_by(recipient_id=recipient_id, state=State.COMPLETED)
-    queries = (
-        completed.where(_NUMBER.between(first, middle)),
-        completed.where(_NUMBER.between(tail, last)),
-        select(scheduled_event.c.event_id).filter_by(recipient_id=recipient_id, due_at=None),
-        *(
-            indexes.select_in_states(state).where(inbox.c.recipient_id == recipient_id)
-            for state in (State.CANCELLED, State.EXPIRED)
-        ),
-    )
-    counts = (
-        select(func.count()).select_from(query.limit(FINAL_COUNT_CAP + 1).subquery())
-        for query in queries
-    )
-    row = session.execute(select(*(count.scalar_subquery() for count in counts)))
-    early, late, unscheduled, cancelled, expired = row.one()
-    unfinished = sum(overview.counts.values()) - overview.counts[Status.SCHEDULED]
-    is_all_counted = tail == middle + 1 or (
-        early + late + cancelled + expired + unfinished >= numbering.count(after=first - 1)
-    )
-    return {
-        Status.COMPLETED: EventCount(early + late, not is_all_counted),
-        **{
-            status: EventCount(min(count, FINAL_COUNT_CAP), count > FINAL_COUNT_CAP)
-            for status, count in (
-                (Status.CANCELLED, unscheduled + cancelled),
-                (Status.EXPIRED, expired),
-            )
-        },
+    counts = {
+        STATUS_BY_STATE[state]: _count(session, _select_numbers(session, agent.id, state))
+        for state in (State.COMPLETED, State.CANCELLED, State.EXPIRED)
     }
+    unscheduled = select(scheduled_event.c.event_id).filter_by(recipient_id=agent.id, due_at=None)
+    counts[Status.CANCELLED] += _count(session, unscheduled)
+    return counts
 
 
-def _find_by_state(
-    session: Session, tenant_id: bytes, states: Sequence[State], page: _Range
-) -> list[int]:
-    """Return the next sequence numbers. Each project, state and priority is one index range."""
-    ranges: list[tuple[Any, dict[str, Any]]] = [
-        (queue_entry, {"project_id": project.id, "state": state.value, "rank": rank})
-        for project in load_projects(session, tenant_id).values()
-        for state in states
-        if state not in (State.SCHEDULED, State.CLAIMED)
-        for rank, _ in iter_ranks(session, page.recipient_id, project.id, state)
-    ]
-    if State.CLAIMED in states:
-        ranges.append((lease_entry, {}))
-    numbers: set[int] = set()
-    for entries, prefix in ranges:
-        number = entries.c.sequence_number
-        query = select(number).filter_by(recipient_id=page.recipient_id, **prefix)
-        query = query.with_hint(entries, "FORCE INDEX (PRIMARY)", "mysql")
-        if page.after is not None:
-            query = query.where(page.follows(number, page.after))
-        numbers.update(session.scalars(page.read(query, number)))
-    return sorted(numbers, reverse=page.descending)[: page.limit]
+def _count(session: Session, query: Select[Any]) -> int:
+    return count_rows(session, query.limit(INBOX_COUNT_CAP + 1))
 
 
-def _find_completed(session: Session, page: _Range) -> tuple[Sequence[int], int | None]:
-    """Scan for completed events. Return them, and the position of the scan if it hit its limit."""
-    events = select_by_pk(_NUMBER).filter_by(recipient_id=page.recipient_id)
-
-    def find_next(after: int | None) -> int | None:
-        query = events if after is None else events.where(page.follows(_NUMBER, after))
-        number: int | None = session.scalar(page.read(query, _NUMBER).limit(1))
-        return number
-
-    start = find_next(page.after)
-    if start is None:
-        return [], None
-    end = start + (COMPLETED_SCAN_LIMIT - 1) * (-1 if page.descending else 1)
-    completed = events.filter_by(state=State.COMPLETED).where(
-        _NUMBER.between(min(start, end), max(start, end))
+def _select_numbers(session: Session, recipient_id: bytes, *states: State) -> Select[Any]:
+    """Select the sequence numbers of an inbox's completed events, or of those in other states."""
+    if states == (State.COMPLETED,):
+        return select_by_pk(_NUMBER).filter_by(recipient_id=recipient_id, state=State.COMPLETED)
+    projects = select(project.c.project_id).join(inbox, inbox.c.tenant_id == project.c.tenant_id)
+    # With a join in place of this list, the database would read the entries of all states.
+    project_ids = session.scalars(projects.where(inbox.c.recipient_id == recipient_id)).all()
+    entry = queue_entry.c
+    queued = (
+        select(entry.sequence_number)
+        .with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
+        .where(entry.recipient_id == recipient_id, entry.project_id.in_(project_ids))
     )
-    numbers = session.scalars(page.read(completed, _NUMBER)).all()
-    return numbers, None if find_next(end) is None else end
+    claimed = select(lease_entry.c.sequence_number).filter_by(recipient_id=recipient_id)
+    parts = (
+        claimed if state is State.CLAIMED else queued.filter_by(state=state) for state in states
+    )
+    return select(union_all(*parts).subquery())
+
+
+def _find_numbers(session: Session, states: Sequence[State], page: _Range) -> Sequence[int]:
+    """Return the sequence numbers of the next events in these states."""
+    query = _select_numbers(session, page.recipient_id, *states)
+    number = query.selected_columns.sequence_number
+    if page.after is not None:
+        query = query.where(page.follows(number, page.after))
+    return session.scalars(page.read(query, number)).all()
 
 
 def _load_events(session: Session, page: _Range, numbers: Sequence[int]) -> Sequence[Any]:

@@ -1,6 +1,6 @@
 """Sample inbox statistics and update the metrics of this process.
 
-`write_sample` stores the statistics in the database, so that Prometheus scrapes and console pages do
+`write_sample` stores the statistics in the database, so that Prometheus scrapes and charts do
 not have to count events. `save_history` adds this process's completions and failures to the history.
 `MetricsUpdater` publishes this process's counters and loads the last sample.
 """
@@ -23,7 +23,7 @@ from restante.reporting.stats import samples
 from restante.reporting.stats.arrivals import count_arrivals, save_arrivals
 from restante.reporting.stats.counters import CounterBuffer, add_counts
 from restante.reporting.stats.depths import INBOXES_PER_BATCH, InboxDepth, measure_depths
-from restante.reporting.stats.inbox_history import write_depth_history, write_latest_depths
+from restante.reporting.stats.inbox_history import write_depth_history
 from restante.reporting.stats.tenant_history import write_tenant_depths
 from restante.session import Session
 from restante.storage.clock import database_now
@@ -86,7 +86,6 @@ def _write_batch(session: Session, at: datetime, batch: list[InboxDepth]) -> lis
     existing = find_tenant_ids(session, [depth.recipient_id for depth in batch])
     if batch := [depth for depth in batch if depth.recipient_id in existing]:
         write_depth_history(session, at, batch)
-        write_latest_depths(session, batch)
     return batch
 
 

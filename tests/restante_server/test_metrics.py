@@ -44,9 +44,7 @@ def statements(database: TestDatabase, one: Job) -> list[str]:
     seen: list[str] = []
 
     def note(connection: object, cursor: object, statement: str, *rest: object) -> None:
-        kept = any(
-            name in statement for name in ("inbox_history.", "inbox_depth.", "arrival_mark.")
-        )
+        kept = any(name in statement for name in ("inbox_history.", "arrival_mark."))
         # Ignore the lookups in the history and depth tables.
         if not kept and ("recipient_id > " in statement or "recipient_id IN (" in statement):
             seen.append(statement)

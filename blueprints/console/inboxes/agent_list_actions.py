@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from flask import Blueprint, redirect, request
 from werkzeug import Response
 
 from blueprints.console.csv_format import CSV_MEDIA_TYPE, format_csv_row
 from blueprints.console.forms import InvalidInput, join_errors
 from blueprints.console.guard import permission_required
-from blueprints.console.inboxes.listing import INBOXES_PER_PAGE, InboxQuery, parse_inbox_query
+from blueprints.console.inboxes.listing import INBOXES_PER_PAGE, parse_inbox_query
 from blueprints.console.responses import attachment
 from blueprints.console.user import current_user
 from restante.accounts.agents import pause_agents
@@ -24,7 +22,6 @@ from restante.storage.clock import format_timestamp
 blueprint = Blueprint("agent_list_actions", __name__)
 
 MAX_EXPORTED_AGENTS = 10_000
-EXPORT_BATCH_SIZE = 500
 _COUNTED = (Status.SCHEDULED, Status.PENDING, Status.CLAIMED, Status.QUARANTINED)
 EXPORT_COLUMNS = (
     *("agent_id", "name", "status", "paused", "projects"),
@@ -65,22 +62,15 @@ def export(session: Session) -> Response:
     admin, query = current_user.admin, parse_inbox_query(request.args)
     if query.errors:
         raise InvalidInput(join_errors(query.errors), back_url=query.url())
-    rows = list(_iter_rows(session, query))
+    inboxes, more = query.load_page(session, limit=MAX_EXPORTED_AGENTS, token=None)
+    if more:
+        detail = f"More than {MAX_EXPORTED_AGENTS:,} agents match. Add a filter, and export again."
+        raise InvalidInput(detail, title="Too many agents", back_url=query.url())
+    projects = load_granted_projects(session, inboxes)
+    rows = [_format_row(inbox, projects[inbox.agent.id]) for inbox in inboxes]
     reason = f"Agents exported: {len(rows)}"
     admin.record(session, Action.AGENT_EXPORT, reason=reason)
     return attachment([format_csv_row(EXPORT_COLUMNS), *rows], CSV_MEDIA_TYPE, "agents.csv")
-
-
-def _iter_rows(session: Session, query: InboxQuery) -> Iterator[str]:
-    token = None
-    for _ in range(MAX_EXPORTED_AGENTS // EXPORT_BATCH_SIZE):
-        page = query.load_page(session, limit=EXPORT_BATCH_SIZE, token=token)
-        projects = load_granted_projects(session, page.lines)
-        yield from (_format_row(inbox, projects[inbox.agent.id]) for inbox in page.lines)
-        if (token := page.next_page_token) is None:
-            return
-    detail = f"More than {MAX_EXPORTED_AGENTS:,} agents match. Add a filter, and export again."
-    raise InvalidInput(detail, title="Too many agents", back_url=query.url())
 
 
 def _format_row(inbox: InboxOverview, projects: list[str]) -> str:

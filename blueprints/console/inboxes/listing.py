@@ -26,8 +26,9 @@ from restante.lifecycle import Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.reporting import inbox_events, inboxes
-from restante.reporting.stats.inbox_history import SLOT, SLOTS, load_pending_history
+from restante.reporting.stats.inbox_history import SLOTS, load_pending_history
 from restante.session import Session
+from restante.storage.pagination import Page
 
 blueprint = Blueprint("inboxes", __name__)
 
@@ -56,21 +57,20 @@ DEFAULT_SORT = inboxes.InboxSort.PENDING
 def index(session: Session) -> ResponseReturnValue:
     """List one page of inboxes, filtered and sorted by the query string."""
     admin, query = current_user.admin, parse_inbox_query(request.args)
-    page = inboxes.InboxOverviewPage([], None, None)
+    page: Page[inboxes.InboxOverview] = Page([])
     if not query.errors:
         page = query.load_page(session, limit=INBOXES_PER_PAGE, token=request.args.get("page"))
-    ids = [inbox.agent.id for inbox in page.lines]
+    ids = [inbox.agent.id for inbox in page.items]
     return render_template(
         "console/inboxes/list.html",
-        inboxes=page.lines,
-        page_token=page.next_page_token,
-        sampled_until=None if page.slot_at is None else page.slot_at + SLOT,
+        inboxes=page.items,
+        page_token=page.next_token,
         query=query,
         columns=COLUMNS,
         page=request.args.get("page"),
         state_labels=STATE_LABELS,
         slugs=load_slugs(session),
-        projects=inboxes.load_granted_projects(session, page.lines),
+        projects=inboxes.load_granted_projects(session, page.items),
         changed={name: parse_count(request.args.get(name, "")) for name in ("paused", "resumed")},
         sparklines={
             agent_id: pending_sparkline(counts)
@@ -101,12 +101,6 @@ def show(session: Session, agent_id: str) -> Response:
         only_delayed=retrying,
     )
     event_ids = [row.event_id for row in rows]
-    counts = {
-        status: inbox_events.EventCount(
-            min(count, inboxes.INBOX_COUNT_CAP), count > inboxes.INBOX_COUNT_CAP
-        )
-        for status, count in inbox.counts.items()
-    }
     in_flight, more_in_flight = inbox_events.list_events(
         session, admin, inbox.agent, Status.CLAIMED, limit=MAX_IN_FLIGHT_SHOWN, newest_first=False
     )
@@ -119,7 +113,7 @@ def show(session: Session, agent_id: str) -> Response:
         history=load_charts(session, inbox, filtered=False),
         state=state,
         order=order,
-        counts=counts | inbox_events.count_finished(session, inbox),
+        counts={**inbox.counts, **inbox_events.count_finished(session, inbox.agent)},
         rows=rows,
         page_token=token,
         retrying=retrying,
@@ -129,7 +123,6 @@ def show(session: Session, agent_id: str) -> Response:
         in_flight=in_flight,
         more_in_flight=more_in_flight is not None,
         cells=[cell for cell in cells if cell.granted][:MAX_GRANTS_SHOWN],
-        live=inboxes.LIVE_COUNT_CAP,
     )
 
 
@@ -221,7 +214,7 @@ class InboxQuery:
 
     def load_page(
         self, session: Session, *, limit: int, token: str | None
-    ) -> inboxes.InboxOverviewPage:
+    ) -> Page[inboxes.InboxOverview]:
         """Return one page of the matching inboxes."""
         return inboxes.list_inboxes(
             session,

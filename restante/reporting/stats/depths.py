@@ -1,4 +1,4 @@
-"""Measure the depth and oldest pending event of each inbox and project, in batches."""
+"""Measure the depth and oldest pending event of each inbox and project."""
 
 from __future__ import annotations
 
@@ -8,9 +8,23 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from sqlalchemy import bindparam, case, func, literal, select, true, union_all
+from sqlalchemy import (
+    ColumnElement,
+    Integer,
+    Select,
+    Table,
+    bindparam,
+    case,
+    cast,
+    func,
+    literal,
+    null,
+    select,
+    true,
+    union_all,
+)
 
-from restante.inbox.indexes import SCHEDULED_INDEX_HINT
+from restante.inbox.indexes import SCHEDULED_INDEX_HINT, is_event_of
 from restante.lifecycle import PENDING_STATES, State
 from restante.session import Session
 from restante.storage.ids import not_self_test
@@ -78,8 +92,6 @@ class InboxDepth:
 def measure_depths(session: Session, after: bytes) -> tuple[list[InboxDepth], bytes | None]:
     """Measure the next 200 inboxes after an id.
 
-    The query reads one index range per inbox, project and state, and only unfinished events.
-
     Returns:
         The depths, and the id to continue after, or None if there are no more inboxes.
     """
@@ -87,21 +99,61 @@ def measure_depths(session: Session, after: bytes) -> tuple[list[InboxDepth], by
     if not inboxes:
         return [], None
     ids = [row.recipient_id for row in inboxes]
-    projects: defaultdict[bytes, dict[bytes, Depth]] = defaultdict(dict)
-    for row in session.execute(_COUNTS_WITH_OLDEST, {"recipients": ids}):
-        projects[row.recipient_id][row.project_id] = Depth(
-            pending=row.pending, quarantined=row.queued - row.pending, oldest_at=row.available_at
-        )
-    for status, query in (("scheduled", _SCHEDULED_COUNTS), ("claimed", _CLAIMED_COUNTS)):
-        for recipient_id, project_id, number in session.execute(query, {"recipients": ids}):
-            depth = projects[recipient_id].get(project_id, EMPTY)
-            projects[recipient_id][project_id] = depth._replace(**{status: number})
+    projects = _load_by_inbox(session, inbox.c.recipient_id.in_(ids))
     result = [
         InboxDepth(row.recipient_id, row.tenant_id, projects[row.recipient_id]) for row in inboxes
     ]
     return result, ids[-1] if len(ids) == INBOXES_PER_BATCH else None
 
 
+def measure_tenant(session: Session, tenant_id: bytes) -> list[InboxDepth]:
+    """Measure those inboxes of a tenant that have unfinished events."""
+    found = _load_by_inbox(session, inbox.c.tenant_id == tenant_id)
+    return [InboxDepth(id_, tenant_id, projects) for id_, projects in found.items()]
+
+
+def select_depths(inboxes: ColumnElement[bool]) -> Select[Any]:
+    """Select the fields of `Depth` for each `recipient_id` and `project_id` with unfinished events.
+
+    `inboxes` is a condition on the table `inbox`. The query reads one index entry for each
+    unfinished event, and no finished events.
+    """
+    parts = union_all(*(part.where(inboxes) for part in _PARTS)).subquery("parts")
+    key = parts.c["recipient_id", "project_id"]
+    counts = (cast(func.sum(parts.c[name]), Integer).label(name) for name in _STATUSES)
+    return (
+        select(*key, *counts, func.min(agent_inbox.c.available_at).label("oldest_at"))
+        .outerjoin_from(parts, agent_inbox, is_event_of(parts))
+        .group_by(*key)
+    )
+
+
+def _load_by_inbox(
+    session: Session, inboxes: ColumnElement[bool]
+) -> defaultdict[bytes, dict[bytes, Depth]]:
+    projects: defaultdict[bytes, dict[bytes, Depth]] = defaultdict(dict)
+    for row in session.execute(select_depths(inboxes)):
+        projects[row.recipient_id][row.project_id] = Depth.from_row(row)
+    return projects
+
+
+def _select_counts(entries: Table, **values: ColumnElement[Any]) -> Select[Any]:
+    """Select counts from a table that the caller joins to `inbox`. Other statuses count as 0.
+
+    The value `sequence_number` is that of the first pending event.
+    """
+    key = (inbox.c.recipient_id, entries.c.project_id)
+    columns = {**dict.fromkeys(_STATUSES, literal(0)), "sequence_number": null(), **values}
+    return (
+        select(*key, *(value.label(name) for name, value in columns.items()))
+        # Otherwise MySQL may start from the entries and read them all.
+        .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+        .select_from(inbox)
+        .group_by(*key)
+    )
+
+
+_STATUSES = ("pending", "scheduled", "claimed", "quarantined")
 _NEXT_INBOXES = (
     select(inbox.c.recipient_id, inbox.c.tenant_id)
     .where(inbox.c.recipient_id > bindparam("after"), not_self_test(inbox.c.recipient_id))
@@ -116,46 +168,28 @@ _STATES = union_all(
 _PENDING_NUMBER = case(
     (queue_entry.c.state != State.QUARANTINED.value, queue_entry.c.sequence_number)
 )
-_COUNTS = (
-    select(
-        inbox.c.recipient_id,
-        project.c.project_id,
-        func.count().label("queued"),
-        func.count(_PENDING_NUMBER).label("pending"),
-        func.min(_PENDING_NUMBER).label("lowest"),
+_PARTS = (
+    _select_counts(
+        queue_entry,
+        pending=func.count(_PENDING_NUMBER),
+        quarantined=func.count() - func.count(_PENDING_NUMBER),
+        sequence_number=func.min(_PENDING_NUMBER),
     )
     .with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
-    # Otherwise MySQL joins the states last and reads the whole inbox.
-    .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-    .select_from(inbox)
     .join(project, project.c.tenant_id == inbox.c.tenant_id)
     .join(_STATES, true())
-    .join(
+    .outerjoin(  # An outer join makes SQLite read the entries last.
         queue_entry,
         (queue_entry.c.recipient_id == inbox.c.recipient_id)
         & (queue_entry.c.project_id == project.c.project_id)
         & (queue_entry.c.state == _STATES.c.state),
     )
-    .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
-    .group_by(inbox.c.recipient_id, project.c.project_id)
-    .subquery("counted")
-)
-_COUNTS_WITH_OLDEST = select(_COUNTS, agent_inbox.c.available_at).outerjoin(
-    agent_inbox,
-    (agent_inbox.c.recipient_id == _COUNTS.c.recipient_id)
-    & (agent_inbox.c.sequence_number == _COUNTS.c.lowest),
-)
-_CLAIMED_COUNTS = (
-    select(lease_entry.c.recipient_id, lease_entry.c.project_id, func.count())
-    .where(lease_entry.c.recipient_id.in_(bindparam("recipients", expanding=True)))
-    .group_by(lease_entry.c.recipient_id, lease_entry.c.project_id)
-)
-_SCHEDULED_COUNTS = (
-    select(scheduled_event.c.recipient_id, scheduled_event.c.project_id, func.count())
+    .having(func.count(queue_entry.c.state) > 0),
+    _select_counts(lease_entry, claimed=func.count())
+    .with_hint(lease_entry, "FORCE INDEX (PRIMARY)", "mysql")
+    .join(lease_entry, lease_entry.c.recipient_id == inbox.c.recipient_id),
+    _select_counts(scheduled_event, scheduled=func.count())
     .with_hint(scheduled_event, SCHEDULED_INDEX_HINT, "mysql")
-    .where(
-        scheduled_event.c.recipient_id.in_(bindparam("recipients", expanding=True)),
-        scheduled_event.c.due_at.is_not(None),
-    )
-    .group_by(scheduled_event.c.recipient_id, scheduled_event.c.project_id)
+    .join(scheduled_event, scheduled_event.c.recipient_id == inbox.c.recipient_id)
+    .where(scheduled_event.c.due_at.is_not(None)),
 )

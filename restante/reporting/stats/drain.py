@@ -75,16 +75,12 @@ def estimate_drain(slots: Sequence[HistorySlot], now: datetime) -> DrainEstimate
     )
 
 
-def count_recently_quarantined(slots: Sequence[HistorySlot], current: int | None) -> int:
-    """Estimate how many of the events in quarantine entered it during `slots`, or since.
-
-    `current` is the number in quarantine now. If it is None, the last sample is used.
-    """
+def count_recently_quarantined(slots: Sequence[HistorySlot]) -> int:
+    """Estimate how many of the events in quarantine entered it during `slots`."""
     depths = [slot.sample.depth.quarantined for slot in slots if slot.sample is not None] or [0]
-    current = depths[-1] if current is None else current
     counted = sum(slot.counts.newly_quarantined for slot in slots)
     # The counters are written with a delay, so the growth of the quarantine counts too.
-    return min(current, max(counted, current - min(depths)))
+    return min(depths[-1], max(counted, depths[-1] - min(depths)))
 
 
 def _count_net_completions(slots: Sequence[HistorySlot], start: datetime, end: datetime) -> int:

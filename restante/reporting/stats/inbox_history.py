@@ -1,4 +1,4 @@
-"""Store and read the latest depth of each inbox, and its history for each project.
+"""Store and read the history of each inbox, for each project.
 
 A depth is written when it changes, and once in every quarter of an hour unless it is zero. So within
 a quarter of an hour the last written depth still holds, and an inbox without a row was empty.
@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import bindparam, delete, func, select
+from sqlalchemy import bindparam, func, select
 
 from restante.reporting.stats.counters import ActivityCounts
 from restante.reporting.stats.depths import EMPTY, Depth, InboxDepth, sum_depths
@@ -27,15 +27,13 @@ from restante.reporting.stats.slots import (
     upsert,
 )
 from restante.reporting.stats.tenant_history import (
-    MAX_SAMPLE_AGE,
     DepthSample,
     HistorySlot,
-    find_last_sample_time,
     read_sample_times,
 )
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.tables.stats import COUNTER_COLUMNS, inbox_depth, inbox_history
+from restante.storage.tables.stats import COUNTER_COLUMNS, inbox_history
 
 SLOT = timedelta(minutes=30)
 SLOTS = 48
@@ -103,23 +101,6 @@ def read_inbox_history(
     return slots
 
 
-def latest_slot(session: Session, tenant_id: bytes) -> datetime | None:
-    """Return the start of the half hour in which the tenant was last sampled, if it ever was."""
-    sampled_at = find_last_sample_time(session, tenant_id)
-    return None if sampled_at is None else slot_start(sampled_at, SLOT.seconds)
-
-
-def load_fresh_depths(
-    session: Session, tenant_id: bytes, recipient_ids: Sequence[bytes], now: datetime
-) -> Mapping[bytes, Depth]:
-    """Return the depths of non-empty inboxes, or nothing if no sample is within MAX_SAMPLE_AGE."""
-    sampled_at = find_last_sample_time(session, tenant_id)
-    if sampled_at is None or now - sampled_at >= MAX_SAMPLE_AGE:
-        return {}
-    rows = session.execute(_SELECT_DEPTHS, {"recipients": list(recipient_ids)})
-    return {row.recipient_id: Depth.from_row(row) for row in rows}
-
-
 def load_pending_history(
     session: Session, tenant_id: bytes, recipient_ids: Sequence[bytes]
 ) -> Mapping[bytes, Sequence[int | None]]:
@@ -162,31 +143,3 @@ _PENDING_IN_SLOTS = (
     )
     .group_by(inbox_history.c.recipient_id, inbox_history.c.slot_at)
 )
-
-
-def write_latest_depths(session: Session, inboxes: Sequence[InboxDepth]) -> int:
-    """Update the latest depths and delete those of empty inboxes. Return the rows changed."""
-    values = {"recipients": [inbox.recipient_id for inbox in inboxes]}
-    stored = {
-        row.recipient_id: (Depth.from_row(row), row.unsettled)
-        for row in session.execute(_SELECT_DEPTHS, values)
-    }
-    rows, emptied = [], []
-    for inbox in inboxes:
-        depth = inbox.total
-        if (depth, inbox.unsettled) == stored.get(inbox.recipient_id, (EMPTY, 0)):
-            continue
-        if depth == EMPTY:
-            emptied.append(inbox.recipient_id)
-        else:
-            key_columns = {"recipient_id": inbox.recipient_id, "tenant_id": inbox.tenant_id}
-            rows.append({**key_columns, **depth._asdict(), "unsettled": inbox.unsettled})
-    upsert(session, inbox_depth, rows, replaced=(*Depth._fields, "unsettled"))
-    if emptied:
-        session.execute(_DELETE_DEPTHS, {"recipients": emptied})
-    return len(rows) + len(emptied)
-
-
-_DEPTH_FOR_RECIPIENTS = inbox_depth.c.recipient_id.in_(bindparam("recipients", expanding=True))
-_SELECT_DEPTHS = select(inbox_depth).where(_DEPTH_FOR_RECIPIENTS)
-_DELETE_DEPTHS = delete(inbox_depth).where(_DEPTH_FOR_RECIPIENTS)

@@ -17,9 +17,7 @@ from sqlalchemy import bindparam, select
 from restante.reporting.stats.counters import ActivityCounts
 from restante.reporting.stats.depths import EMPTY, Depth, InboxDepth, sum_depths
 from restante.reporting.stats.slots import (
-    MINUTE,
     RETENTION_BY_SPAN,
-    TWO_HOURS,
     slot_columns,
     upsert,
 )
@@ -104,23 +102,6 @@ def read_sample_times(
     return {row.slot_at: row.sampled_at for row in session.execute(_SAMPLE_TIMES, values)}
 
 
-def find_last_sample_time(session: Session, tenant_id: bytes) -> datetime | None:
-    """Return when the tenant's inboxes were last sampled, or None if they never were."""
-    values = {"tenant": tenant_id, "project": ALL_PROJECTS_ID, "span": TWO_HOURS}
-    row = session.execute(_LAST_SAMPLE, {**values, "since": datetime(1970, 1, 1)}).first()
-    return None if row is None else row.sampled_at
-
-
-def load_fresh_total(
-    session: Session, tenant_id: bytes, now: datetime, project_id: bytes | None = None
-) -> Depth | None:
-    """Return the depth of a tenant or project, if there is a sample within MAX_SAMPLE_AGE."""
-    slots = read_tenant_history(
-        session, tenant_id, span_seconds=MINUTE, since=now - MAX_SAMPLE_AGE, project_id=project_id
-    )
-    return next((slot.sample.depth for slot in reversed(slots) if slot.sample is not None), None)
-
-
 def _slot_from_row(row: Any) -> HistorySlot:
     values = row._mapping  # noqa: SLF001 - This is SQLAlchemy's public name.
     counts = ActivityCounts(
@@ -140,4 +121,3 @@ _SLOTS = select(tenant_history).where(
 _SAMPLE_TIMES = _SLOTS.with_only_columns(
     tenant_history.c.slot_at, tenant_history.c.sampled_at
 ).where(tenant_history.c.sampled_at.is_not(None))
-_LAST_SAMPLE = _SAMPLE_TIMES.order_by(tenant_history.c.slot_at.desc()).limit(1)

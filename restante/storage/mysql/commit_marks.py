@@ -19,7 +19,6 @@ from restante.storage.tables.notifications import node, notification, open_strea
 from restante.storage.tables.stats import (
     arrival_mark,
     commit_mark,
-    inbox_depth,
     inbox_history,
     sample,
     tenant_history,
@@ -31,7 +30,7 @@ _DISPOSABLE_TABLES = frozenset(
     table.name
     for table in (
         *(node, open_stream, notification, presence),
-        *(sample, tenant_history, inbox_history, inbox_depth, arrival_mark, commit_mark),
+        *(sample, tenant_history, inbox_history, arrival_mark, commit_mark),
     )
 )
 """Tables that even an idle server writes. Losing their last changes breaks no guarantee."""

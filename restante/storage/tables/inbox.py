@@ -352,8 +352,6 @@ presence = Table(
     # last_seen_at, because the stream of a sleeping machine can look open for minutes.
     Column("woke_at", types.Instant, nullable=True),
     Column("requested_at", types.Instant, nullable=True),
-    # Sorts a tenant's inboxes by last_seen_at.
-    Index(None, "tenant_id", "last_seen_at", "recipient_id"),
     **types.TABLE_OPTIONS,
 )
 

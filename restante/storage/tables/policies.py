@@ -220,7 +220,6 @@ POLICIES: Mapping[Table, Policy] = {
     stats.tenant_history: Policy(_TENANT, Job.CLEANUP),
     stats.inbox_history: Policy(_RECIPIENT, Job.CLEANUP),
     stats.arrival_mark: Policy(_RECIPIENT, _ONE_PER_AGENT),
-    stats.inbox_depth: Policy(_TENANT, _ONE_PER_AGENT),
     stats.commit_mark: Policy(_NO_TENANT, Job.CLEANUP),
     stats.incarnation: Policy(_NO_TENANT, NotPruned("It has exactly one row.")),
     # The audit log

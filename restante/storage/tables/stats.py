@@ -85,28 +85,6 @@ arrival_mark = Table(
     **types.TABLE_OPTIONS,
 )
 
-# An inbox's depth at the latest sample. An empty inbox has no row.
-inbox_depth = Table(
-    "restante_inbox_depth",
-    types.metadata,
-    Column("recipient_id", types.Id, primary_key=True),
-    Column("tenant_id", types.Id, nullable=False),
-    Column("pending", types.Number, nullable=False),
-    Column("scheduled", types.Number, nullable=False),
-    Column("claimed", types.Number, nullable=False),
-    Column("quarantined", types.Number, nullable=False),
-    # The most pending or scheduled events in one project, which says how full the inbox is.
-    Column("unsettled", types.Number, nullable=False),
-    # When the oldest pending event became available.
-    Column("oldest_at", types.Instant, nullable=True),
-    # Each index serves one sort order of the console's inbox list.
-    *(
-        Index(None, "tenant_id", name, "recipient_id")
-        for name in ("pending", "claimed", "quarantined", "unsettled", "oldest_at")
-    ),
-    **types.TABLE_OPTIONS,
-)
-
 # The only row identifies this database's history. `restante db restored` starts a new one.
 incarnation = Table(
     "restante_incarnation",

@@ -1,4 +1,4 @@
-"""Check that console pages are as fast for a very large tenant as for one with 1,000 events.
+"""Check that console pages stay fast for a very large tenant, and compare it with a small one.
 
 Pages come from the URL map, and their variants (filters, sort orders, next page) from links and
 forms. A new page is therefore measured automatically. A "template" is a URL with `{name}` in place
@@ -36,7 +36,7 @@ from tests.blueprints.console.support.resources import seed_resources
 from tests.blueprints.support.world import open_world
 from tests.browser.pages import NO_PAGES, pages_of
 
-MAX_SLOWDOWN = 1.5
+MAX_PAGE_MS = 1_000
 SMALL_EVENTS = 1_000
 PAGINATION_PARAMETERS = {"page", "before", "from"}
 UNBOUNDED_PAGES = {
@@ -67,11 +67,11 @@ def run(context: Context) -> Outcome:
                 f" {page['large_ms']:.1f} ms large, {page['path']}"
             )
             pages.append(page)
-        worst = max(pages, key=lambda page: page["ratio"])
-        name = f"{server.kind}: slowdown of the worst console page"
-        targets.append(Target(name, worst["ratio"], MAX_SLOWDOWN, detail=worst["path"]))
-        name = f"{server.kind}: console pages over the slowdown limit"
-        too_slow = sum(page["ratio"] > MAX_SLOWDOWN for page in pages)
+        worst = max(pages, key=lambda page: page["large_ms"])
+        name = f"{server.kind}: milliseconds for the slowest console page"
+        targets.append(Target(name, worst["large_ms"], MAX_PAGE_MS, detail=worst["path"]))
+        name = f"{server.kind}: console pages over the time limit"
+        too_slow = sum(page["large_ms"] > MAX_PAGE_MS for page in pages)
         targets.append(Target(name, too_slow, 0, detail=f"of {len(pages)}"))
         results += pages
     return Outcome(results, targets)

@@ -11,11 +11,10 @@ from tests.blueprints.console.test_overview import alert_titles, figures
 from tests.blueprints.support.world import Caller, World
 
 
-def test_capped_count_is_shown_with_a_plus(
+def test_total_is_exact_beyond_the_cap_of_an_inbox(
     world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("restante.reporting.inboxes.INBOX_COUNT_CAP", 3)
-    monkeypatch.setattr("restante.reporting.inboxes.LIVE_COUNT_CAP", 2)
     browser = signed_in(world)
     for _ in range(3):
         bob.publish(alice)
@@ -25,7 +24,7 @@ def test_capped_count_is_shown_with_a_plus(
     for _ in range(5):
         bob.publish(alice)
     browser.get("/overview")
-    assert figures(browser)["Pending"] == "4+"
+    assert figures(browser)["Pending"] == "9"
 
 
 def test_events_of_removed_agents_raise_no_alerts(world: World, alice: Caller, bob: Caller) -> None:

@@ -22,12 +22,10 @@ from restante.reporting.inbox_events import (
     list_events,
 )
 from restante.reporting.inboxes import list_inboxes, read_inbox
-from restante.reporting.stats.inbox_history import MAX_SAMPLE_AGE
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.quarantine.factories import EVERYTHING, order, poison, start
-from tests.support.jobs import make_job
 
 BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"))
 
@@ -66,8 +64,8 @@ def test_an_inbox_is_counted_by_state(inbox: AgentInbox) -> None:
     inbox.take(limit=1)
     who = operator(inbox.tenant.id)
     page = inbox.run(lambda s: list_inboxes(s, who, limit=100))
-    line = next(item for item in page.lines if item.agent.id == inbox.agent.id)
-    assert page.next_page_token is None
+    line = next(item for item in page.items if item.agent.id == inbox.agent.id)
+    assert page.next_token is None
     assert line.counts == {
         Status.SCHEDULED: 1,
         Status.PENDING: 2,
@@ -79,25 +77,16 @@ def test_an_inbox_is_counted_by_state(inbox: AgentInbox) -> None:
     assert inbox.run(lambda s: count_quarantined(s, who)) == 2
 
 
-def test_deep_inbox_count_comes_from_fresh_sample(
+def test_count_stops_at_the_cap_but_the_oldest_event_is_found(
     inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(inboxes, "LIVE_COUNT_CAP", 2)
-    who = operator(inbox.tenant.id)
-
-    def told() -> tuple[int, int]:
-        counts = inbox.run(lambda s: read_inbox(s, who, inbox.agent.public_id)).counts
-        return counts[Status.PENDING], counts[Status.CLAIMED]
-
-    inbox.publish_many([inbox.publication()] * 4)
-    assert told() == (4, 0)  # no sample exists yet
-    make_job("sampler", inbox.database).run_once()
-    inbox.publish_many([inbox.publication()] * 2)
-    inbox.take_one()
-    assert told() == (4, 1)
-    pass_time(inbox.database, MAX_SAMPLE_AGE.total_seconds() + 60)
-    inbox.run_due()
-    assert sum(told()) == 6
+    monkeypatch.setattr(inboxes, "INBOX_COUNT_CAP", 2)
+    inbox.publish()
+    pass_time(inbox.database, 10)
+    inbox.publish_many([inbox.publication(priority=1)] * 4)
+    found = inbox.run(lambda s: read_inbox(s, operator(inbox.tenant.id), inbox.agent.public_id))
+    assert found.counts[Status.PENDING] == 3
+    assert found.oldest_pending_at == events(inbox, Status.PENDING)[0].available_at
 
 
 def test_events_are_paged_in_sequence_order(inbox: AgentInbox) -> None:
@@ -157,11 +146,11 @@ def test_lists_exclude_other_tenants(inbox: AgentInbox, database: Database) -> N
             inbox.run(look)
     assert inbox.run(lambda s: load_thread(s, rival, "c", limit=5)) == ([], False)
     assert inbox.run(lambda s: list_jobs(s, rival, limit=5)) == ([], None)
-    assert inbox.run(lambda s: list_inboxes(s, rival, limit=5)).lines == []
+    assert inbox.run(lambda s: list_inboxes(s, rival, limit=5)).items == []
     assert inbox.run(lambda s: count_quarantined(s, rival)) == 0
 
 
-def test_alerts_use_each_inboxs_pending_bound(inbox: AgentInbox) -> None:
+def test_alerts_cover_the_inboxes_with_unfinished_events(inbox: AgentInbox) -> None:
     poison(inbox, 2)
     inbox.publish()
     paused, idle = inbox.tenant.agent(), inbox.tenant.agent()
@@ -175,31 +164,7 @@ def test_alerts_use_each_inboxs_pending_bound(inbox: AgentInbox) -> None:
     assert idle.agent.id not in {line.agent.id for line in found.inboxes}
     assert [line.agent.id for line in found.away] == [inbox.agent.id]
     assert [line.agent.id for line in found.paused] == [paused.agent.id]
-    assert (found.total(Status.PENDING), found.covers_all_inboxes, found.disabled) == (
-        (2, False),
-        True,
-        [],
-    )
-    assert found.oldest_pending_at is not None
-
-
-def test_page_of_completed_events_ends_at_the_scan_limit_and_continues(
-    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("restante.reporting.inbox_events.COMPLETED_SCAN_LIMIT", 2)
-    inbox.publish_many(inbox.publication(project=slug) for slug in "qqpqp")
-    for event in inbox.take("p"):
-        inbox.ack(event)
-    who = operator(inbox.tenant.id)
-    agent = inbox.run(lambda s: read_inbox(s, who, inbox.agent.public_id)).agent
-
-    def numbers_from(token: str | None) -> list[list[int | None]]:
-        rows, token = inbox.run(
-            lambda s: list_events(s, who, agent, Status.COMPLETED, limit=9, token=token)
-        )
-        return [[row.sequence_number for row in rows], *(numbers_from(token) if token else [])]
-
-    assert numbers_from(None) == [[5], [3], []]
+    assert (found.covers_all_inboxes, found.disabled) == (True, [])
 
 
 def test_open_events_include_scheduled_ones_in_both_orders(inbox: AgentInbox) -> None:
@@ -221,12 +186,15 @@ def test_counts_of_finished_events_match_the_lists(
         inbox.cancel(inbox.publish(delay_seconds=delay).event_id)
     who = operator(inbox.tenant.id)
 
-    def count() -> list[tuple[int, bool]]:
-        found = inbox.run(lambda s: count_finished(s, read_inbox(s, who, inbox.agent.public_id)))
+    def count() -> list[int]:
+        found = inbox.run(
+            lambda s: count_finished(s, read_inbox(s, who, inbox.agent.public_id).agent)
+        )
         return list(found.values())
 
-    assert count() == [(7, False), (4, False), (0, False)]
+    assert count() == [7, 4, 0]
     for newest_first in (True, False):
         assert len(events(inbox, Status.CANCELLED, newest_first=newest_first)) == 4
-    monkeypatch.setattr("restante.reporting.inbox_events.FINAL_COUNT_CAP", 2)
-    assert count() == [(3, True), (2, True), (0, False)]
+        assert len(events(inbox, Status.COMPLETED, newest_first=newest_first)) == 7
+    monkeypatch.setattr("restante.reporting.inbox_events.INBOX_COUNT_CAP", 4)
+    assert count() == [5, 4, 0]

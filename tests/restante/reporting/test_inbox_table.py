@@ -12,10 +12,9 @@ from restante.errors import PageTokenInvalid
 from restante.reporting.alerts import (
     MAX_INBOXES,
     STALL_THRESHOLD,
-    list_nearly_full_inboxes,
     load_alerts,
 )
-from restante.reporting.inboxes import InboxCategory, InboxOverviewPage, InboxSort, list_inboxes
+from restante.reporting.inboxes import InboxCategory, InboxOverview, InboxSort, list_inboxes
 from restante.reporting.stats.inbox_history import (
     SLOT,
     SLOTS,
@@ -24,6 +23,7 @@ from restante.reporting.stats.inbox_history import (
 )
 from restante.reporting.stats.slots import RETENTION_BY_SPAN, slot_start
 from restante.storage.clock import database_now
+from restante.storage.pagination import Page
 from restante.storage.tables.inbox import presence
 from restante.storage.tables.stats import inbox_history
 from testkit.factories import AgentInbox, make_tenant, pass_time
@@ -33,13 +33,13 @@ from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 
 
-def table(inbox: AgentInbox, **asked) -> InboxOverviewPage:
+def table(inbox: AgentInbox, **asked) -> Page[InboxOverview]:
     who = operator(inbox.tenant.id)
     return inbox.run(lambda s: list_inboxes(s, who, **{"limit": 100} | asked))
 
 
-def ids(page: InboxOverviewPage) -> list[bytes]:
-    return [line.agent.id for line in page.lines]
+def ids(page: Page[InboxOverview]) -> list[bytes]:
+    return [line.agent.id for line in page.items]
 
 
 def seen(inbox: AgentInbox, ago: timedelta) -> None:
@@ -67,7 +67,6 @@ def five_inboxes(inbox: AgentInbox) -> list[AgentInbox]:
     second.take_one()
     seen(third, timedelta(hours=1))
     seen(first, timedelta(days=1))
-    make_job("sampler", inbox.database).run_once()
     return agents
 
 
@@ -75,7 +74,7 @@ def five_inboxes(inbox: AgentInbox) -> list[AgentInbox]:
     ("by", "forwards", "backwards"),
     [
         (InboxSort.NAME, "01234", "43210"),
-        (InboxSort.PENDING, "30214", "20314"),
+        (InboxSort.PENDING, "03214", "20314"),
         (InboxSort.OLDEST, "32014", "02314"),
         (InboxSort.CLAIMED, "10234", "10234"),
         (InboxSort.QUARANTINED, "10234", "10234"),
@@ -93,7 +92,7 @@ def test_table_sorts_and_pages_by_each_column(
         while True:
             page = table(inbox, limit=2, token=token, sort_by=by, reverse=turned)
             found += ids(page)
-            if (token := page.next_page_token) is None:
+            if (token := page.next_token) is None:
                 break
             with pytest.raises(PageTokenInvalid):
                 table(inbox, token=token, sort_by=by, reverse=not turned)
@@ -122,13 +121,6 @@ def test_table_filters_by_category_and_name(five_inboxes: list[AgentInbox]) -> N
     assert ids(table(first, name_part="%")) == []
 
 
-def test_unsampled_inboxes_are_sorted_by_name(inbox: AgentInbox) -> None:
-    agents = sorted([inbox, inbox.tenant.agent()], key=lambda one: one.agent.name)
-    for by in InboxSort:
-        page = table(inbox, sort_by=by)
-        assert (ids(page), page.slot_at) == ([one.id for one in agents], None)
-
-
 def test_table_excludes_other_tenants(
     five_inboxes: list[AgentInbox], database: TestDatabase
 ) -> None:
@@ -136,7 +128,7 @@ def test_table_excludes_other_tenants(
     for by in InboxSort:
         assert ids(table(rival, sort_by=by)) == [rival.id]
         assert rival.id not in ids(table(five_inboxes[0], sort_by=by))
-    assert rival.run(lambda s: list_nearly_full_inboxes(s, operator(rival.tenant.id))) == []
+    assert rival.run(lambda s: load_alerts(s, operator(rival.tenant.id)).nearly_full) == []
 
 
 def test_nearly_full_counts_current_and_scheduled_events(
@@ -148,9 +140,7 @@ def test_nearly_full_counts_current_and_scheduled_events(
     third.set_limits(max_pending=5)
     fourth.set_limits(max_pending=2)
     first.set_limits(max_pending=3)
-    pass_time(first.database, 15)
-    make_job("sampler", first.database).run_once()
-    found = first.run(lambda s: list_nearly_full_inboxes(s, who))
+    found = first.run(lambda s: load_alerts(s, who).nearly_full)
     assert [(item.agent.id, item.unsettled, item.limit) for item in found] == [
         (fourth.id, 2, 2),
         (third.id, 4, 5),
@@ -158,14 +148,12 @@ def test_nearly_full_counts_current_and_scheduled_events(
 
 
 def test_alerts_pick_deepest_inboxes_not_busiest(inbox: AgentInbox) -> None:
-    """The bound only grows, but the sample has the current depth."""
     others = [inbox.tenant.agent() for _ in range(MAX_INBOXES)]
     for other in others:
         other.publish_many([other.publication()] * 3)
         for event in other.take(limit=2):
             other.ack(event)
     inbox.publish_many([inbox.publication()] * 2)
-    make_job("sampler", inbox.database).run_once()
     found = inbox.run(lambda s: load_alerts(s, operator(inbox.tenant.id)))
     assert found.inboxes[0].agent.id == inbox.id
 

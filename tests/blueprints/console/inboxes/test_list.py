@@ -91,7 +91,6 @@ def test_column_headers_sort_and_reverse_the_list(world: World, alice: Caller, b
     world.agent("acme", "carol", verbs("main"))
     quarantine_events(bob, alice, "x")
     alice.publish(bob)
-    make_job("sampler", world.state.database).run_once()
     browser = signed_in(world)
     browser.get("/inboxes?state=active")
     assert set(sort_headers(browser)) == {
@@ -129,28 +128,22 @@ def test_pagination_keeps_the_sort_order(world: World, bob: Caller) -> None:
     for number, agent in enumerate(agents):
         for _ in range(number % 3):
             bob.publish(agent)
-    make_job("sampler", world.state.database).run_once()
     browser = signed_in(world)
     browser.get("/inboxes?name=agent-&sort=pending")
-    assert "25 agents. Updated every 15 s." in browser.page.text
+    assert "25 agents." in browser.page.text
     first = names(browser)
     browser.get(browser.page.one("a", rel="next").attributes["href"])
-    lying = [n for turn in (2, 1) for n in reversed(range(30)) if n % 3 == turn]
+    lying = [n for turn in (2, 1) for n in range(30) if n % 3 == turn]
     empty = [n for n in range(30) if n % 3 == 0]
     assert first + names(browser) == [f"agent-{n:02}" for n in lying + empty]
     browser.get(next(a.attributes["href"] for a in browser.page.all("a") if a.text == "First page"))
     assert names(browser) == first
-    for _ in range(2):
-        world.pass_time(1_700)
-        browser.get("/inboxes?sort=pending")
-    assert "The sort order was last updated " in browser.page.text
 
 
 def test_sparkline_has_an_accessible_summary(world: World, alice: Caller, bob: Caller) -> None:
     browser = signed_in(world)
     browser.get("/inboxes?sort=oldest")
     assert browser.page.all("svg", **{"class": "spark"}) == []
-    assert "until statistics are collected" in browser.page.text
     for _ in range(2):
         alice.publish(bob)
     make_job("sampler", world.state.database).run_once()
