@@ -125,6 +125,9 @@ class Consumer:
         if _is_poison(event):
             self._settle("release", named, error=FAILED)
             return
+        if self._draw.random() < 0.1:  # Try an earlier and an unissued generation during the lease.
+            for generation in filter(None, (named[1] - 1, named[1] + 1000)):
+                self._settle("ack", (named[0], generation), tries=1)
         chance = self._draw.random()
         if chance > 0.97:
             self._settle("renew", named, lease_seconds=LEASE_SECONDS)
