@@ -48,7 +48,7 @@ class Job:
         on_stop: Takes the job and cleans up after the loop has ended.
         due: Finds the time of the job's next work. Until then, a pass runs only this query. While
             there is work, passes are at most a second apart.
-        cursors: The ids after which the next pass continues, by a key that `run` chooses.
+        cursor: The id after which the next pass continues.
         failures: The number of consecutive failed passes.
     """
 
@@ -60,7 +60,7 @@ class Job:
     due: DueQuery | None = None
 
     def __post_init__(self) -> None:
-        self.cursors: dict[bytes, bytes] = {}
+        self.cursor = b""
         self.failures = 0
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None

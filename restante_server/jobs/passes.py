@@ -40,7 +40,7 @@ MAX_SWEPT_STREAMS = 2_000
 
 def run_inbox_timers(job: Job) -> JobResult:
     """Expire leases and events and deliver scheduled events, with one transaction per inbox."""
-    after = job.cursors.get(b"", b"")
+    after = job.cursor
 
     def list_due(session: Session, skipped: Sequence[bytes]) -> dict[bytes, bytes]:
         start = b"" if skipped else after
@@ -50,7 +50,7 @@ def run_inbox_timers(job: Job) -> JobResult:
     turns = _take_turns(job, list_due)
     due = turns.first
     # Continue after a full batch, so that busy inboxes with low ids cannot starve the others.
-    job.cursors[b""] = due[-1] if len(due) == BATCH_SIZE else b""
+    job.cursor = due[-1] if len(due) == BATCH_SIZE else b""
     moved = failed = 0
     for recipient_id in turns:
         try:
@@ -101,12 +101,12 @@ def advance_triage_job(job: Job) -> JobResult:
     """Process one batch of a bulk job, such as a redrive, then let the next tenant's run."""
 
     def lease_next(session: Session) -> bytes | None:
-        last = job.cursors.get(b"", b"")
+        last = job.cursor
         for tenant_id in sorted(
             runner.tenants_with_due_jobs(session), key=lambda t: (t <= last, t)
         ):
             if (leased := runner.lease_job(session, tenant_id)) is not None:
-                job.cursors[b""] = tenant_id
+                job.cursor = tenant_id
                 return leased
         return None
 

@@ -30,7 +30,7 @@ def apply_retention(job: Job) -> JobResult:
     An inbox's oldest valid cursor is committed before the events below it are removed, so a reader
     gets an error instead of silently missing events. The job pauses only when nothing is left.
     """
-    after = job.cursors.get(b"", b"")
+    after = job.cursor
     recipients = job.database.run(
         partial(retention.list_used_inboxes, after=after, limit=INBOXES_PER_PASS)
     )
@@ -53,7 +53,7 @@ def apply_retention(job: Job) -> JobResult:
     has_backlog |= pruned >= MAX_PRUNED_PER_PASS or scheduled >= retention.BATCH_SIZE
     has_backlog |= deleted_tombstones >= INBOXES_PER_PASS
     if not has_backlog:
-        job.cursors[b""] = b"" if is_last_page else recipients[-1]
+        job.cursor = b"" if is_last_page else recipients[-1]
     return {
         "inboxes": len(recipients),
         "archived": archived,
