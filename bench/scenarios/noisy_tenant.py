@@ -157,7 +157,7 @@ class NoisyTenant:
             ),
             "wrong_token": (f"GET {me}/inbox", _bearer("a.b.c"), b""),
             "slow_push": (f"POST /in/{self._source_id}", github, bytes(MAX_PAYLOAD_BYTES)),
-            "large_form": ("POST /oauth/token", form, b"a=%41&" * 9_000),
+            "large_form": ("POST /oauth/token", form, b"a=%41&" * 2_500),
             "sign_in_page": ("GET /sign-in", {"Host": f"127.0.0.1:{self._port}"}, b""),
             "docs_search": ("GET /docs/search?q=the+event+agent", {}, b""),
             "api_reference": ("GET /api/docs", {}, b""),

@@ -13,7 +13,6 @@ good. Only `_replace_ticket` may therefore set `current_ticket`.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, TypeVar
@@ -41,8 +40,6 @@ SETTLEMENT_ENDPOINTS = frozenset(
     for name in ("ack_event", "release_event", "reject_event", "renew_event", "settle_events")
 )
 """These have a share of their own, because a lease may expire while they wait."""
-ANONYMOUS_DELAY_SECONDS = 0.04
-"""How much longer an anonymous request keeps its turn in a flood, which leaves time for tenants."""
 REFUSAL_DELAY_SECONDS = 5.0
 """The delay of the response to a request that got no turn, so that retries stay cheap."""
 _CHUNK_BYTES = 256 * 1024
@@ -170,16 +167,14 @@ def _finish_request(response: Response) -> Response:
     if not ticket.has_had_turn:  # A request that is rejected early must not be free to repeat.
         with suppress(Overloaded):
             ticket.take_turn()
-    scheduler, parts = app_state().scheduler, response.response
+    parts = response.response
     if not ticket.has_had_turn:
         if pause := getattr(request.environ.get("gunicorn.socket"), "pause", None):
             pause(REFUSAL_DELAY_SECONDS)
     elif ticket.owner.tenant == ANONYMOUS:
-        is_flood = scheduler.turns[ticket.queue].count_waiting(ANONYMOUS) > 0
-        if is_flood and scheduler.has_active_neighbor(ANONYMOUS):
-            time.sleep(ANONYMOUS_DELAY_SECONDS)
+        ticket.delay_anonymous_flood()
     elif isinstance(parts, list) and len(parts) == 1 and len(parts[0]) > LARGE_BYTES:
-        response.response = _send_metered(scheduler, ticket.owner, response.get_data())
+        response.response = _send_metered(app_state().scheduler, ticket.owner, response.get_data())
     return response
 
 

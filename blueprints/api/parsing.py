@@ -310,7 +310,7 @@ def traceparent(request: Request) -> str | None:
     return read_traceparent(request.environ.get("HTTP_TRACEPARENT"))
 
 
-def build_pointer(parts: tuple[int | str, ...]) -> str:
+def _build_pointer(parts: tuple[int | str, ...]) -> str:
     """Build a JSON pointer (RFC 6901) from the parts of a path."""
     return "".join("/" + str(part).replace("~", "~0").replace("/", "~1") for part in parts)
 
@@ -326,7 +326,7 @@ def _convert_errors(error: ValidationError, *, is_query: bool) -> list[dict[str,
     errors = []
     for item in error.errors(include_url=False, include_input=False)[:MAX_FIELD_ERRORS]:
         location = item["loc"]
-        pointer = str(location[0]) if is_query and location else build_pointer(location)
+        pointer = str(location[0]) if is_query and location else _build_pointer(location)
         errors.append({"pointer": pointer, "detail": _format_message(item, is_query=is_query)})
     return errors
 

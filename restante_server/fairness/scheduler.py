@@ -26,6 +26,7 @@ from restante_server.fairness.semaphore import ANONYMOUS, FairSemaphore, Owner
 
 UNVERIFIED = b"unverified"
 """The stand-in tenant of requests whose token or webhook signature is being checked."""
+_STAND_INS = ANONYMOUS, UNVERIFIED
 
 
 class Queue(StrEnum):
@@ -49,7 +50,7 @@ class Share(NamedTuple):
 SHARES = {
     Queue.NORMAL: Share(alone=32, beside_others=2, anonymous=2),
     Queue.URGENT: Share(alone=32, beside_others=2, anonymous=2),
-    Queue.LARGE: Share(alone=4, beside_others=1, anonymous=4),
+    Queue.LARGE: Share(alone=4, beside_others=1, anonymous=2),
 }
 """Group commit needs many concurrent requests, but each one adds to another tenant's latency."""
 MAX_RUNNING = 128
@@ -62,6 +63,10 @@ MAX_WAIT_SECONDS = 10.0
 CONNECTION_WAIT_SECONDS = 1.0
 YIELD_SECONDS = 0.000_001
 """Any sleep above zero makes gevent look at the other sockets."""
+GIVE_WAY_SECONDS = {Queue.NORMAL: 0.03, Queue.URGENT: 0.03, Queue.LARGE: 0.002}
+"""The delay of a turn, see `must_give_way`. A large inbound webhook needs hundreds of turns."""
+ANONYMOUS_DELAY_FACTOR = 5
+MIN_ANONYMOUS_DELAY_SECONDS, MAX_ANONYMOUS_DELAY_SECONDS = 0.02, 0.5
 LARGE_BYTES = 64 * 1024
 """The size above which a request or response body counts against a memory budget."""
 BUDGET_BODIES = 12
@@ -143,6 +148,14 @@ class Scheduler:
         seen_at = self._previous_tenant_at if tenant == self._latest_tenant else self._latest_at
         return time.monotonic() - seen_at < ACTIVE_SECONDS
 
+    def must_give_way(self, tenant: bytes, queue: Queue) -> bool:
+        """Return whether a tenant has a backlog while another, which has none, runs a request."""
+        if tenant == UNVERIFIED or not self.turns[queue].count_waiting(tenant):
+            return False
+        return any(
+            pool.find_served_tenants() - {tenant, *_STAND_INS} for pool in self.turns.values()
+        )
+
     def acquire(
         self, name: str, pool: FairSemaphore, owner: Owner, timeout: float, amount: int = 1
     ) -> bool:
@@ -156,7 +169,7 @@ class Scheduler:
         return granted
 
     def _get_share(self, share: Share, tenant: bytes) -> int:
-        if tenant in (ANONYMOUS, UNVERIFIED):
+        if tenant in _STAND_INS:
             return share.anonymous
         return share.beside_others if self.has_active_neighbor(tenant) else share.alone
 
@@ -175,6 +188,7 @@ class Ticket:
         self.needs_turn = True
         self.has_had_turn = self.is_running = False
         self._body_bytes = 0
+        self._started_at = 0.0
 
     def take_turn(self) -> None:
         """Wait until the request may run, unless it is running. Raises Overloaded."""
@@ -183,8 +197,10 @@ class Ticket:
         scheduler = self._scheduler
         self._acquire(self.queue, scheduler.turns[self.queue])
         self.has_had_turn = self.is_running = True
+        gives_way = scheduler.must_give_way(self.owner.tenant, self.queue)
         # Requests that never wait would otherwise run one after another, and never form a queue.
-        time.sleep(YIELD_SECONDS)
+        time.sleep(GIVE_WAY_SECONDS[self.queue] if gives_way else YIELD_SECONDS)
+        self._started_at = time.monotonic()
         if self.queue is not Queue.URGENT and scheduler.response_memory.is_overdrawn(self.owner):
             raise Overloaded(_TOO_BUSY)
 
@@ -193,6 +209,13 @@ class Ticket:
         if self.is_running:
             self.is_running = False
             self._scheduler.turns[self.queue].release(self.owner)
+
+    def delay_anonymous_flood(self) -> None:
+        """Keep a finished request's turn for a multiple of its duration, to leave time for tenants."""
+        is_flood = self.is_running and self._scheduler.turns[self.queue].count_waiting(ANONYMOUS)
+        if is_flood and self._scheduler.has_active_neighbor(ANONYMOUS):
+            seconds = ANONYMOUS_DELAY_FACTOR * (time.monotonic() - self._started_at)
+            time.sleep(min(max(seconds, MIN_ANONYMOUS_DELAY_SECONDS), MAX_ANONYMOUS_DELAY_SECONDS))
 
     def read_body(self, read: Callable[[], bytes], max_bytes: int) -> bytes:
         """Call `read` without a turn, so that a slow client delays nobody, then take a turn.

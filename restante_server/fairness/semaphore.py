@@ -51,6 +51,11 @@ class FairSemaphore:
         with self._mutex:
             return sum(map(len, self._waiting.get(tenant, {}).values()))
 
+    def find_served_tenants(self) -> set[bytes]:
+        """Return the tenants that hold units and wait for none."""
+        with self._mutex:
+            return {key for key in self._held if isinstance(key, bytes)} - self._waiting.keys()
+
     def is_waiting(self, owner: Owner) -> bool:
         """Return whether a call for this owner waits in `acquire`."""
         return owner in self._waiting.get(owner.tenant, ())

@@ -18,7 +18,7 @@ from urllib.parse import urlencode
 import pytest
 
 from restante.permissions.roles import Role
-from restante_server.fairness.scheduler import SHARES, Queue, Ticket
+from restante_server.fairness.scheduler import SHARES, YIELD_SECONDS, Queue, Ticket
 from restante_server.fairness.semaphore import ANONYMOUS, Owner
 from testkit.serving import Served
 from testkit.waiting import wait_until
@@ -124,11 +124,11 @@ def test_anonymous_request_without_a_turn_is_not_refused_at_once(
 def test_anonymous_request_is_delayed_only_in_a_flood_beside_a_tenant(
     world: World, monkeypatch: pytest.MonkeyPatch, waiting: int, *, is_active: bool
 ) -> None:
-    monkeypatch.setattr("blueprints.api.admission.time", clock := Mock())
+    monkeypatch.setattr("restante_server.fairness.scheduler.time", clock := Mock(monotonic=float))
     world.state.scheduler.has_active_neighbor = lambda _: is_active
     world.state.scheduler.turns[Queue.NORMAL].count_waiting = lambda _: waiting
     assert world.client.get("/oauth/jwks.json").status_code == 200
-    assert clock.sleep.called == bool(waiting and is_active)
+    assert (clock.sleep.call_args.args[0] > YIELD_SECONDS) == bool(waiting and is_active)
 
 
 def test_browser_login_gives_back_its_anonymous_turn(world: World, alice: Caller) -> None:

@@ -56,6 +56,21 @@ def test_share_is_small_until_the_other_tenant_is_idle(shared: Scheduler, clock:
     assert take_all_turns(shared, NOISY.tenant) == share.alone - share.beside_others
 
 
+def test_tenant_with_a_backlog_gives_way_to_a_running_request(shared: Scheduler) -> None:
+    turns, quiet = shared.turns[Queue.NORMAL], Ticket(shared, QUIET, Queue.URGENT)
+    turns.force(NOISY, SHARES[Queue.NORMAL].alone)
+    take_all_turns(shared, ANONYMOUS)
+    quiet.take_turn()
+    assert not shared.must_give_way(NOISY.tenant, Queue.NORMAL)
+    with ThreadPoolExecutor(1) as threads:
+        threads.submit(turns.acquire, NOISY, timeout=PATIENCE_SECONDS)
+        wait_until(lambda: turns.is_waiting(NOISY), "the tenant has a backlog")
+        assert shared.must_give_way(NOISY.tenant, Queue.NORMAL)
+        quiet.close()
+        assert not shared.must_give_way(NOISY.tenant, Queue.NORMAL)
+        turns.release(NOISY)
+
+
 def test_full_queue_takes_one_request_of_each_member(shared: Scheduler) -> None:
     pool, shared.max_queued = shared.connections, 1
     pool.force(QUIET, 10)

@@ -73,3 +73,13 @@ def test_oldest_upload_makes_room_although_its_client_is_fast() -> None:
         upload.stream_body(MIB)
         assert sum(len(upload.recv(MIB)) for _ in range(400)) == 25 * MIB
     assert connections.all == set(uploads[1:])
+
+
+def test_tenant_with_the_most_silent_connections_makes_room() -> None:
+    connections = OpenConnections(lambda: 3, 8 * MIB, lambda: None)
+    quiet, _, noisy = uploads = [Upload(connections) for _ in range(3)]
+    for upload in uploads:
+        upload.connection.assign_tenant(b"quiet" if upload is quiet else b"noisy")
+        upload.send(1)
+    newest = Upload(connections)
+    assert connections.all == {quiet.connection, noisy.connection, newest.connection}
