@@ -53,10 +53,11 @@ def commit_before_event(requests: Any) -> None:
 def expire_without_recheck(timers: Any) -> None:
     """Expire events that were due earlier, without checking them again."""
     locks, rows = timers.locks, timers.locks.rows
+    event_id = locks.agent_inbox.c.event_id
     query = rows.join_content(rows.select_by_event_id(*locks.columns_of(locks.LockedEvent)))
 
     def lock_late(session: Any, events: Any, *, skip_locked: bool) -> Any:
-        listed = query.where(timers.agent_inbox.c.event_id.in_([e.event_id for e in events]))
+        listed = query.where(event_id.in_([e.event_id for e in events]))
         earlier = session.execute(listed).all()
         time.sleep(WINDOW_SECONDS)
         locked = locks.lock_rows(session, events, skip_locked=skip_locked)
@@ -65,10 +66,11 @@ def expire_without_recheck(timers: Any) -> None:
     timers.locks = SimpleNamespace(**vars(locks) | {"lock_rows": lock_late})
 
 
-def late_oldest_cursor(retention: Any) -> None:
+def late_oldest_cursor(jobs: Any) -> None:
     """Archive rows first and advance the oldest cursor afterwards."""
+    advance_oldest_cursor, archive = jobs.retention.advance_oldest_cursor, jobs.retention.archive
 
-    def archive_inbox(job: Any, recipient_id: bytes) -> int:
+    def archive_inbox(job: Any, recipient_id: bytes) -> tuple[int, bool]:
         from sqlalchemy import select, update  # noqa: PLC0415 - not before the server wants it
 
         from restante.storage.tables.inbox import inbox  # noqa: PLC0415 - likewise
@@ -78,8 +80,8 @@ def late_oldest_cursor(retention: Any) -> None:
         def purge(session: Any) -> tuple[int | None, int]:
             held = select(inbox.c.oldest_cursor).where(of_it)
             was = session.execute(held).scalar_one()
-            floor = retention.advance_oldest_cursor(session, recipient_id)
-            moved = retention.archive(session, recipient_id)
+            floor = advance_oldest_cursor(session, recipient_id)
+            moved = archive(session, recipient_id)
             session.execute(update(inbox).where(of_it).values(oldest_cursor=was))
             return floor, moved
 
@@ -90,9 +92,9 @@ def late_oldest_cursor(retention: Any) -> None:
         if floor is not None:
             time.sleep(WINDOW_SECONDS)
             job.database.run(raise_late)
-        return int(moved)
+        return moved, True
 
-    retention._archive_inbox = archive_inbox
+    jobs._archive_inbox = archive_inbox
 
 
 def stale_ordering_keys(requests: Any) -> None:
