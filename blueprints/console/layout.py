@@ -27,13 +27,13 @@ from blueprints.console.incident import is_acknowledged
 from blueprints.console.login.passkey_forms import needs_passkey
 from blueprints.console.user import current_user, is_local_demo
 from restante.auth.login.sessions import LoginMethod
+from restante.coordination.assignment_listing import COUNT_CAP as UNROUTABLE_COUNT_CAP
+from restante.coordination.assignment_listing import count_unroutable
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import find_spike
 from restante.quarantine.listing import count_quarantined
 from restante.questions.listing import COUNT_CAP as QUESTION_COUNT_CAP
 from restante.questions.listing import count_open
-from restante.reporting.assignments import COUNT_CAP as UNROUTABLE_COUNT_CAP
-from restante.reporting.assignments import count_unroutable
 from restante.reporting.used_features import list_unused_features
 from restante.session import Session
 from restante.storage.clock import database_now

@@ -14,6 +14,7 @@ from blueprints.console.history_charts import ChartSet, find_obstacle, load_char
 from blueprints.console.layout import load_badges
 from blueprints.console.sparklines import sparkline
 from blueprints.console.user import current_user
+from restante.coordination.assignment_listing import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import load_trends
@@ -26,7 +27,6 @@ from restante.reporting.alerts import (
     load_alerts,
 )
 from restante.reporting.alerts import MAX_NEARLY_FULL as NEARLY_FULL_COUNT_CAP
-from restante.reporting.assignments import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.reporting.attention import Alert, build_alerts
 from restante.reporting.checklist import load_checklist
 from restante.reporting.inboxes import INBOX_COUNT_CAP

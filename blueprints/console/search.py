@@ -16,7 +16,7 @@ from blueprints.console.guard import permission_required
 from blueprints.console.responses import MAX_URL_LENGTH, safe_next_url
 from blueprints.console.user import current_user
 from restante.permissions.roles import Permission
-from restante.reporting.error_search import ErrorMatch, find_errors
+from restante.quarantine.error_search import ErrorMatch, find_errors
 from restante.reporting.event_filter import EventFilter, EventKey
 from restante.reporting.event_search import SCAN_LIMIT, decode_position, encode_position
 from restante.reporting.id_search import Location, complete_event_id, locate

@@ -1,7 +1,7 @@
-"""Queries that show a tenant's inboxes, events and other data to its administrators.
+"""Queries for administrators that span several features: inboxes, events, search and alerts.
 
-The console and the admin API use these. Read `inboxes` first, then `event_detail`. `stats` samples
-the history for charts and alerts.
+A query about one feature belongs in that feature's package. Read `inboxes` first, then
+`event_detail`. `stats` samples the history for charts and metrics.
 
-Reading a payload, a memory value or a post is audited and applies the tenant's redaction rules.
+Reading a payload is audited and applies the tenant's redaction rules.
 """

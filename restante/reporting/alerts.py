@@ -18,10 +18,13 @@ from sqlalchemy import bindparam, func, select
 from restante.accounts.clients import Client, ClientStatus, find_client
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
+from restante.auth.ending_logins import EndingLogin, list_ending_logins
 from restante.context import context
+from restante.coordination.assignment_listing import count_unroutable
 from restante.inbox.indexes import select_events
 from restante.inbox.leasing.claim_order import select_claimable
 from restante.inbox.outages import LONG_OUTAGE, MAX_REPORT_GAP
+from restante.inbox.stuck_events import StuckEvent, list_stuck_events
 from restante.lifecycle import ClaimEnd, Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission, role_allows
@@ -30,14 +33,11 @@ from restante.quarantine.jobs import TriageJob
 from restante.quarantine.remaining import list_stopped_jobs
 from restante.quarantine.selection import FailureFilter
 from restante.reporting import inboxes as inbox_reports
-from restante.reporting.assignments import count_unroutable
-from restante.reporting.ending_logins import EndingLogin, list_ending_logins
-from restante.reporting.sources import RefusingSource, list_refusing_sources
 from restante.reporting.stats.depths import InboxDepth, measure_tenant
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
-from restante.reporting.stuck_events import StuckEvent, list_stuck_events
 from restante.schedules.manage import Schedule, list_self_paused
 from restante.session import Session
+from restante.sources.counts import RefusingSource, list_refusing_sources
 from restante.storage.clock import database_now
 from restante.storage.diagnostics import LowDisk, find_low_disk
 from restante.storage.ids import Prefix, encode_id

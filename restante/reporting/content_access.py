@@ -21,17 +21,16 @@ ACCESS_MINUTES = 60
 
 
 def grant_access(
-    session: Session, administrator: Administrator, subject: str, *, target: str, description: str
+    session: Session, administrator: Administrator, subject: str, *, target: str
 ) -> str:
     """Record that the administrator reads `subject`, and return the token that `has_access` takes.
 
     Args:
         subject: Identifies the conversation. It is not stored.
         target: The public id for the audit entry.
-        description: What is read, such as `all messages`.
     """
     administrator.require(Permission.EVENTS_READ)
-    reason = f"{description}, for up to {ACCESS_MINUTES} minutes"
+    reason = f"all events in this event's conversation, for up to {ACCESS_MINUTES} minutes"
     administrator.record(session, Action.PAYLOAD_READ, target, reason=reason)
     expires_at = database_now(session) + timedelta(minutes=ACCESS_MINUTES)
     return pagination.encode(session, _scope(administrator, subject), expires_at.isoformat())

@@ -153,7 +153,6 @@ def open_conversation(session: Session, administrator: Administrator, correlatio
         administrator,
         _subject(correlation_id),
         target=encode_id(Prefix.EVENT, first_ids[0]),
-        description="all events in this event's conversation",
     )
 
 

@@ -101,8 +101,6 @@ class InboxOverview:
     callback_status: str | None
     counts: Mapping[Status, int]
     oldest_pending_at: datetime | None
-    head: int
-    oldest_cursor: int
     outage: Outage | None
 
     def is_polling(self, now: datetime) -> bool:
@@ -147,8 +145,6 @@ def load_inbox_overview(session: Session, agent: Client, now: datetime) -> Inbox
         callback_status=row.callback_status,
         counts=counts,
         oldest_pending_at=oldest_at,
-        head=row.head,
-        oldest_cursor=row.oldest_cursor,
         outage=Outage(row.started_at, row.reported_at, row.reason) if in_outage else None,
     )
 
@@ -181,8 +177,6 @@ _PENDING_SEQUENCES = _select_in_states(*PENDING_STATES).subquery()
 _OVERVIEW = (
     select(
         inbox.c.tenant_id,
-        inbox.c.head,
-        inbox.c.oldest_cursor,
         *inbox_outage.c["started_at", "reported_at", "reason"],
         select(func.count()).select_from(_SCHEDULED).scalar_subquery().label("scheduled"),
         *(

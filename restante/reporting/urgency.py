@@ -14,13 +14,13 @@ from restante.accounts.operators import Administrator
 from restante.coordination.assignments import AssignmentState
 from restante.inbox.failures import LEASE_EXPIRED
 from restante.inbox.outages import LONG_OUTAGE
+from restante.inbox.stuck_events import StuckEvent
 from restante.lifecycle import ENDED_STATES
 from restante.quarantine.causes import FailureCause
 from restante.quarantine.listing import select_failures
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.alerts import GROWTH_PERIOD, SCAN_LIMIT, find_near_expiry
 from restante.reporting.inboxes import InboxOverview
-from restante.reporting.stuck_events import StuckEvent
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.coordination import assignment

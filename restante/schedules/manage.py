@@ -20,6 +20,8 @@ from restante.accounts import caps
 from restante.accounts.clients import ClientStatus, find_client
 from restante.accounts.grants import list_publishable_projects
 from restante.accounts.operators import Administrator
+from restante.accounts.redaction import RedactedJson
+from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import NotFound, ScheduleExists, Unauthenticated
@@ -286,6 +288,18 @@ def record_change(
     """Add a change of a schedule to the tenant's audit log."""
     target = encode_id(Prefix.SCHEDULE, schedule_id)
     record(session, tenant_id, audit, action, target, reason=reason)
+
+
+def read_schedule_payload(
+    session: Session, administrator: Administrator, schedule_id: bytes | None
+) -> RedactedJson:
+    """Return the redacted payload, and audit the read. Raises NotFound."""
+    administrator.require(Permission.EVENTS_READ)
+    found = get_schedule(session, administrator, schedule_id)
+    rules = load_redacted_paths(session, administrator)
+    payload = RedactedJson(load_publication(session, found).payload, rules)
+    administrator.record(session, Action.PAYLOAD_READ, found.public_id)
+    return payload
 
 
 def _lock_active_creator(session: Session, creator: Principal) -> None:

@@ -11,9 +11,8 @@ from sqlalchemy import insert, text
 from restante.accounts.operators import Administrator
 from restante.audit.entries import IN_PROCESS
 from restante.permissions.roles import Role
-from restante.reporting.sources import list_refusing_sources
 from restante.schedules.manage import list_self_paused
-from restante.sources.counts import Outcome
+from restante.sources.counts import Outcome, list_refusing_sources
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id, new_ids
 from restante.storage.tables.accounts import project

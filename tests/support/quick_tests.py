@@ -73,7 +73,7 @@ BY_PACKAGE = {
     "restante/notifications": "hub notify streams sweep tailer",
     "restante/operations": "reencrypt restore table_policies",
     "restante/permissions": "*",
-    "restante/reporting": "agent_lists inbox_list",
+    "restante/reporting": "agent_lists event_search inbox_list",
     "restante/reporting/stats": "history",
     "restante/schedules": "*",
     "restante/storage": "database_url failures pagination",

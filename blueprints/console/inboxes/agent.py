@@ -19,15 +19,15 @@ from restante.accounts.grants import ALL_PROJECTS, AgentGrants, get_grants
 from restante.accounts.redaction import RedactedJson
 from restante.audit.listing import list_entries
 from restante.auth.credentials import list_credentials
+from restante.coordination.assignment_listing import COUNT_CAP, count_held
+from restante.coordination.memory_listing import list_memory, read_value
 from restante.errors import NotFound
 from restante.lifecycle import Status
 from restante.notifications.streams import MAX_STREAMS_PER_AGENT
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
-from restante.reporting.assignments import COUNT_CAP, count_held
 from restante.reporting.inbox_events import list_events
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, list_streams, read_inbox
-from restante.reporting.memory import list_memory, read_value
 from restante.reporting.used_features import has_memory
 from restante.session import Session
 from restante.webhooks.callbacks import list_for_review

@@ -13,12 +13,12 @@ from blueprints.console.quarantine.filter import UNKNOWN_ID
 from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.names import find_agent_id_by_name
+from restante.coordination.assignment_listing import STATE_ORDER, list_assignments, read_assignment
 from restante.coordination.assignments import OPEN_STATES, AssignmentState, cancel_assignment
 from restante.errors import EventFinal
 from restante.inbox.publishing.reachability import get_reachability
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
-from restante.reporting.assignments import STATE_ORDER, list_assignments, read_assignment
 from restante.reporting.inboxes import read_inbox
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id

@@ -19,6 +19,7 @@ from restante.accounts.projects import load_projects
 from restante.accounts.tenants import load_redacted_paths
 from restante.errors import EventFinal, NotFound, RepublishRefused
 from restante.inbox.cancel import cancel_as_administrator
+from restante.inbox.event_chain import load_chain
 from restante.inbox.provenance import WORK_ASSIGNMENT, is_server_type
 from restante.lifecycle import FINAL_STATUSES, Status
 from restante.permissions.roles import Permission
@@ -27,7 +28,6 @@ from restante.quarantine.republish import republish
 from restante.questions.answerers import is_answerer
 from restante.questions.answering import load_answer
 from restante.reporting.conversations import load_thread
-from restante.reporting.event_chain import load_chain
 from restante.reporting.event_detail import (
     EventContent,
     EventDetail,

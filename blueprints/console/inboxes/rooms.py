@@ -8,8 +8,8 @@ from flask.typing import ResponseReturnValue
 from blueprints.console.guard import permission_required
 from blueprints.console.lookups import load_names
 from blueprints.console.user import current_user
+from restante.coordination.room_listing import list_rooms
 from restante.permissions.roles import Permission
-from restante.reporting.rooms import list_rooms
 from restante.session import Session
 
 blueprint = Blueprint("rooms", __name__)

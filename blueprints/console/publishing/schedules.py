@@ -15,9 +15,9 @@ from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.redaction import RedactedJson
 from restante.permissions.roles import Permission
-from restante.reporting.schedules import read_schedule_payload
 from restante.schedules import manage
 from restante.schedules.cron import explain_expression, load_zone
+from restante.schedules.manage import read_schedule_payload
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
 

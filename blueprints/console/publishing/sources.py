@@ -25,10 +25,9 @@ from restante.accounts.names import find_agent_id_by_name
 from restante.errors import RecipientRefused, RestanteError
 from restante.inbox.publishing.recipients import load_recipients
 from restante.permissions.roles import Permission
-from restante.reporting.sources import REFUSAL_WINDOW
 from restante.session import Session
 from restante.sources import manage
-from restante.sources.counts import REFUSALS
+from restante.sources.counts import REFUSAL_WINDOW, REFUSALS
 from restante.sources.schemes import Scheme
 from restante.sources.secrets import generate_secret
 from restante_server.extensions import app_state, get_db_session

@@ -17,11 +17,11 @@ from blueprints.console.quarantine.filter import REASON_LABELS, TIME_RANGES, par
 from blueprints.console.user import current_user
 from restante.permissions.roles import Permission
 from restante.quarantine import causes
+from restante.quarantine.cause_breakdown import load_breakdown
 from restante.quarantine.jobs import QUARANTINE_ACTIONS, list_jobs
 from restante.quarantine.listing import COUNT_CAP, list_quarantined
 from restante.quarantine.progress import list_job_progress
 from restante.quarantine.selection import FailureFilter
-from restante.reporting.cause_breakdown import load_breakdown
 from restante.reporting.event_detail import read_content
 from restante.reporting.inboxes import read_inbox
 from restante.reporting.name_search import list_agent_names

@@ -18,6 +18,7 @@ from sqlalchemy import (
     String,
     Table,
     Text,
+    text,
 )
 
 from restante.storage import types
@@ -76,8 +77,8 @@ agent_inbox = Table(
     # The last claim said that its worker resumes a lapsed lease.
     Column("resumable", Boolean, nullable=False, server_default="0"),
     # Copies of the envelope's type and its producer's name, for filters.
-    Column("type", String(320), nullable=False, server_default=""),
-    Column("sender", String(320), nullable=False, server_default=""),
+    Column("type", String(320), nullable=False, server_default=text("''")),
+    Column("sender", String(320), nullable=False, server_default=text("''")),
     # Always set. It allows NULL because SQLite cannot add a required column without a default.
     Column("tenant_id", types.Id, nullable=True),
     CheckConstraint("state BETWEEN 1 AND 8", name="state"),
@@ -172,8 +173,8 @@ scheduled_event = Table(
     # Its initial claim_generation. A restore raises it, because the event may have been claimed
     # after the backup.
     Column("first_generation", types.Number, nullable=False, server_default="0"),
-    Column("type", String(320), nullable=False, server_default=""),
-    Column("sender", String(320), nullable=False, server_default=""),
+    Column("type", String(320), nullable=False, server_default=text("''")),
+    Column("sender", String(320), nullable=False, server_default=text("''")),
     Column("tenant_id", types.Id, nullable=True),
     CheckConstraint("state IN (0, 7)", name="state"),
     CheckConstraint("(state = 0) = (due_at IS NOT NULL)", name="scheduled_has_timer"),
@@ -220,8 +221,8 @@ archived_event = Table(
     Column("progress", types.Blob, nullable=True),
     # The id of the new event, if this one was published again.
     Column("republished_as", types.Id, nullable=True),
-    Column("type", String(320), nullable=False, server_default=""),
-    Column("sender", String(320), nullable=False, server_default=""),
+    Column("type", String(320), nullable=False, server_default=text("''")),
+    Column("sender", String(320), nullable=False, server_default=text("''")),
     CheckConstraint("state BETWEEN 6 AND 8", name="state"),
     # Lists the archive of one inbox.
     Index(None, "recipient_id", "sequence_number"),

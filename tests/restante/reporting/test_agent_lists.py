@@ -10,12 +10,12 @@ from sqlalchemy import insert
 from restante.accounts.clients import Client, find_client
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Actor, ActorKind, AuditContext
+from restante.coordination.memory_listing import MemoryKeyInfo, list_memory, read_value
 from restante.errors import NotFound, PageTokenInvalid
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Role
 from restante.permissions.scopes import ScopeAction
 from restante.reporting.inboxes import list_streams
-from restante.reporting.memory import MemoryKeyInfo, list_memory, read_value
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.notifications import node, open_stream

@@ -72,7 +72,7 @@ def test_an_inbox_is_counted_by_state(inbox: AgentInbox) -> None:
         Status.CLAIMED: 1,
         Status.QUARANTINED: 2,
     }
-    assert (line.head, line.oldest_cursor, line.agent.kind) == (5, 0, PrincipalKind.AGENT)
+    assert line.agent.kind is PrincipalKind.AGENT
     assert line.oldest_pending_at is not None
     assert inbox.run(lambda s: count_quarantined(s, who)) == 2
 

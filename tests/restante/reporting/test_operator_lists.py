@@ -5,6 +5,7 @@ from __future__ import annotations
 from restante.accounts.operators import Administrator, find_operator, invite_operator
 from restante.accounts.tenants import list_tenants
 from restante.audit.entries import Actor, ActorKind, AuditContext
+from restante.coordination import assignment_listing
 from restante.coordination.assignments import AssignmentRequest, AssignmentState, assign
 from restante.lifecycle import Status
 from restante.operations.status import database_report, load_system_status
@@ -12,7 +13,6 @@ from restante.permissions.roles import Role
 from restante.quarantine import causes, listing
 from restante.quarantine.causes import load_trends
 from restante.quarantine.selection import FailureFilter
-from restante.reporting import assignments
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import list_tenant_events
 from testkit.factories import AgentInbox, make_tenant, pass_time
@@ -60,16 +60,19 @@ def test_assignments_are_sorted_by_state_then_newest(inbox: AgentInbox) -> None:
     for _ in range(4):
 
         def page(session, token=token):
-            return assignments.list_assignments(session, who, limit=3, token=token)
+            return assignment_listing.list_assignments(session, who, limit=3, token=token)
 
         found, token = inbox.run(page)
         states += [item.state for item in found]
         if token is None:
             break
     assert states == [AssignmentState.UNROUTABLE] * 2 + [AssignmentState.ASSIGNED] * 2
-    assert inbox.run(lambda s: assignments.count_unroutable(s, who)) == 2
+    assert inbox.run(lambda s: assignment_listing.count_unroutable(s, who)) == 2
     stranger = operator(make_tenant(inbox.database).id)
-    assert inbox.run(lambda s: assignments.list_assignments(s, stranger, limit=3)) == ([], None)
+    assert inbox.run(lambda s: assignment_listing.list_assignments(s, stranger, limit=3)) == (
+        [],
+        None,
+    )
 
 
 def test_causes_come_from_the_latest_events(inbox: AgentInbox, monkeypatch) -> None:

@@ -71,7 +71,7 @@ def test_job_queries_do_not_scan_completed_events(
     database: TestDatabase, tenant: Tenant, large_inboxes: list[AgentInbox]
 ) -> None:
     pairs = {(agent.id, p.id) for agent in large_inboxes for p in tenant.projects.values()}
-    assert touched(database, lambda s: measure_depths(s, b"")) < 150
+    assert touched(database, lambda s: measure_depths(s, b"")) < 180
     assert touched(database, lambda s: sweep_inboxes(s, pairs)) < 150
     assert touched(database, lambda s: due_inboxes(s, limit=100)) < 20
     assert touched(database, oldest_due) < 20

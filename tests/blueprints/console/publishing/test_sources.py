@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.permissions.roles import Role
-from restante.reporting.sources import REFUSAL_WINDOW
+from restante.sources.counts import REFUSAL_WINDOW
 from restante.sources.schemes import Scheme
 from tests.blueprints.console.login.test_sudo_forms import reauthenticate
 from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
