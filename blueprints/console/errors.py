@@ -140,7 +140,7 @@ def _render_error(error: Exception) -> Response:
             public_url=home,
             back_url=back,
             sign_in_url=sign_in,
-            section=sections[0] if sections else None,
+            list_page=sections[0] if sections else None,
             page_url=responses.nearest_page() if page is _METHOD_NOT_ALLOWED else None,
         ),
         page.status,

@@ -179,13 +179,12 @@ def test_form_state_survives_theme_change_and_history_navigation(
     assert page.url.endswith("/quarantine/redrive?all=yes")
     page.get_by_title("System theme").click()
     page.locator("html:not([data-theme])").wait_for()
-    page.get_by_label("Reason").fill(" ")
-    page.locator("#bulk-form footer button").click()
-    page.locator("#error").wait_for()
+    page.get_by_role("button", name="Refresh counts").click()
+    page.wait_for_url("**/redrive?*draft=*")
     there = page.url
     assert "all=yes" in there
     page.go_back()
     assert page.url.endswith("/quarantine/redrive?all=yes")
     page.go_forward()
-    assert (page.url, page.locator("#error").count()) == (there, 1)
+    assert (page.url, page.get_by_label("Reason").input_value()) == (there, "half a reason")
     context.close()

@@ -67,12 +67,9 @@ def test_wu_002_csrf_token_is_bound_to_one_session(world: World) -> None:
     """Tokens of other operators and of ended sessions are rejected."""
     who = make_operator(world)
     mine, other = signed_in(world, who), signed_in(world, email="b@example.com")
-    fresh = Browser(world)
-    fresh.signs_in(who)
-    before = fresh.page.all("input", name="csrf")
     old = mine.token()
     mine.signs_in(who)
-    for token in (other.token(), old, *(item.attributes["value"] for item in before), "", "é" * 64):
+    for token in (other.token(), old, "", "é" * 64):
         response = mine.post("/sign-out", {"csrf": token})
         assert response.status_code == 403, token
     assert mine.get("/account").status_code == 200

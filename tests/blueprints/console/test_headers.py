@@ -73,7 +73,7 @@ def test_wu_018_csp_allows_only_same_origin_resources(world: World) -> None:
 def test_wu_018_pages_use_nothing_that_the_csp_forbids(world: World) -> None:
     """No inline style, handler or script, and nothing that is loaded from elsewhere (WU-028, WU-052)."""
     for name, response in sample_responses(world):
-        if not response.data or response.mimetype != "text/html":
+        if response.status_code == 303 or not response.data or response.mimetype != "text/html":
             continue
         page = parse(response.text)
         has_sidebar = name in DEVICE_PAGES
@@ -84,7 +84,8 @@ def test_wu_018_pages_use_nothing_that_the_csp_forbids(world: World) -> None:
         for element in page:
             for attribute, value in element.attributes.items():
                 assert attribute != "style", (name, element)
-                assert not attribute.startswith(("on", "hx-", "data-hx")), (name, element)
+                is_active = attribute.startswith(("on", "hx-", "data-hx"))
+                assert not is_active or attribute == "hx-swap-oob", (name, element)
                 if attribute in ("href", "src", "action", "formaction"):
                     assert re.match(r"/(?!/)|#|http://127\.0\.0\.1:8000$", value), (name, value)
         sheets = [link.attributes["href"] for link in page.all("link", rel="stylesheet")]

@@ -180,7 +180,7 @@ def test_wu_030_large_payload_is_truncated(world: World, alice: Caller, bob: Cal
 @pytest.mark.parametrize("attack", ATTACKS)
 def test_wu_027_event_fields_are_escaped(world: World, attack: str) -> None:
     """Hostile and harmless field values must produce the same elements."""
-    shapes = []
+    shapes, published = [], []
     agents = {name: world.agent("acme", name, verbs("main")) for name in ("harmless", "hostile")}
     for name, text in (("harmless", "harmless"), ("hostile", attack)):
         agent = agents[name]
@@ -194,6 +194,8 @@ def test_wu_027_event_fields_are_escaped(world: World, attack: str) -> None:
         (held,) = agent.claim()
         error = {"claim_generation": held["claim_generation"], "reason": text}
         agent.post(f"A/inbox/{event['event_id']}/reject", error)
+        published.append((name, text, fields, event))
+    for name, text, fields, event in published:  # The filters suggest the values of both events.
         browser = signed_in(world, email=f"{name}@example.com")
         pages = [f"/events/{event['event_id']}", "/quarantine/events?inbox=" + name]
         shown = [parse(browser.get(path).text) for path in pages]
