@@ -21,7 +21,6 @@ from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcom
 from restante.context import context
 from restante.session import Session
 from restante.storage import transaction
-from restante.storage.application import join_transaction
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, is_self_test, new_id
 from restante.storage.tables.audit import audit_chain, audit_entry
@@ -69,7 +68,6 @@ def record_entry(session: Session, entry: AuditEntry) -> None:
     row, so its lock is held only for the duration of the commit. A web process holds back repeated
     entries, and `restante.audit.repeats` summarizes them.
     """
-    session = join_transaction(session)
     _PENDING_ENTRIES.setdefault(session, []).append(entry)
     transaction.before_commit_last(session, _write_pending)
 

@@ -25,6 +25,7 @@ from restante.inbox import (
     failures,
     lapses,
     locks,
+    ordering,
     reports,
     rows,
     timeline,
@@ -131,6 +132,8 @@ def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, a
         locked = locks.lock_by_id(session, [event_id])
         transitions.apply_trigger(session, locked, Trigger.ERASE, note=ERASED, actor=actor)
     if event.table == "agent_inbox":
+        keys = ordering.lock_keys(session, ordering.key_ids([event.row]))
+        transitions.release_keys(session, [event.row], keys)
         # The ordering key keeps its counters, but nothing links it to this event any more.
         session.execute(
             rows.update_by_pk().where(*rows.WHERE_PK).values(payload_bytes=0, key_hash=None),

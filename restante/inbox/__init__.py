@@ -6,8 +6,8 @@ An application that shares the database can publish in its own transaction
     producer = producer_of(session, "svc_…")
     publish(session, producer, [message(["agent-name"], project="p", payload={…})])
 
-Event ids are known at once. The rows are written just before the commit, and sequence numbers are
-known after it. A rollback leaves no events and sends no notifications.
+The rows are written at once, and the inbox stays locked for other publishers until the commit, so
+publish last. A rollback leaves no events and sends no notifications.
 
 To learn the code, read `restante.lifecycle`, then `publishing.publish`, `leasing.claim`,
 `leasing.settle` and `transitions`.

@@ -9,6 +9,9 @@ need an entry (decision record 0017). An event's entries follow from its row alo
 | completed            | none                                                 |
 | all other states     | `queue_entry`, and `timer_entry` if `due_at` is set  |
 
+The exception is a completed event that is still the head of its key (see `ordering`). It has a
+`timer_entry` at its `finished_at`.
+
 Code that inserts or deletes an event, or changes its `state` or `due_at`, must call this module in
 the same transaction, while it holds the lock of the event's row. The events of one call may belong
 to different inboxes. All writes are deferred, so they add no round trip.

@@ -4,6 +4,9 @@ Only the head of a key can be claimable or claimed. The other events wait behind
 serves as its lock. Publishing, redriving and ending the head take this lock, but claiming does not.
 Lock keys with `lock_keys` before locking any events.
 
+An ack does not wait for a key that is locked. The completed event then stays the head, with a timer
+that is due at once, until `transitions.release_keys` promotes the next event.
+
 An event's position in its key is its `ordering_sequence`. Do not compare sequence numbers instead:
 an amended copy has a new sequence number, but can take over the position of its original.
 
@@ -14,16 +17,18 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import asdict, dataclass, fields
 from datetime import datetime
 from functools import cache
 from typing import Any, NamedTuple
 
 from sqlalchemy import Subquery, bindparam, select, union_all, update
+from sqlalchemy.dialects import mysql
 
 from restante.inbox import indexes
 from restante.lifecycle import LockedEvent, State
 from restante.session import Session
+from restante.storage.application import JoinedTransaction
 from restante.storage.mysql.statements import BulkDelete, BulkInsert, CompiledStatement
 from restante.storage.numbering import Numbering
 from restante.storage.tables.accounts import project
@@ -110,7 +115,6 @@ def lock_keys(
     session: Session,
     ids: Collection[OrderingKeyId],
     *,
-    nowait: bool = False,
     skip_locked: bool = False,
 ) -> dict[OrderingKeyId, OrderingKey]:
     """Lock the keys that exist, in ascending order. `skip_locked` leaves out locked ones."""
@@ -119,7 +123,7 @@ def lock_keys(
         recipients[project_id, key_hash].append(recipient_id)
     # One statement per key, in one round trip. With several keys in one statement, the database
     # may scan a small table and wait for other rows.
-    results = _lock_statement(nowait=nowait, skip_locked=skip_locked).rows_for_each(
+    results = _lock_statement(skip_locked=skip_locked).rows_for_each(
         session,
         [
             {"recipients": recipient_ids, "project": project_id, "key": key_hash}
@@ -139,20 +143,28 @@ def lock_or_create_keys(
     keys. After a restore, a new key's counters start above the skipped numbers, because the key may
     have existed in the history that was lost.
     """
+    if isinstance(session, JoinedTransaction) and session.connection().dialect.name != "sqlite":
+        # Under REPEATABLE READ, locking a missing key would block new keys of other inboxes too.
+        upsert = mysql.insert(ordering_key).values(list(map(asdict, _build_keys(session, ids))))
+        session.execute(upsert.on_duplicate_key_update(fence=ordering_key.c.fence))
     keys = lock_keys(session, ids)
-    if missing := [OrderingKey(*id_) for id_ in sorted(set(ids) - keys.keys())]:
-        recipient_ids = list({key.recipient_id for key in missing})
-        rows = _KEY_STARTS.rows(session, {"recipients": recipient_ids})
-        inboxes = {row.recipient_id: row for row in rows}
-        for key in missing:
-            row = inboxes[key.recipient_id]
-            key.fence = max(row.oldest_cursor, row.fence_floor)
-            key.ordering_sequence = Numbering(row.head, row.skips).count_skipped()
-            keys[key.id] = key
-        _INSERT_KEYS.defer(
-            session, [(*key.id, key.fence, key.ordering_sequence) for key in missing]
-        )
+    if missing := set(ids) - keys.keys():
+        new = _build_keys(session, missing)
+        _INSERT_KEYS.defer(session, [(*key.id, key.fence, key.ordering_sequence) for key in new])
+        keys |= {key.id: key for key in new}
     return keys
+
+
+def _build_keys(session: Session, ids: Collection[OrderingKeyId]) -> list[OrderingKey]:
+    """Return new keys, in the order in which `lock_keys` locks them."""
+    keys = [OrderingKey(*id_) for id_ in ids]
+    rows = _KEY_STARTS.rows(session, {"recipients": list({key.recipient_id for key in keys})})
+    inboxes = {row.recipient_id: row for row in rows}
+    for key in keys:
+        row = inboxes[key.recipient_id]
+        key.fence = max(row.oldest_cursor, row.fence_floor)
+        key.ordering_sequence = Numbering(row.head, row.skips).count_skipped()
+    return sorted(keys, key=lambda key: (key.project_id, key.key_hash, key.recipient_id))
 
 
 def save_keys(session: Session, keys: Iterable[OrderingKey]) -> None:
@@ -245,7 +257,7 @@ def select_open_positions(
         ordering_key: select(key.key_hash, event.ordering_sequence)
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
         .join_from(ordering_key, agent_inbox, is_head)
-        .where(event.state != State.QUARANTINED.value),
+        .where(event.state.not_in([State.QUARANTINED.value, State.COMPLETED.value])),
     }
     return union_all(
         *(
@@ -265,15 +277,16 @@ def _identify(key: OrderingKey) -> dict[str, Any]:
 
 
 @cache
-def _lock_statement(*, nowait: bool, skip_locked: bool) -> CompiledStatement[tuple[Any, ...]]:
+def _lock_statement(*, skip_locked: bool) -> CompiledStatement[tuple[Any, ...]]:
     return CompiledStatement(
         select(*(ordering_key.c[column.name] for column in fields(OrderingKey)))
+        .with_hint(ordering_key, "FORCE INDEX (PRIMARY)", "mysql")
         .where(
             ordering_key.c.recipient_id.in_(bindparam("recipients", expanding=True)),
             ordering_key.c.project_id == bindparam("project"),
             ordering_key.c.key_hash == bindparam("key"),
         )
-        .with_for_update(nowait=nowait, skip_locked=skip_locked)
+        .with_for_update(skip_locked=skip_locked)
     )
 
 
@@ -297,6 +310,7 @@ _NEXT_BLOCKED = CompiledStatement(
 )
 _KEY_STARTS = CompiledStatement(
     select(*(inbox.c[name] for name in KeyStartRow._fields))
+    .with_hint(inbox, "FORCE INDEX (PRIMARY)", "mysql")
     .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
     # These rows are already locked. A locking read sees their current values under REPEATABLE READ.
     .with_for_update(skip_locked=True),

@@ -135,6 +135,7 @@ def archive(session: Session, recipient_id: bytes) -> int:
     pending = locks.lock_rows(session, [row for row in free if row.state not in FINAL_STATES])
     locked = locks.LockedEvents(pending, keys, database_now(session))
     changes = transitions.apply_trigger(session, locked, Trigger.RETENTION, note=REASON)
+    transitions.release_keys(session, free, keys)
     expired = {change.row.sequence_number for change in changes}
     current = [pending.get(row.event_id, row) for row in free]
     final = {e.sequence_number for e in current if effective_state(e, locked.now) in FINAL_STATES}

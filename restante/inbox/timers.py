@@ -207,8 +207,9 @@ def _run_batch(session: Session, recipient_id: bytes) -> int:
     locked = locks.lock_rows(session, free, skip_locked=True)
     changes = [change for row in locked.values() if (change := _decide_timer(row, now))]
     transitions.change_states(session, changes, keys, now)
+    released = transitions.release_keys(session, locked.values(), keys)
     transitions.inform_followers(session)
-    return len(changes)
+    return len(changes) + released
 
 
 def _decide_timer(row: LockedEvent, now: datetime) -> transitions.Change | None:

@@ -167,7 +167,7 @@ def change_states(
         session: The open transaction.
         changes: At most one for each event. Pass all changes to events that were locked together
             in one call, because ending the head of an ordering key changes the next event too.
-        keys: The locked ordering keys of the events. Claims and retries need none.
+        keys: The locked ordering keys of the events. Claims, acks and retries can do without.
         now: The database's time.
 
     Raises:
@@ -179,7 +179,7 @@ def change_states(
         lifecycle.check_transition(before, trigger, after)
     _write_rows(session, changes, now)
     _replace_payloads(session, changes)
-    _advance_keys(session, changes, keys)
+    _advance_keys(session, _postpone_locked_keys(session, changes, keys, now), keys)
     _return_to_keys(session, changes, keys)
     _record_failures(session, changes, now)
     _update_lapses(session, changes, now)
@@ -188,6 +188,18 @@ def change_states(
     _wake_recipients(session, changes)
     _update_counts(session, changes, now)
     _queue_for_followers(session, changes)
+
+
+def release_keys(session: Session, events: Iterable[Any], keys: ordering.LockedKeys) -> int:
+    """Advance the keys that still have a completed head among these locked events. Return how many."""
+    positions = {(key.recipient_id, key.head_sequence) for key in keys.values()}
+    heads = [event for event in events if (event.recipient_id, event.sequence_number) in positions]
+    acked = [
+        row for row in locks.lock_rows(session, heads).values() if row.state == State.COMPLETED
+    ]
+    indexes.delete_entries(session, [row._replace(due_at=row.finished_at) for row in acked])
+    _advance_keys(session, [Change(row, Trigger.ACK, State.COMPLETED) for row in acked], keys)
+    return len(acked)
 
 
 def return_attempt(session: Session, row: LockedEvent) -> LockedEvent:
@@ -297,6 +309,20 @@ class _HeadColumns(NamedTuple):
 
     state: State
     fence_base: int | None
+
+
+def _postpone_locked_keys(
+    session: Session, changes: Sequence[Change], keys: ordering.LockedKeys, now: datetime
+) -> Sequence[Change]:
+    """Set a timer for each ack that lacks its ordering key's lock. Return the other changes."""
+    acked = [c.row for c in changes if c.trigger is Trigger.ACK and c.row.key_hash]
+    heads = [row for row in acked if ordering.key_id(row) not in keys]
+    if not heads:
+        return changes
+    indexes.add_entries(session, [row._replace(state=State.COMPLETED, due_at=now) for row in heads])
+    for row in heads:  # The next claim runs the timer.
+        notify(session, row.recipient_id, row.project_id)
+    return [change for change in changes if change.row not in heads]
 
 
 def _advance_keys(session: Session, changes: Sequence[Change], keys: ordering.LockedKeys) -> None:

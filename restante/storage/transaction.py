@@ -17,7 +17,6 @@ a task first locks its open events, which other claims then skip.
 
 from __future__ import annotations
 
-import copy
 import logging
 import random
 import threading
@@ -85,36 +84,10 @@ class TransactionState:
     error: BaseException | None = None
     values: dict[TransactionLocal[Any], Any] = field(default_factory=dict)
 
-    @property
-    def has_writes(self) -> bool:
-        """Whether writes still wait for the commit, or one of them has failed."""
-        return bool(self.before_commit or self.before_commit_last or self.error)
-
-    def snapshot(self) -> TransactionState:
-        """Return an independent copy, to restore after a rollback to a savepoint."""
-        return TransactionState(
-            self.attempt,
-            self.may_wait,
-            list(self.before_commit),
-            list(self.before_commit_last),
-            list(self.after_commit),
-            self.error,
-            {variable: copy.copy(value) for variable, value in self.values.items()},
-        )
-
 
 def transaction_state(session: Session) -> TransactionState:
-    """Return the state of the session's transaction.
-
-    Raises:
-        TypeError: The session is neither from `Database.run` nor from `join_transaction`.
-
-    """
-    state: TransactionState | None = session.info.get(TransactionState)
-    if state is None:
-        raise TypeError(
-            "The session is not set up for Restante's writes. Call join_transaction(session) first."
-        )
+    """Return the state of the session's transaction."""
+    state: TransactionState = session.info[TransactionState]
     return state
 
 

@@ -33,7 +33,6 @@ def test_only_the_unit_of_work_commits_or_rolls_back() -> None:
         except_in=(
             "restante/storage/transaction.py",
             "restante/storage/session.py",
-            "restante/storage/application.py",
             "restante/storage/upgrade.py",
             # These check for lost commits between two units of work.
             "restante/storage/mysql/rewind.py",

@@ -8,9 +8,10 @@ from collections.abc import Callable
 
 import orjson
 import pytest
-from sqlalchemy.orm import Session
 
+from restante.inbox import Published
 from restante.inbox.publishing.publish import publish
+from restante.session import Session
 from testkit.factories import AgentInbox, pass_time
 from tests.races.players import Player, at_once
 from tests.races.verbs import publishing, scavenging
@@ -35,12 +36,15 @@ class Cursor:
 
 def test_later_commit_gets_the_later_sequence_number(inbox: AgentInbox) -> None:
     cursor = Cursor(inbox)
-    with Session(inbox.database.engine) as early:
-        (first,) = publish(early, inbox.tenant.service, [inbox.publication()])
+
+    def publish_early(session: Session) -> tuple[Published, Published]:
+        (first,) = publish(session, inbox.tenant.service, [inbox.publication()])
         assert cursor.poll() == []
         second = inbox.publish()
         assert (second.sequence_number, cursor.poll()) == (1, [1])
-        early.commit()
+        return first, second
+
+    first, second = inbox.run(publish_early)
     assert (first.sequence_number, cursor.poll()) == (2, [2])
     assert first.event_id < second.event_id
 

@@ -90,7 +90,8 @@ def test_locked_ordering_key_postpones_only_its_own_request(
     blocked, free = inbox.take_one(), other.take_one()
     publisher = Player(inbox.database, publishing(inbox, ordering_key="k"), holding=True)
     group = [
-        exchange_request(i, Ack(e.id, e.generation)) for i, e in ((inbox, blocked), (other, free))
+        exchange_request(inbox, Reject(blocked.id, blocked.generation, "invalid")),
+        exchange_request(other, Ack(free.id, free.generation)),
     ]
     postponed, served = run_group(inbox, settle_and_claim, *group)
     assert (postponed, len(served.claimed.events)) == (Postponed(inbox.id), 1)

@@ -12,15 +12,13 @@ from tests.races.verbs import acking, cancelling, publishing, releasing
 pytestmark = pytest.mark.servers_only
 
 
-def test_ack_promotes_a_concurrently_published_event(inbox: AgentInbox) -> None:
+def test_event_published_during_an_ack_is_claimed_next(inbox: AgentInbox) -> None:
     inbox.publish(ordering_key="k")
     head = inbox.take_one()
     publisher = Player(inbox.database, publishing(inbox, ordering_key="k"), holding=True)
-    acker = Player(inbox.database, acking(inbox, head))
-    acker.wait_until_blocked()
+    inbox.ack(head)
     (new,) = publisher.commit()
     assert new.state is State.WAITING
-    acker.answer()
     assert inbox.take_one().id == new.event_id
 
 
@@ -45,7 +43,10 @@ def test_ordering_key_stays_usable_after_rollback(inbox: AgentInbox, first: str)
         works.reverse()
     one = Player(inbox.database, works[0], holding=True)
     two = Player(inbox.database, works[1])
-    two.wait_until_blocked()
+    if first == "settle":
+        two.wait_until_blocked()
+    else:
+        two.answer()
     one.roll_back()
     two.answer()
     if first == "publish":

@@ -51,14 +51,15 @@ def test_redriven_event_becomes_head_when_last_head_is_acked(inbox: AgentInbox, 
         works.reverse()
     one = Player(inbox.database, works[0], holding=True)
     two = Player(inbox.database, works[1])
-    two.wait_until_blocked()
-    one.commit()
     if first == "ack":
+        two.wait_until_blocked()
+        one.commit()
         with pytest.raises(Exception, match="Use force"):
             two.answer()
         inbox.redrive(old.id, force=True)
     else:
         two.answer()
+        one.commit()
     (again,) = inbox.take()
     assert (again.id, again.told["fence"]) == (old.id, 3)
 

@@ -49,6 +49,6 @@ def test_read_triggers_no_orm_hook_of_the_application(database: TestDatabase, re
     hook_calls: list[orm.ORMExecuteState] = []
     with orm.Session(database.engine) as application:
         event.listen(application, "do_orm_execute", hook_calls.append)
-        assert read(join_transaction(application, writes=False))
+        assert read(join_transaction(application))
 
     assert not hook_calls

@@ -37,7 +37,7 @@ def settle_and_claim(
     """Apply all settlements, then serve all claims. The settlements stand even if a claim fails.
 
     A claim sees the effect of the settlements, such as the next event of an ordering key. A request
-    is postponed if a publisher has locked one of its ordering keys, or the inbox for a report.
+    is postponed if a publisher has locked an ordering key that it needs, or the inbox for a report.
     """
     batches = [SettleBatch(request.agent, request.settlements) for request in requests]
     results: list[ExchangeResult | Postponed] = []

@@ -24,7 +24,7 @@ from restante.session import Session
 from restante.storage.clock import clock_offset, database_now
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, inbox_outage
-from restante.storage.transaction import may_wait, retry_count
+from restante.storage.transaction import retry_count
 
 
 def lock_for_settle(
@@ -33,7 +33,7 @@ def lock_for_settle(
     """Lock events and their ordering keys.
 
     Args:
-        session: The open transaction. If it may not wait, keys that are locked are left out.
+        session: The open transaction. On its first attempt, keys that are locked are left out.
         callers: The agent that settles each event, by event id. An event is left out unless it is
             in that agent's inbox, in a project that the agent may claim in.
         only_acks: Whether the rows need only the columns for an ack.
@@ -44,8 +44,8 @@ def lock_for_settle(
     statement = _LOCK_FOR_ACKS if only_acks else _LOCK
     found = statement.rows(session, {"recipients": recipient_ids, "events": sorted(callers)})
     now = found[0].read_at + clock_offset(session) if found else database_now(session)
-    own, waits = _own(found, callers), may_wait(session)
-    keys = ordering.lock_keys(session, ordering.key_ids(own), nowait=waits, skip_locked=not waits)
+    own = _own(found, callers)
+    keys = ordering.lock_keys(session, ordering.key_ids(own), skip_locked=True)
     has_outage = any(row.has_outage for row in found[:1])
     return LockedEvents({row.event_id: row for row in own}, keys, now, has_outage)
 

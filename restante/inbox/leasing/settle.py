@@ -36,7 +36,7 @@ from restante.storage.group_commit import Postponed, RunSeparately
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, lease_entry
-from restante.storage.transaction import may_wait
+from restante.storage.transaction import RetryTransaction, may_wait, retry_count
 from restante.storage.types import not_null
 
 
@@ -160,8 +160,8 @@ def settle_batches(
 ) -> list[Settled | Postponed]:
     """Do the work of `settle_many` for several agents, with one set of statements.
 
-    In a transaction that may not wait, a batch is postponed if a publisher has locked one of its
-    ordering keys, or the inbox for one of its reports.
+    In a transaction that may not wait, a batch is postponed if a publisher has locked an ordering
+    key that it needs, or the inbox for one of its reports.
 
     Raises:
         RunSeparately: Two batches name the same event. Row locks would not separate them.
@@ -199,9 +199,16 @@ def _lock(session: Session, batches: Sequence[SettleBatch]) -> tuple[LockedEvent
     locked = fence.lock_for_settle(session, callers, only_acks=len(ack_ids) == len(settlements))
     acked = filter(None, map(locked.rows.get, ack_ids))
     blocked_ids = report_locks.lock_inboxes_without_waiting(session, acked)
-    if not may_wait(session):
-        keyed = [row for row in locked.rows.values() if row.key_hash is not None]
-        blocked_ids |= {row.event_id for row in keyed if ordering.key_id(row) not in locked.keys}
+    keyed = [row for row in locked.rows.values() if row.key_hash is not None]
+    if skipped := [row for row in keyed if ordering.key_id(row) not in locked.keys]:
+        # An application can hold a key for long, so acks and renewals do without it. Followers cannot.
+        free_ids = {item.event_id for item in settlements if isinstance(item, Ack | Renew)}
+        free_ids -= {row.event_id for row in skipped if row.has_task or row.claim_only}
+        waiting_ids = {row.event_id for row in skipped} - free_ids
+        if not may_wait(session):
+            blocked_ids |= waiting_ids
+        elif waiting_ids and not retry_count(session):
+            raise RetryTransaction
     return locked, blocked_ids
 
 

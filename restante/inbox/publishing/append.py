@@ -195,6 +195,7 @@ _INSERT_CONTENT = BulkInsert(
 _INSERT_COPIES = BulkInsert(event_copy, "event_id", "original_id")
 _ADVANCE = CompiledStatement(
     update(inbox)
+    .with_hint("FORCE INDEX (PRIMARY)", dialect_name="mysql")
     .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
     .values(
         head=inbox.c.head + bindparam("step"),
@@ -204,6 +205,8 @@ _ADVANCE = CompiledStatement(
 )
 _SELECT_INBOXES = (
     select(*(inbox.c[name] for name in LockedInboxRow._fields))
+    # Under an application's REPEATABLE READ, a scan of a small table would lock every inbox.
+    .with_hint(inbox, "FORCE INDEX (PRIMARY)", "mysql")
     .where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
     .order_by(inbox.c.recipient_id)
 )

@@ -26,7 +26,7 @@ from restante.inbox.publishing.recipients import report_addresses_as_given, reso
 from restante.permissions.principal import CLIENT_KINDS, Principal
 from restante.permissions.scopes import SLUG
 from restante.permissions.token_scopes import expand_grants
-from restante.storage.application import AnySession, join_transaction
+from restante.storage.application import AnySession, join_transaction, write_in_transaction
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tenant_status import not_suspended
@@ -50,9 +50,8 @@ def publish(
 ) -> list[Published]:
     """Publish events as part of the application's transaction.
 
-    Event ids are known at once. The rows are written just before the commit, which can raise two
-    more errors: `InboxFull`, and `RetryTransaction` if another transaction has used one of the
-    idempotency keys or removed a recipient. After `RetryTransaction`, run the whole transaction again.
+    The rows are written at once, and other publishers to the same inboxes wait until the
+    transaction ends. Publish last, just before the commit. After an error, nothing is published.
 
     Args:
         session: The application's session.
@@ -67,9 +66,11 @@ def publish(
         ValidationFailed: A field is invalid, such as an unknown project or a reserved type.
         RecipientRefused: A recipient is unknown or has no access to the project.
         IdempotencyKeyReused: An idempotency key was used before with a different message.
+        InboxFull: A recipient has no room.
+        RetryTransaction: Another transaction has used one of the idempotency keys or removed a
+            recipient. Run the whole transaction again.
         UnsupportedSession: Events cannot be written in this session.
     """
-    session = join_transaction(session)
     addresses = [
         address
         for item in messages
@@ -77,9 +78,11 @@ def publish(
         for address in (*item.recipients, item.reply_to)
         if address is not None
     ]
-    agent_ids = resolve_addresses(session, producer.tenant_id, addresses)
-    with report_addresses_as_given(agent_ids):
-        return publish_resolved(session, producer, [_resolve(item, agent_ids) for item in messages])
+    with write_in_transaction(session) as joined:
+        agent_ids = resolve_addresses(joined, producer.tenant_id, addresses)
+        publications = [_resolve(item, agent_ids) for item in messages]
+        with report_addresses_as_given(agent_ids):
+            return publish_resolved(joined, producer, publications)
 
 
 def producer_of(session: AnySession, public_id: str) -> Principal:
@@ -94,7 +97,7 @@ def producer_of(session: AnySession, public_id: str) -> Principal:
     Raises:
         NotFound: The producer is unknown, disabled or removed, or its tenant is suspended.
     """
-    session = join_transaction(session, writes=False)
+    session = join_transaction(session)
     for kind in CLIENT_KINDS:
         principal_id = decode_id(kind.prefix, public_id)
         if principal_id is None:

@@ -25,7 +25,6 @@ from restante.inbox.publishing.recipients import check_recipients
 from restante.lifecycle import State
 from restante.permissions.principal import Principal
 from restante.session import Session
-from restante.storage.application import join_transaction
 from restante.storage.mysql.statements import BulkInsert
 from restante.storage.tables.inbox import event_correlation, scheduled_event
 from restante.storage.transaction import RetryTransaction, TransactionLocal, before_commit
@@ -64,9 +63,7 @@ def publish(
         RecipientRefused: A recipient is unknown, removed, in another tenant or without access to
             the project. The error does not reveal which.
         IdempotencyKeyReused: An idempotency key was used before with a different body.
-        UnsupportedSession: Events cannot be written in this session.
     """
-    session = join_transaction(session)
     batch = prepare_batch(session, producer, publications, server_type=server_type, settled=settled)
     if batch.events:
         _BUFFER.setdefault(session, []).append(batch)

@@ -3,49 +3,63 @@
 The check of `rewind` cannot run inside those transactions, whose snapshot may be old. It runs when
 the application first uses a connection instead. It stops Restante's servers if a commit is missing,
 but never the application, whose events get new epochs like all others.
+
+Only the database knows whether a mark was committed, so the mark is read back when its connection
+returns to the pool.
 """
 
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from pymysql import MySQLError
-from sqlalchemy import Connection, Engine, event
+from sqlalchemy import Connection, Dialect, event
 
 from restante.errors import DatabaseRewound
-from restante.storage.mysql.batch import execute_batch
 from restante.storage.mysql.commit_marks import next_mark
 from restante.storage.mysql.rewind import Mark, MarkMissing, RewindDetector, fetch_rows
 
 _IS_CHECKED = "restante_is_checked"
-_detectors: weakref.WeakKeyDictionary[Engine, RewindDetector] = weakref.WeakKeyDictionary()
+_WRITTEN_MARK = "restante_written_mark"
+# The copies of an engine that `execution_options` makes have the same dialect object.
+_detectors: weakref.WeakKeyDictionary[Dialect, RewindDetector] = weakref.WeakKeyDictionary()
 
 
-def write_mark(connection: Connection) -> Callable[[], None]:
-    """Mark the connection's transaction. Return a function to call once COMMIT has succeeded."""
-    detector = _get_detector(connection.engine)
-    earlier = detector.start_check().known.marks
-    (connection_id, number), sql = next_mark(connection.info)
-    _, incarnation = execute_batch(
-        connection, [sql, "SELECT started_at, UTC_TIMESTAMP(6) FROM restante_incarnation"]
-    )
-    if not incarnation.rows:
-        return lambda: None
-    ((started_at, now),) = incarnation.rows
-    return partial(detector.replace, started_at, earlier, Mark(connection_id, number, now))
-
-
-def _get_detector(engine: Engine) -> RewindDetector:
-    engine = getattr(engine, "_proxied", engine)  # `execution_options` wraps the engine.
+def write_mark(connection: Connection) -> None:
+    """Mark the connection's transaction."""
     created = RewindDetector()
-    detector = _detectors.setdefault(engine, created)
+    detector = _detectors.setdefault(connection.dialect, created)
     if detector is created:
-        event.listen(engine, "checkout", partial(_check_connection, detector))
-    return detector
+        event.listen(connection.engine.pool, "checkout", partial(_check_connection, detector))
+        event.listen(connection.engine.pool, "checkin", partial(_remember_commit, detector))
+    mark, sql = next_mark(connection.info)
+    connection.info.setdefault(_WRITTEN_MARK, (mark, detector.start_check().known.marks))
+    connection.exec_driver_sql(sql)
+
+
+def _remember_commit(detector: RewindDetector, driver: Any, record: Any) -> None:
+    written = record.info.pop(_WRITTEN_MARK, None)
+    if written is None or driver is None:
+        return
+    (connection_id, first_number), earlier = written
+    try:
+        driver.rollback()  # An uncommitted mark would later look like a lost commit.
+        rows = fetch_rows(
+            driver,
+            "SELECT started_at, commit_number, marked_at"
+            " FROM restante_incarnation, restante_commit_mark"
+            " WHERE connection_id = UNHEX(%s) AND commit_number >= %s",
+            (connection_id, first_number),
+        )
+        driver.rollback()
+    except MySQLError as error:
+        record.invalidate(error)
+        return
+    for started_at, number, marked_at in rows:
+        detector.replace(started_at, earlier, Mark(connection_id, number, marked_at))
 
 
 def _check_connection(detector: RewindDetector, driver: Any, record: Any, _proxy: Any) -> None:

@@ -244,8 +244,8 @@ def _parse_mark(text: str) -> Mark:
     return Mark(connection_id, int(number), datetime.fromisoformat(marked_at), *map(int, seen_on))
 
 
-def fetch_rows(driver: Any, sql: str) -> list[Row]:
+def fetch_rows(driver: Any, sql: str, values: Row | None = None) -> list[Row]:
     """Run a statement on a PyMySQL connection and return its rows."""
     with driver.cursor() as cursor:
-        cursor.execute(sql)
+        cursor.execute(sql, values)
         return list(cursor.fetchall())

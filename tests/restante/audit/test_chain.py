@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 from sqlalchemy import event, select, update
-from sqlalchemy.orm import Session
 
 from restante.accounts.agents import create_agent
 from restante.accounts.operators import Administrator
@@ -28,6 +27,7 @@ from restante.audit.entries import (
 )
 from restante.audit.listing import list_entries, read_entry
 from restante.errors import NotFound, PageTokenInvalid, ValidationFailed
+from restante.session import Session
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.audit import audit_entry
 from testkit.factories import Tenant
@@ -94,17 +94,6 @@ def test_rollback_discards_entries(database: TestDatabase) -> None:
     with pytest.raises(ValidationFailed):
         database.run(fail)
     assert [row["reason"] for row in rows(database)] == ["stays"]
-    assert database.run(verify) is None
-
-
-def test_application_session_writes_entries(database: TestDatabase) -> None:
-    add(database, "first")
-    with Session(database.engine) as session:
-        record(session, TENANT, BY, Action.AGENT_RESUME, "agt_1")
-        session.rollback()
-        record(session, TENANT, BY, Action.AGENT_DISABLE, "agt_1")
-        session.commit()
-    assert [row["action"] for row in rows(database)] == ["agent.pause", "agent.disable"]
     assert database.run(verify) is None
 
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -118,10 +116,7 @@ COMMITS: dict[str, Callable[[Session], object]] = {
     "connection": lambda s: s.connection().commit(),
     "pooled connection": lambda s: s.connection().connection.commit(),
     "text": lambda s: s.execute(text("/* done */ commit")),
-}
-DRIVER_COMMITS: dict[str, Callable[[Any], object]] = {
-    "method": lambda driver: driver.commit(),
-    "cursor": lambda driver: driver.cursor().execute("COMMIT"),
+    "driver": lambda s: s.connection().connection.dbapi_connection.commit(),
 }
 
 
@@ -131,30 +126,6 @@ def test_commit_that_bypasses_the_session_writes_the_event(shop: Shop, way: str)
         shop.order(session)
         COMMITS[way](session)
     assert shop.stored() == (1, 1)
-
-
-@pytest.mark.parametrize("way", DRIVER_COMMITS)
-def test_commit_on_the_driver_writes_the_event_or_raises(shop: Shop, way: str) -> None:
-    with Session(shop.engine) as session:
-        shop.order(session)
-        driver = session.connection().connection.dbapi_connection
-        if shop.engine.dialect.name == "sqlite":
-            with pytest.raises(sqlite3.DatabaseError, match="not authorized"):
-                DRIVER_COMMITS[way](driver)
-            session.commit()
-        else:
-            DRIVER_COMMITS[way](driver)
-    assert shop.stored() == (1, 1)
-
-
-def test_commit_on_the_driver_never_drops_an_event_that_is_the_only_write(shop: Shop) -> None:
-    committed = 0
-    with Session(shop.engine) as session, suppress(sqlite3.DatabaseError):
-        shop.publish(session)
-        driver: Any = session.connection().connection.dbapi_connection
-        driver.commit()
-        committed = 1
-    assert shop.stored() == (0, committed)
 
 
 @pytest.mark.servers_only
@@ -196,34 +167,6 @@ def test_event_written_inside_a_savepoint_survives_its_rollback(shop: Shop) -> N
         session.commit()
         savepoint.rollback()
     assert shop.stored() == (1, 1)
-
-
-@pytest.mark.parametrize("inner", ["`step-2`", "`step 1`"])
-def test_savepoints_with_similar_names_keep_an_earlier_event(shop: Shop, inner: str) -> None:
-    with Session(shop.engine) as session:
-        shop.order(session)
-        session.execute(text("SAVEPOINT `step-1`"))
-        shop.order(session)
-        session.execute(text(f"SAVEPOINT {inner}"))
-        session.execute(text(f"RELEASE SAVEPOINT {inner}"))
-        session.execute(text("ROLLBACK TO SAVEPOINT `step-1`"))
-        session.commit()
-    assert shop.stored() == (1, 1)
-
-
-def test_savepoint_name_can_be_reused(shop: Shop) -> None:
-    """SQLite nests savepoints that have the same name, and MySQL replaces the older one."""
-    nests = shop.engine.dialect.name == "sqlite"
-    with Session(shop.engine) as session:
-        for _ in range(2):
-            shop.order(session)
-            session.execute(text("SAVEPOINT step"))
-        shop.order(session)
-        if nests:
-            session.execute(text("RELEASE SAVEPOINT step"))
-        session.execute(text("ROLLBACK TO SAVEPOINT step"))
-        session.commit()
-    assert shop.stored() == ((1, 1) if nests else (2, 2))
 
 
 def test_rollback_to_a_savepoint_with_a_comment_keeps_an_earlier_event(shop: Shop) -> None:
@@ -292,31 +235,20 @@ def test_scoped_session(shop: Shop) -> None:
 def test_flask_sqlalchemy_session(shop: Shop) -> None:
     app = Flask(__name__)
     app.config["SQLALCHEMY_DATABASE_URI"] = shop.engine.url
+    if shop.engine.dialect.name != "sqlite":
+        app.config["SQLALCHEMY_ENGINE_OPTIONS"] = {"isolation_level": "REPEATABLE READ"}
     db = SQLAlchemy(app)
     for commits in (True, False, True):
         with app.app_context():
             shop.order(db.session)
+            savepoint = db.session.begin_nested()
+            shop.order(db.session)
+            savepoint.rollback()
             if commits:
                 db.session.commit()
     with app.app_context():
         db.engine.dispose()
     assert shop.stored() == (2, 2)
-
-
-def test_full_inbox_stops_the_commit_of_every_bind(shop: Shop) -> None:
-    other = create_engine("sqlite://")
-    Base.metadata.create_all(other)
-    shop.inbox.set_limits(max_pending=1)
-    with Session(shop.engine, binds={Order: other}) as session:
-        shop.order(session)
-        session.commit()
-        shop.order(session)
-        with pytest.raises(InboxFull):
-            session.commit()
-        session.rollback()
-        assert len(session.scalars(select(Order)).all()) == 1
-    other.dispose()
-    assert shop.stored() == (0, 1)
 
 
 @pytest.mark.servers_only

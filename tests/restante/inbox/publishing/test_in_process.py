@@ -8,11 +8,11 @@ import pytest
 from sqlalchemy import update
 from sqlalchemy.orm import Session
 
-from restante.context import EngineContext
 from restante.errors import InboxFull, RecipientRefused, ValidationFailed
+from restante.inbox import publish
 from restante.inbox.publishing.publication import Published
-from restante.inbox.publishing.publish import publish
 from restante.storage.tables.accounts import tenant as tenants
+from restante.storage.tables.notifications import notification
 from testkit.factories import AgentInbox
 from tests.restante.snapshot import unchanged
 
@@ -37,13 +37,12 @@ def names(inbox: AgentInbox) -> list[str]:
     return list(inbox.run(lambda s: s.connection().execute(tenants.select()).all())[0])[1:2]
 
 
-def test_sequence_numbers_are_assigned_at_commit(inbox: AgentInbox, session: Session) -> None:
+def test_sequence_numbers_are_assigned_at_once(inbox: AgentInbox, session: Session) -> None:
     rename(session, "new")
     first, second = put(session, inbox), put(session, inbox, ordering_key="k")
-    assert (first.sequence_number, second.sequence_number) == (None, None)
+    assert (first.sequence_number, second.sequence_number) == (1, 2)
     assert first.event_id < second.event_id
     session.commit()
-    assert (first.sequence_number, second.sequence_number) == (1, 2)
     assert names(inbox) == ["new"]
     assert len(inbox.take()) == 2
     third = put(session, inbox)
@@ -52,16 +51,14 @@ def test_sequence_numbers_are_assigned_at_commit(inbox: AgentInbox, session: Ses
 
 
 def test_rollback_discards_events_and_notifications(inbox: AgentInbox, session: Session) -> None:
-    notifications: list[object] = []
-    session.info.update({EngineContext: EngineContext(on_notify=notifications.append)})
     with unchanged(inbox.database):
         rename(session, "new")
         put(session, inbox)
         session.rollback()
         session.commit()
-    assert notifications == []
     put(session, inbox)
     session.commit()
+    notifications = inbox.run(lambda s: s.execute(notification.select()).all())
     assert (len(notifications), inbox.inbox_row().head) == (1, 1)
 
 
@@ -90,33 +87,27 @@ def test_rejected_publish_leaves_no_partial_events(inbox: AgentInbox, session: S
     assert (kept.sequence_number, inbox.inbox_row().head) == (1, 1)
 
 
-def test_full_inbox_fails_the_application_commit(inbox: AgentInbox, session: Session) -> None:
-    """The application's rows must not commit without their events, even on a retry."""
+def test_full_inbox_undoes_only_the_failed_publish(inbox: AgentInbox, session: Session) -> None:
     inbox.set_limits(max_pending=1)
-    with unchanged(inbox.database):
-        rename(session, "new")
-        put(session, inbox)
-        put(session, inbox)
-        for _ in range(2):
-            with pytest.raises(InboxFull):
-                session.commit()
-        session.rollback()
-    put(session, inbox)
+    rename(session, "new")
+    kept = put(session, inbox, supersedes_key="s")
+    too_many = [inbox.publication(supersedes_key="s"), inbox.publication()]
+    with pytest.raises(InboxFull):
+        publish(session, inbox.tenant.service, too_many)
     session.commit()
-    assert inbox.inbox_row().head == 1
+    assert (names(inbox), inbox.take_one().id) == (["new"], kept.event_id)
 
 
 def test_savepoint_rollback_discards_only_its_events(inbox: AgentInbox, session: Session) -> None:
     before = put(session, inbox)
     inner = session.begin_nested()
-    inside = put(session, inbox)
+    put(session, inbox)
     inner.rollback()
     after = put(session, inbox)
     with session.begin_nested():
         kept = put(session, inbox)
     session.commit()
-    numbers = [p.sequence_number for p in (before, inside, after, kept)]
-    assert numbers == [1, None, 2, 3]
+    assert [event.id for event in inbox.take()] == [p.event_id for p in (before, after, kept)]
     assert inbox.inbox_row().head == 3
 
 

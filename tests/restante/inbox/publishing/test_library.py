@@ -66,7 +66,6 @@ def test_application_changes_and_events_are_atomic(engine: Engine, inbox: AgentI
     with Session(engine) as session, session.begin():
         rename(session)
         first, second = put(session, inbox), put(session, inbox, ordering_key="k")
-        assert first.sequence_number is None
     assert (first.sequence_number, second.sequence_number) == (1, 2)
     bodies = [event.told for event in inbox.take()]
     assert [t["payload"] for t in bodies] == [{"type": "t", "n": 1}] * 2
@@ -75,16 +74,17 @@ def test_application_changes_and_events_are_atomic(engine: Engine, inbox: AgentI
 
 
 def test_publish_sees_commits_made_after_its_snapshot(engine: Engine, inbox: AgentInbox) -> None:
-    """Sequence numbers, ordering keys and superseding use the state at commit time."""
+    """Sequence numbers, ordering keys and superseding use the current state."""
     if inbox.database.kind == "sqlite":
         pytest.skip(
             "SQLite allows only one writer at a time, so a concurrent commit is impossible."
         )
     old = inbox.publish(supersedes_key="s", ordering_key="k")
     with Session(engine) as session:
-        mine = put(session, inbox, supersedes_key="s", ordering_key="k")
+        producer_of(session, inbox.tenant.service.public_id)  # This starts the snapshot.
         waits = inbox.publish(ordering_key="k")
         newer = inbox.publish(supersedes_key="s")
+        mine = put(session, inbox, supersedes_key="s", ordering_key="k")
         session.commit()
     assert mine.sequence_number == 4
     states = [inbox.state(e.event_id) for e in (old, newer, waits, mine)]

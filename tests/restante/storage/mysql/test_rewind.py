@@ -232,7 +232,6 @@ def test_application_reports_its_lost_commit_and_keeps_working(
     engine = create_engine(database.url, connect_args={"ssl_disabled": True})
     with lost(inbox), Session(engine) as session:
         publish(session, inbox.tenant.service, [inbox.publication()])
-        session.connection().exec_driver_sql("SET @writes_the_events = 1")
         if commits:
             session.commit()
     engine.dispose()
@@ -249,7 +248,6 @@ def test_application_that_commits_after_an_unnoticed_rollback_raises_no_alarm(
     engine = create_engine(database.url, connect_args={"ssl_disabled": True})
     with Session(engine) as session:
         publish(session, inbox.tenant.service, [inbox.publication()])
-        session.connection().exec_driver_sql("SET @writes_the_events = 1")
         # This stands for a deadlock whose error the application ignores.
         session.connection().exec_driver_sql("ROLLBACK AND CHAIN")
         session.commit()

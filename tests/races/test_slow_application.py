@@ -1,0 +1,141 @@
+"""An application that keeps its transaction open delays only publishing to the same inbox.
+
+The transaction stays open while the other work runs, so work that waits for it fails the test.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+from sqlalchemy import create_engine, text
+from sqlalchemy.exc import OperationalError
+from sqlalchemy.orm import Session
+
+from restante.erasure.events import erase
+from restante.inbox import publish, retention
+from restante.inbox.leasing.exchange import settle_and_claim
+from restante.inbox.leasing.settle import Ack, Renew
+from restante.inbox.publishing.requests import publish_requests
+from restante.lifecycle import State
+from restante.storage.engine import make_engine
+from restante.storage.group_commit import GroupCommitter, Postponed
+from restante.storage.transaction import Database
+from testkit.entries import find_wrong_entries
+from testkit.factories import AgentInbox, Tenant
+from testkit.waiting import wait_until
+from tests.races.players import TIMEOUT_SECONDS, Player
+from tests.races.verbs import acking, later
+from tests.support.groups import exchange_request, publish_request, run_group
+
+pytestmark = pytest.mark.servers_only
+
+
+@pytest.fixture(params=["READ COMMITTED", "REPEATABLE READ"])
+def application(inbox: AgentInbox, request: pytest.FixtureRequest) -> Iterator[Session]:
+    engine = create_engine(inbox.database.url, isolation_level=request.param)
+    with Session(engine) as session:
+        yield session
+    engine.dispose()
+
+
+def publish_in(application: Session, inbox: AgentInbox, **fields: Any) -> bytes:
+    return publish(application, inbox.tenant.service, [inbox.publication(**fields)])[0].event_id
+
+
+@pytest.mark.parametrize("key", [None, "same", "other"])
+def test_claims_renewals_and_acks_do_not_wait(
+    application: Session, inbox: AgentInbox, key: str | None
+) -> None:
+    inbox.publish(ordering_key=key)
+    new_id = publish_in(application, inbox, ordering_key="same")
+    event = inbox.take_one()
+    for settlement in (Renew(event.id, event.generation), Ack(event.id, event.generation)):
+        (result,) = run_group(inbox, settle_and_claim, exchange_request(inbox, settlement))
+        assert not result.claimed.events
+    assert inbox.state(event.id) is State.COMPLETED
+    application.commit()
+    assert inbox.take_one().id == new_id
+
+
+def test_other_inboxes_in_the_same_group_do_not_wait(application: Session, tenant: Tenant) -> None:
+    first, *locked, last = sorted((tenant.agent() for _ in range(6)), key=lambda each: each.id)
+    recipients = tuple(each.id for each in locked)
+    keys: dict[str, Any] = {"ordering_key": "k", "idempotency_key": "i", "correlation_id": "c"}
+    for fields in (keys, {"delay_seconds": 600}):
+        publish_in(application, first, recipients=recipients, **fields)
+        group = [publish_request(each, **fields) for each in (locked[0], first, last)]
+        postponed, *served = run_group(first, publish_requests, *group)
+        assert postponed == Postponed(locked[0].id)
+        assert [len(result.events) for result in served] == [1, 1]
+
+
+def test_blocked_publishers_share_one_connection(
+    application: Session, inbox: AgentInbox, tenant: Tenant, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("restante.storage.group_commit.MAX_QUEUE_SECONDS", TIMEOUT_SECONDS)
+    other, engine = tenant.agent(), make_engine(inbox.database.url, slots=2)
+    committer = GroupCommitter(Database(engine))
+    inbox.publish(ordering_key="k")
+    event = inbox.take_one()
+    inbox.publish()
+    publish_in(application, inbox, ordering_key="k")
+    postponed: list[Postponed] = []
+
+    def operation(session: Any, requests: Any) -> Any:
+        outcomes = publish_requests(session, requests)
+        postponed.extend(outcome for outcome in outcomes if isinstance(outcome, Postponed))
+        return outcomes
+
+    with ThreadPoolExecutor(20) as threads:
+        blocked = [
+            threads.submit(committer.run, operation, publish_request(inbox)) for _ in range(20)
+        ]
+        wait_until(lambda: len(postponed) == 20, "the publishers to pile up")
+        request = exchange_request(inbox, Ack(event.id, event.generation))
+        assert len(committer.run(settle_and_claim, request).claimed.events) == 1
+        committer.run(operation, publish_request(other))
+        assert not any(future.done() for future in blocked)
+        application.commit()
+    engine.dispose()
+    assert {future.result().events[0]["sequence_number"] for future in blocked} == set(range(4, 24))
+
+
+@pytest.mark.parametrize("meanwhile", ["nothing", "expiry", "erasure", "retention"])
+def test_key_moves_on_after_an_ack_that_found_it_locked(
+    application: Session, inbox: AgentInbox, meanwhile: str
+) -> None:
+    inbox.publish(ordering_key="k", expires_in_seconds=600)
+    head = inbox.take_one()
+    publish_in(application, inbox, ordering_key="k")
+    inbox.ack(head)
+    application.rollback()
+    if meanwhile == "expiry":
+        inbox.publish(ordering_key="k", expires_in_seconds=600)
+        inbox = later(inbox, 700)
+    elif meanwhile == "erasure":
+        inbox.run(lambda session: erase(session, inbox.tenant.id, "test", event_ids=[head.id]))
+    elif meanwhile == "retention":
+        inbox = later(inbox, 100 * 86_400)
+        assert inbox.run(lambda session: retention.advance_oldest_cursor(session, inbox.id))
+        inbox.run(lambda session: retention.archive(session, inbox.id))
+    successor, _ = inbox.publish(ordering_key="k"), inbox.publish(ordering_key="k")
+    (taken,) = inbox.take(limit=5)
+    assert (taken.id, taken.told["fence"]) == (successor.event_id, head.told["fence"] + 1)
+    assert meanwhile == "retention" or inbox.state(head.id) is State.COMPLETED
+    assert not inbox.run(lambda session: list(find_wrong_entries(session.connection())))
+
+
+def test_publish_that_times_out_halfway_leaves_nothing_to_commit(
+    application: Session, inbox: AgentInbox
+) -> None:
+    inbox.publish(ordering_key="k")
+    holder = Player(inbox.database, acking(inbox, inbox.take_one()), holding=True)
+    application.execute(text("SET innodb_lock_wait_timeout = 1"))
+    with pytest.raises(OperationalError, match="1205"):
+        publish_in(application, inbox, ordering_key="k", idempotency_key="i")
+    application.commit()
+    holder.commit()
+    assert not inbox.publish(ordering_key="k", idempotency_key="i").existing
