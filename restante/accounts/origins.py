@@ -6,7 +6,6 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from math import inf
-from typing import NamedTuple
 
 import orjson
 from sqlalchemy import select
@@ -15,7 +14,6 @@ from restante.egress.errors import EgressRefused
 from restante.egress.url import Target, is_loopback_name, parse_url
 from restante.errors import ValidationFailed
 from restante.session import Session
-from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import tenant
 from restante.storage.transaction import Database
 
@@ -23,13 +21,6 @@ MAX_ORIGINS = 50
 CACHE_SECONDS = 0.5
 _FORMAT_HINT = "Use a scheme, a host and an optional port, such as https://app.example.com"
 _NO_TENANTS: frozenset[bytes] = frozenset()
-
-
-class AllowedOriginsRow(NamedTuple):
-    """A tenant's allowed browser origins."""
-
-    tenant_id: bytes
-    allowed_origins: str
 
 
 def check_origins(texts: Sequence[str], *, pointer: str) -> list[str]:
@@ -108,15 +99,12 @@ class AllowedOrigins:
 
 def _load_origins(session: Session) -> dict[str, frozenset[bytes]]:
     tenants_by_origin: defaultdict[str, set[bytes]] = defaultdict(set)
-    for row in _SELECT_ORIGINS.rows(session, {}):
+    for row in session.execute(_SELECT_ORIGINS).all():
         for origin in orjson.loads(row.allowed_origins):
             tenants_by_origin[origin].add(row.tenant_id)
     return {origin: frozenset(ids) for origin, ids in tenants_by_origin.items()}
 
 
-_SELECT_ORIGINS = CompiledStatement(
-    select(tenant.c.tenant_id, tenant.c.allowed_origins).where(
-        tenant.c.allowed_origins.is_not(None)
-    ),
-    AllowedOriginsRow,
+_SELECT_ORIGINS = select(tenant.c.tenant_id, tenant.c.allowed_origins).where(
+    tenant.c.allowed_origins.is_not(None)
 )

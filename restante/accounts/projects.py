@@ -30,7 +30,6 @@ from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.loading import RowLoader
-from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import granted_scope, principal, project, tenant
 from restante.storage.transaction import retry_on_duplicate
@@ -85,14 +84,14 @@ def create_project(
 
 def load_projects(session: Session, tenant_id: bytes) -> dict[str, Project]:
     """Return all of the tenant's projects, by slug."""
-    rows = _SELECT_TENANT_PROJECTS.rows(session, {"tenant": tenant_id})
-    return {row.slug: _build_project(row) for row in rows}
+    rows = session.execute(_SELECT_TENANT_PROJECTS, {"tenant": tenant_id}).all()
+    return {row.slug: _build_project(TenantProjectRow(*row)) for row in rows}
 
 
 def load_project(session: Session, project_id: bytes) -> Project:
     """Return a project that is known to exist, such as that of an event."""
-    (row,) = _SELECT_PROJECT.rows(session, {"project": project_id})
-    return _build_project(row)
+    (row,) = session.execute(_SELECT_PROJECT, {"project": project_id}).all()
+    return _build_project(TenantProjectRow(*row))
 
 
 def _build_project(row: TenantProjectRow) -> Project:
@@ -117,12 +116,8 @@ def mark_projects_changed(session: Session, tenant_id: bytes) -> None:
 
 
 _PROJECTS = select(*(project.c[name] for name in TenantProjectRow._fields))
-_SELECT_TENANT_PROJECTS = CompiledStatement(
-    _PROJECTS.where(project.c.tenant_id == bindparam("tenant")), TenantProjectRow
-)
-_SELECT_PROJECT = CompiledStatement(
-    _PROJECTS.where(project.c.project_id == bindparam("project")), TenantProjectRow
-)
+_SELECT_TENANT_PROJECTS = _PROJECTS.where(project.c.tenant_id == bindparam("tenant"))
+_SELECT_PROJECT = _PROJECTS.where(project.c.project_id == bindparam("project"))
 
 
 def map_receiving_scopes(slugs: Iterable[str]) -> dict[str, str]:

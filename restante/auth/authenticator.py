@@ -16,7 +16,6 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import NamedTuple
 
 from joserfc.jwk import OKPKey
 from sqlalchemy import bindparam, select
@@ -37,7 +36,6 @@ from restante.permissions.protocols import parse_protocols
 from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import project
 from restante.storage.transaction import Database
 from restante.storage.types import not_null
@@ -352,14 +350,6 @@ def _check_signature(caller: Caller, snapshot: token_state.Snapshot) -> None:
         verify.check_not_before(caller.signature, since)
 
 
-class ProjectIdRow(NamedTuple):
-    """The id of a project, with its tenant and slug."""
-
-    tenant_id: bytes
-    slug: str
-    project_id: bytes
-
-
 def reauthorize_streams(
     session: Session, tokens: Collection[access_tokens.Claims]
 ) -> dict[access_tokens.Claims, frozenset[bytes]]:
@@ -387,7 +377,7 @@ def reauthorize_streams(
     ids: dict[tuple[bytes, str], bytes] = {}
     if project_keys:
         tenants, slugs = (sorted(set(column)) for column in zip(*project_keys, strict=True))
-        rows = _PROJECT_IDS.rows(session, {"tenants": tenants, "slugs": slugs})
+        rows = session.execute(_PROJECT_IDS, {"tenants": tenants, "slugs": slugs}).all()
         ids = {(row.tenant_id, row.slug): row.project_id for row in rows}
     return {
         claims: frozenset(ids[key] for key in readable.get(claims, ()) if key in ids)
@@ -395,10 +385,7 @@ def reauthorize_streams(
     }
 
 
-_PROJECT_IDS = CompiledStatement(
-    select(project.c.tenant_id, project.c.slug, project.c.project_id).where(
-        project.c.tenant_id.in_(bindparam("tenants", expanding=True)),
-        project.c.slug.in_(bindparam("slugs", expanding=True)),
-    ),
-    ProjectIdRow,
+_PROJECT_IDS = select(project.c.tenant_id, project.c.slug, project.c.project_id).where(
+    project.c.tenant_id.in_(bindparam("tenants", expanding=True)),
+    project.c.slug.in_(bindparam("slugs", expanding=True)),
 )

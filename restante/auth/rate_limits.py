@@ -15,7 +15,6 @@ import time
 from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta
 from ipaddress import IPv4Address, IPv6Network, ip_address
-from typing import NamedTuple
 
 from cachetools import LRUCache
 from sqlalchemy import bindparam, case, delete, insert, select, update
@@ -23,7 +22,6 @@ from sqlalchemy import bindparam, case, delete, insert, select, update
 from restante.errors import RateLimited
 from restante.session import Session
 from restante.storage.clock import clock_offset, database_now, utc_now
-from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import failed_attempt
 from restante.storage.transaction import retry_on_duplicate
 from restante.tokens import hash_secret
@@ -67,13 +65,6 @@ MAX_FAILURES = 20
 WINDOW = timedelta(seconds=60)
 
 
-class FailureWindowRow(NamedTuple):
-    """The start of a window with too many failed attempts."""
-
-    window_started_at: datetime
-    now: datetime
-
-
 def get_network(address: str | None) -> str:
     """Return the network that an IP address is counted under.
 
@@ -108,9 +99,9 @@ def check_failure_limit(
     session: Session, subjects: Iterable[str], *, limit: int = MAX_FAILURES
 ) -> None:
     """Raise RateLimited if any subject, such as `address:…`, has reached `limit` failures."""
-    newest = _OVER_LIMIT.first(
-        session, {"subjects": list(map(hash_secret, subjects)), "limit": limit}
-    )
+    newest = session.execute(
+        _OVER_LIMIT, {"subjects": list(map(hash_secret, subjects)), "limit": limit}
+    ).first()
     if newest is None:
         return
     remaining = newest.window_started_at + WINDOW - (newest.now + clock_offset(session))
@@ -158,12 +149,11 @@ def _insert_counter(session: Session, subject_hash: bytes, now: datetime) -> Non
         )
 
 
-_OVER_LIMIT = CompiledStatement(
+_OVER_LIMIT = (
     select(failed_attempt.c.window_started_at, utc_now().label("now"))
     .where(
         failed_attempt.c.subject_hash.in_(bindparam("subjects", expanding=True)),
         failed_attempt.c.failures >= bindparam("limit"),
     )
-    .order_by(failed_attempt.c.window_started_at.desc()),
-    FailureWindowRow,
+    .order_by(failed_attempt.c.window_started_at.desc())
 )

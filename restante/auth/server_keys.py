@@ -15,10 +15,10 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Any, NamedTuple
+from typing import Any
 
 from joserfc.jwk import OKPKey
-from sqlalchemy import ColumnElement, bindparam, delete, insert, or_, select, update
+from sqlalchemy import ColumnElement, Row, bindparam, delete, insert, or_, select, update
 
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.audit.chain import record
@@ -32,7 +32,6 @@ from restante.permissions.scopes import Scope
 from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
 from restante.storage.ids import new_id
-from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import server_key
 from restante.storage.tables.stats import incarnation
 
@@ -40,13 +39,6 @@ PUBLICATION_DELAY = timedelta(seconds=330)
 """How long a key is published before it signs: the key set's 300 s cache lifetime plus a margin."""
 VERIFY_GRACE = timedelta(seconds=LIFETIME_SECONDS + 60)
 """How long a key still verifies after it stops signing: a token's lifetime plus a margin."""
-
-
-class SigningKeyRow(NamedTuple):
-    """The server key that signs new tokens, with its encrypted private key."""
-
-    kid: str
-    private_encrypted: bytes
 
 
 class KeyPurpose(StrEnum):
@@ -140,8 +132,8 @@ class ServerKeys:
             .values(signs_until=signs_until, verifies_until=signs_until + VERIFY_GRACE)
         )
 
-    def _find_active_row(self, session: Session, now: datetime) -> SigningKeyRow | None:
-        return _ACTIVE_KEY.first(session, {"purpose": self.purpose.value, "now": now})
+    def _find_active_row(self, session: Session, now: datetime) -> Row[str, bytes] | None:
+        return session.execute(_ACTIVE_KEY, {"purpose": self.purpose.value, "now": now}).first()
 
 
 def encryption_purpose(purpose: str) -> str:
@@ -173,7 +165,7 @@ def _null_or_after(column: Any, now: datetime | ColumnElement[datetime]) -> Colu
     return or_(column.is_(None), column > now)
 
 
-_ACTIVE_KEY = CompiledStatement(
+_ACTIVE_KEY = (
     select(server_key.c.kid, server_key.c.private_encrypted)
     .where(
         server_key.c.purpose == bindparam("purpose"),
@@ -181,8 +173,7 @@ _ACTIVE_KEY = CompiledStatement(
         _null_or_after(server_key.c.verifies_until, bindparam("now")),
     )
     .order_by(server_key.c.created_at, server_key.c.kid)
-    .limit(1),
-    SigningKeyRow,
+    .limit(1)
 )
 
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import NamedTuple
 
 from sqlalchemy import bindparam, delete, func, insert, select, update
 
@@ -23,7 +22,6 @@ from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.loading import RowLoader, fetch_one
-from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.prune import retention_cutoff
 from restante.storage.tables.coordination import room, room_member, room_post
@@ -31,12 +29,6 @@ from restante.storage.tenant_status import not_suspended
 from restante.storage.transaction import retry_on_duplicate
 
 MAX_MEMBERS = 1_000
-
-
-class RoomMemberRow(NamedTuple):
-    """A member of a room."""
-
-    agent_id: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +131,7 @@ def list_room_members(session: Session, room_id: bytes) -> list[RoomMember]:
 
 def member_ids(session: Session, room_id: bytes) -> list[bytes]:
     """Return the ids of the room's members, sorted."""
-    return [row.agent_id for row in _MEMBER_IDS.rows(session, {"room": room_id})]
+    return list(session.scalars(_MEMBER_IDS, {"room": room_id}))
 
 
 def add_member(session: Session, caller: Principal, room_id: bytes | None, agent_id: bytes) -> Room:
@@ -234,11 +226,10 @@ def _empty_publication(project: str, recipients: Sequence[bytes]) -> Publication
     return Publication(recipients=tuple(recipients), project=project, type="", payload=b"")
 
 
-_MEMBER_IDS = CompiledStatement(
+_MEMBER_IDS = (
     select(room_member.c.agent_id)
     .where(room_member.c.room_id == bindparam("room"))
-    .order_by(room_member.c.agent_id),
-    RoomMemberRow,
+    .order_by(room_member.c.agent_id)
 )
 _TENANT_SCOPES = {
     ScopeAction.READ: TenantScope.EVENTS_READ,

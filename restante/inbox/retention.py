@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from functools import cache, partial
-from typing import Any, NamedTuple
+from typing import Any
 
 from sqlalchemy import bindparam, delete, insert, or_, select, update
 
@@ -21,7 +21,6 @@ from restante.inbox.rows import StoredEventRow, select_by_pk
 from restante.lifecycle import FINAL_STATES, PENDING_STATES, State, Trigger, effective_state
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.prune import retention_cutoff
 from restante.storage.tables.accounts import tenant
 from restante.storage.tables.inbox import (
@@ -37,12 +36,6 @@ BATCH_SIZE = 500
 REASON = "retention"
 RESUME_GRACE = timedelta(days=1)
 """How long the agents of a resumed tenant have to claim the events that grew old meanwhile."""
-
-
-class RetentionDueRow(NamedTuple):
-    """An inbox that has events due for retention."""
-
-    recipient_id: bytes
 
 
 def list_used_inboxes(session: Session, *, after: bytes, limit: int) -> list[bytes]:
@@ -66,8 +59,8 @@ def list_used_inboxes(session: Session, *, after: bytes, limit: int) -> list[byt
 def inboxes_due_for_retention(session: Session, recipient_ids: Sequence[bytes]) -> list[bytes]:
     """Return those of these inboxes that may have events to archive, in one query."""
     cutoff = retention_cutoff(session)
-    rows = _DUE_INBOXES.rows(session, {"recipients": list(recipient_ids), "cutoff": cutoff})
-    return [row.recipient_id for row in rows]
+    values = {"recipients": list(recipient_ids), "cutoff": cutoff}
+    return list(session.scalars(_DUE_INBOXES, values))
 
 
 def advance_oldest_cursor(session: Session, recipient_id: bytes) -> int | None:
@@ -188,14 +181,13 @@ _FIRST_NOT_QUARANTINED = (
     .scalar_subquery()
 )
 _CUTOFF = bindparam("cutoff", type_=agent_inbox.c.available_at.type)
-_DUE_INBOXES = CompiledStatement(
+_DUE_INBOXES = (
     select(inbox.c.recipient_id)
     .where(
         inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)),
         or_(_CUTOFF > _NEXT_AFTER_CURSOR, _CUTOFF > _FIRST_NOT_QUARANTINED),
     )
-    .order_by(inbox.c.recipient_id),
-    RetentionDueRow,
+    .order_by(inbox.c.recipient_id)
 )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import Any
 
 from sqlalchemy import bindparam, case, func, literal, select, union_all
 
@@ -16,7 +16,6 @@ from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
 from restante.storage.clock import format_timestamp
-from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.numbering import load_numbering
 from restante.storage.tables import inbox as inbox_tables
 from restante.storage.tables.notifications import node, open_stream
@@ -29,13 +28,6 @@ COUNT_CAP = 10_000
 _COUNTED_STATES = (*PENDING_STATES, State.CLAIMED, State.QUARANTINED)
 
 
-class NextRankRow(NamedTuple):
-    """The first event of the next rank."""
-
-    rank: int
-    sequence_number: int
-
-
 def iter_ranks(
     session: Session, recipient_id: bytes, project_id: bytes, state: State
 ) -> Iterator[tuple[int, int]]:
@@ -46,7 +38,7 @@ def iter_ranks(
     """
     params = {"recipient": recipient_id, "project": project_id, "state_is": state.value}
     rank = _BELOW_MIN_RANK
-    while (row := _NEXT_RANK.first(session, {**params, "above": rank})) is not None:
+    while (row := session.execute(_NEXT_RANK, {**params, "above": rank}).first()) is not None:
         rank = row.rank
         yield rank, row.sequence_number
 
@@ -197,7 +189,7 @@ def _load_presence(
     return streams, last_seen_at
 
 
-_NEXT_RANK = CompiledStatement(
+_NEXT_RANK = (
     select(inbox_tables.queue_entry.c.rank, inbox_tables.queue_entry.c.sequence_number)
     .with_hint(inbox_tables.queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
     .where(
@@ -207,6 +199,5 @@ _NEXT_RANK = CompiledStatement(
         inbox_tables.queue_entry.c.rank > bindparam("above"),
     )
     .order_by(inbox_tables.queue_entry.c.rank, inbox_tables.queue_entry.c.sequence_number)
-    .limit(1),
-    NextRankRow,
+    .limit(1)
 )

@@ -21,7 +21,6 @@ from restante.inbox.envelope import EventOptions
 from restante.inbox.rows import LocatedEvent
 from restante.inbox.timers import run_due
 from restante.session import Session
-from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import event_content, scheduled_event
 
 LOCKED_TIMER_SECONDS = 0.25
@@ -67,13 +66,13 @@ def mark_awaited(session: Session, event: LocatedEvent) -> None:
     """Mark an event as awaited. Read it again afterwards, because it may have ended or moved."""
     options = replace(EventOptions.load(event.row.options), awaited=True).dump()
     if event.sequence_number is None:
-        _MARK_SCHEDULED.defer(session, {"event": event.event_id, "new_options": options})
+        session.execute(_MARK_SCHEDULED, {"event": event.event_id, "new_options": options})
     else:
         key = {"recipient": event.recipient_id, "number": event.sequence_number}
-        _MARK.defer(session, {**key, "new_options": options})
+        session.execute(_MARK, {**key, "new_options": options})
 
 
-_MARK = CompiledStatement(
+_MARK = (
     update(event_content)
     .where(
         event_content.c.recipient_id == bindparam("recipient"),
@@ -81,7 +80,7 @@ _MARK = CompiledStatement(
     )
     .values(options=bindparam("new_options"))
 )
-_MARK_SCHEDULED = CompiledStatement(
+_MARK_SCHEDULED = (
     update(scheduled_event)
     .where(scheduled_event.c.event_id == bindparam("event"))
     .values(options=bindparam("new_options"))

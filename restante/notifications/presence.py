@@ -15,7 +15,6 @@ from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import is_self_test
 from restante.storage.lookups import find_tenant_ids
-from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.inbox import presence
 from restante.storage.types import Instant
 
@@ -65,7 +64,7 @@ def write_presence(
     now = database_now(session)
     statement = _UPDATE_REQUESTED if is_request else _UPDATE_LAST_SEEN
     values = {"recipients": sorted(recipient_ids), "now": now, "slept_by": now - SLEEP_GAP}
-    if statement.run(session, values) == len(recipient_ids):
+    if session.execute(statement, values).rowcount == len(recipient_ids):
         return
     tenants = find_tenant_ids(session, list(recipient_ids))
     rows = [
@@ -102,8 +101,8 @@ _UPDATE = (
 )
 _LATEST = case((_LAST < _NOW, _NOW), else_=_LAST)
 _STAYED_AWAKE = presence.c.requested_at > bindparam("slept_by", type_=Instant)
-_UPDATE_LAST_SEEN = CompiledStatement(_UPDATE.values(last_seen_at=_LATEST))
-_UPDATE_REQUESTED = CompiledStatement(
+_UPDATE_LAST_SEEN = _UPDATE.values(last_seen_at=_LATEST)
+_UPDATE_REQUESTED = (
     _UPDATE.ordered_values(  # In MySQL, an assignment sees the results of earlier ones.
         ("last_seen_at", _LATEST),
         ("woke_at", case((_STAYED_AWAKE, presence.c.woke_at), else_=_NOW)),

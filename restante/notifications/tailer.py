@@ -15,7 +15,6 @@ from collections import deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import cache
-from typing import NamedTuple
 
 from sqlalchemy import TextClause, bindparam, delete, func, or_, select, text
 
@@ -23,7 +22,6 @@ from restante.lifecycle import State
 from restante.notifications.notify import Notification, notify
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.notifications import notification
 from restante.storage.types import Id, Instant
 
@@ -31,15 +29,6 @@ GAP_TIMEOUT_SECONDS = 10.0
 """How long a gap in the ids is queried again: twice the lock wait timeout."""
 MAX_GAPS = 500
 MAX_ROWS = 2_000
-
-
-class NotificationRow(NamedTuple):
-    """A notification that an inbox has changed."""
-
-    notification_id: int
-    recipient_id: bytes
-    project_id: bytes
-    head: int | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +58,7 @@ class Tailer:
         position, as after a restore.
         """
         # On an idle server, this is the only statement. It costs a third less than a range query.
-        highest = _MAX_ID.rows(session, {})[0][0] or 0
+        highest = session.scalar(_MAX_ID) or 0
         if self._last_id is None or highest < self._last_id:
             self._gaps.clear()
             self._skip_to(session, highest, after=0)
@@ -81,7 +70,7 @@ class Tailer:
             return []
         statement = _NEWER if not self._gaps else _NEWER_OR_IN_GAPS
         values = {"last": self._last_id, **({"missed": list(self._gaps)} if self._gaps else {})}
-        rows = statement.rows(session, values)
+        rows = session.execute(statement, values).all()
         return [
             StoredNotification(
                 r.notification_id, Notification(r.recipient_id, r.project_id, r.head)
@@ -122,7 +111,7 @@ class Tailer:
             del self._gaps[notification_id]
 
 
-_MAX_ID = CompiledStatement(select(func.max(notification.c.notification_id)))
+_MAX_ID = select(func.max(notification.c.notification_id))
 _COLUMNS = select(
     notification.c.notification_id,
     notification.c.recipient_id,
@@ -130,17 +119,13 @@ _COLUMNS = select(
     notification.c.head,
 )
 _IS_NEWER = notification.c.notification_id > bindparam("last")
-_NEWER = CompiledStatement(
-    _COLUMNS.where(_IS_NEWER).order_by(notification.c.notification_id).limit(MAX_ROWS),
-    NotificationRow,
-)
-_NEWER_OR_IN_GAPS = CompiledStatement(
+_NEWER = _COLUMNS.where(_IS_NEWER).order_by(notification.c.notification_id).limit(MAX_ROWS)
+_NEWER_OR_IN_GAPS = (
     _COLUMNS.where(
         or_(_IS_NEWER, notification.c.notification_id.in_(bindparam("missed", expanding=True)))
     )
     .order_by(notification.c.notification_id)
-    .limit(MAX_ROWS),
-    NotificationRow,
+    .limit(MAX_ROWS)
 )
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import Any
 
-from sqlalchemy import RowMapping, Table, bindparam, delete, select
+from sqlalchemy import RowMapping, Table, and_, delete, or_, select
 
 from restante.accounts.suspension import lock_tenant, save_status
 from restante.accounts.tenants import Tenant
@@ -21,7 +21,6 @@ from restante.errors import RestanteError
 from restante.operations.tenant_rows import Link, list_paths, run_batch, scan, walk
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import tenant
 from restante.storage.tables.audit import audit_chain, audit_entry
 from restante.storage.tables.inbox import inbox, lease_entry, scheduled_event, timer_entry
@@ -32,6 +31,7 @@ from restante.storage.transaction import Database
 ProgressReporter = Callable[[Table, int], None]
 """Receives a table and the number of its rows that were just deleted."""
 
+_KEYS_PER_DELETE = 50
 _DELETED_FIRST = (lease_entry, timer_entry, scheduled_event, inbox)
 """Without these rows, no timer fires, no event is published and no statistics are sampled."""
 
@@ -98,8 +98,9 @@ def _delete_children(
 
 
 def _delete_rows(session: Session, table: Table, rows: Sequence[RowMapping]) -> None:
-    keys = [{column.name: row[column] for column in table.primary_key} for row in rows]
-    _compile_delete(table).defer_merged(session, keys)
+    keys = [and_(*(column == row[column] for column in table.primary_key)) for row in rows]
+    for start in range(0, len(keys), _KEYS_PER_DELETE):
+        session.execute(delete(table).where(or_(*keys[start : start + _KEYS_PER_DELETE])))
 
 
 def _delete_tenant_row(session: Session, tenant_id: bytes, audit: AuditContext) -> bool:
@@ -134,9 +135,3 @@ def _list_child_links(parent: Table) -> list[Link]:
 def _list_id_columns(table: Table) -> list[Any]:
     """Return the primary key, and the columns that other tables refer to."""
     return [*table.primary_key, *(link.owner.parent for link in _list_child_links(table))]
-
-
-@cache
-def _compile_delete(table: Table) -> CompiledStatement[tuple[Any, ...]]:
-    by_key = (column == bindparam(column.name) for column in table.primary_key)
-    return CompiledStatement(delete(table).where(*by_key))

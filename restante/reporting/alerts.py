@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
 from itertools import islice
-from typing import NamedTuple
 
 from sqlalchemy import bindparam, func, select
 
@@ -41,7 +40,6 @@ from restante.sources.counts import RefusingSource, list_refusing_sources
 from restante.storage.clock import database_now
 from restante.storage.diagnostics import LowDisk, find_low_disk
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox, inbox_outage, lease_entry, timer_entry
 from restante.storage.tables.quarantine import event_failure
@@ -90,24 +88,6 @@ SCAN_LIMIT = 100
 """The number of events to scan at the head of each queue."""
 
 
-class ClaimEndRow(NamedTuple):
-    """The time at which a claim ended."""
-
-    ended_at: datetime
-
-
-class FailedEventIdRow(NamedTuple):
-    """The id of an event that has failed."""
-
-    event_id: bytes
-
-
-class FailureTimeRow(NamedTuple):
-    """The time of an event's failure."""
-
-    failed_at: datetime
-
-
 @dataclass(frozen=True, slots=True)
 class StalledEvents:
     """An inbox's events whose lease expired and that were not claimed again, earliest at `since`."""
@@ -136,29 +116,26 @@ def list_stalled_events(
         ):
             continue
         params = {"tenant": tenant_id, "recipient": overview.agent.id, "before": cutoff}
-        ends = [row.ended_at for row in _EXPIRED_LEASES.rows(session, params)]
-        if projects and _HAS_FAILED.rows(session, params):
-            heads = _REQUEUED_AFTER_EXPIRY.rows_for_each(
-                session, [{**params, "project": id_} for id_ in projects]
-            )
-            ends += [row.failed_at for rows in heads for row in rows]
+        ends = list(session.scalars(_EXPIRED_LEASES, params))
+        if projects and session.execute(_HAS_FAILED, params).first():
+            for id_ in projects:
+                ends += session.scalars(_REQUEUED_AFTER_EXPIRY, {**params, "project": id_})
         if ends:
             found.append(StalledEvents(overview, len(ends), min(ends)))
     return sorted(found, key=lambda item: item.since)
 
 
 # Leases that have expired, but that neither maintenance nor a request has processed yet.
-_EXPIRED_LEASES = CompiledStatement(
+_EXPIRED_LEASES = (
     select(lease_entry.c.due_at.label("ended_at"))
     .where(
         lease_entry.c.recipient_id == bindparam("recipient"),
         lease_entry.c.due_at <= bindparam("before"),
     )
     .order_by(lease_entry.c.due_at)
-    .limit(SCAN_LIMIT),
-    ClaimEndRow,
+    .limit(SCAN_LIMIT)
 )
-_HAS_FAILED = CompiledStatement(
+_HAS_FAILED = (
     select(event_failure.c.event_id)
     .with_hint(event_failure, "FORCE INDEX (ix_restante_event_failure_by_inbox)", "mysql")
     .where(
@@ -166,22 +143,20 @@ _HAS_FAILED = CompiledStatement(
         event_failure.c.recipient_id == bindparam("recipient"),
         event_failure.c.quarantined_at.is_(None),
     )
-    .limit(1),
-    FailedEventIdRow,
+    .limit(1)
 )
 _HEADS = (
     select_claimable(agent_inbox.c.event_id, agent_inbox.c.claim_ended_by)
     .limit(SCAN_LIMIT)
     .subquery()
 )
-_REQUEUED_AFTER_EXPIRY = CompiledStatement(
+_REQUEUED_AFTER_EXPIRY = (
     select(event_failure.c.failed_at)
     .join_from(_HEADS, event_failure, event_failure.c.event_id == _HEADS.c.event_id)
     .where(
         _HEADS.c.claim_ended_by == ClaimEnd.LEASE_EXPIRED.value,
         event_failure.c.failed_at <= bindparam("before"),
-    ),
-    FailureTimeRow,
+    )
 )
 
 

@@ -134,7 +134,7 @@ def _query(session: Session, agent_ids: Sequence[bytes]) -> dict[bytes, Reachabi
 
 def get_presences(session: Session, recipient_ids: list[bytes]) -> dict[bytes, dict[str, Any]]:
     """Query only `mode` and `last_seen_at` of several recipients, by recipient id."""
-    rows = _SELECT_PRESENCES.rows(session, {"recipients": recipient_ids})
+    rows = map(PresenceRow._make, session.execute(_SELECT_PRESENCES, {"recipients": recipient_ids}))
     return {row.recipient_id: _serialize_presence(session, row) for row in rows}
 
 
@@ -194,12 +194,9 @@ def _build_presence_columns(agent_id: Any) -> list[ColumnElement[Any]]:
     ]
 
 
-_SELECT_PRESENCES = CompiledStatement(
-    select(inbox.c.recipient_id, *_build_presence_columns(inbox.c.recipient_id)).where(
-        inbox.c.recipient_id.in_(bindparam("recipients", expanding=True))
-    ),
-    PresenceRow,
-)
+_SELECT_PRESENCES = select(
+    inbox.c.recipient_id, *_build_presence_columns(inbox.c.recipient_id)
+).where(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
 _PENDING = (
     select_in_states(*PENDING_STATES)
     .where(inbox.c.recipient_id == bindparam("recipient"))

@@ -31,7 +31,6 @@ from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import clock_offset, database_now, format_timestamp, utc_now
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.pagination import Page
 from restante.storage.tables.inbox import (
     agent_inbox,
@@ -53,29 +52,6 @@ Position = int | str
 
 # The `read` scope covers receipts. So does `publish`, so that a producer can follow its own events.
 RECEIPT_ACTIONS = (ScopeAction.READ, ScopeAction.PUBLISH)
-
-
-class ReceiptRow(NamedTuple):
-    """An event in an inbox with the columns that its receipt needs, and the database's time."""
-
-    recipient_id: bytes
-    sequence_number: int
-    project_id: bytes
-    state: int
-    attempts: int
-    available_at: datetime
-    first_claimed_at: datetime | None
-    claim_expires_at: datetime | None
-    expires_at: datetime | None
-    due_at: datetime | None
-    finished_at: datetime | None
-    envelope: bytes
-    options: bytes | None
-    result: bytes | None
-    progress: bytes | None
-    has_failed: bool
-    has_answer: bool
-    now: datetime
 
 
 class ReceiptListEntry(NamedTuple):
@@ -142,7 +118,7 @@ def _find_visible(
     session: Session, producer: Principal, event_id: bytes
 ) -> tuple[rows.LocatedEvent, datetime]:
     """Return an event and the database's time, with one statement if the event is in an inbox."""
-    row = _IN_INBOX.first(session, {"event": event_id, "tenant": producer.tenant_id})
+    row = session.execute(_IN_INBOX, {"event": event_id, "tenant": producer.tenant_id}).first()
     if row is None:
         event = rows.find_event(session, event_id, without=("payload",))
         check_visible(session, producer, event, TenantScope.EVENTS_READ, verbs=RECEIPT_ACTIONS)
@@ -349,10 +325,12 @@ def _stage(state: State, claimed_at: datetime | None) -> str:
     return "available" if claimed_at is None else "claimed"
 
 
-_IN_INBOX = CompiledStatement(
+_IN_INBOX = (
     rows.join_content(
         rows.select_by_event_id(
-            *(agent_inbox.c[name] for name in ReceiptRow._fields if name in agent_inbox.c),
+            *agent_inbox.c["recipient_id", "sequence_number", "project_id", "state", "attempts"],
+            *agent_inbox.c["available_at", "first_claimed_at", "claim_expires_at"],
+            *agent_inbox.c["expires_at", "due_at", "finished_at"],
             *event_content.c["envelope", "options", "result", "progress"],
             exists().where(event_failure.c.event_id == agent_inbox.c.event_id).label("has_failed"),
             exists().where(answer.c.event_id == agent_inbox.c.event_id).label("has_answer"),
@@ -360,6 +338,5 @@ _IN_INBOX = CompiledStatement(
         )
     )
     .join(inbox, inbox.c.recipient_id == agent_inbox.c.recipient_id)
-    .where(agent_inbox.c.event_id == bindparam("event"), inbox.c.tenant_id == bindparam("tenant")),
-    ReceiptRow,
+    .where(agent_inbox.c.event_id == bindparam("event"), inbox.c.tenant_id == bindparam("tenant"))
 )
