@@ -21,7 +21,7 @@ from restante.lifecycle import RELEASE_LOOP, LockedEvent
 from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.tables.inbox import inbox
+from restante.storage.lookups import find_tenant_ids
 from restante.storage.tables.quarantine import event_failure
 
 MAX_MESSAGE_LENGTH = 2_000
@@ -118,7 +118,7 @@ def save_failures(session: Session, failed: Sequence[FailedEvent], now: datetime
     event_ids = [item.event.event_id for item in failed if item.attempt]
     known = set(session.scalars(_FIND_FAILURES, {"events": event_ids}) if event_ids else ())
     recipient_ids = list({item.event.recipient_id for item in failed})
-    tenant_ids = dict(session.execute(_TENANTS, {"recipients": recipient_ids}).all())
+    tenant_ids = find_tenant_ids(session, recipient_ids)
     for event, failure, attempt, quarantine_reason, may_be_undone in failed:
         if may_be_undone and not quarantine_reason and event.event_id in known:
             continue
@@ -228,8 +228,5 @@ _LAST_FAILURE = select(
 ).where(event_failure.c.event_id == bindparam("event"))
 _FIND_FAILURES = select(event_failure.c.event_id).where(
     event_failure.c.event_id.in_(bindparam("events", expanding=True))
-)
-_TENANTS = select(inbox.c.recipient_id, inbox.c.tenant_id).where(
-    inbox.c.recipient_id.in_(bindparam("recipients", expanding=True))
 )
 _UPDATE_FAILURE = update(event_failure).where(event_failure.c.event_id == bindparam("event"))

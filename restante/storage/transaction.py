@@ -71,7 +71,6 @@ class TransactionState:
         before_commit: Hooks that write just before COMMIT, in order.
         before_commit_last: Hooks that write after all of `before_commit`.
         after_commit: Best-effort callbacks that run after COMMIT.
-        error: The error of a failed before-commit hook. The transaction cannot commit after it.
         values: The values of `TransactionLocal` variables.
 
     """
@@ -81,11 +80,10 @@ class TransactionState:
     before_commit: list[Callable[[Session], None]] = field(default_factory=list)
     before_commit_last: list[Callable[[Session], None]] = field(default_factory=list)
     after_commit: list[Callable[[], None]] = field(default_factory=list)
-    error: BaseException | None = None
     values: dict[TransactionLocal[Any], Any] = field(default_factory=dict)
 
 
-def transaction_state(session: Session) -> TransactionState:
+def _get_state(session: Session) -> TransactionState:
     """Return the state of the session's transaction."""
     state: TransactionState = session.info[TransactionState]
     return state
@@ -103,12 +101,12 @@ class TransactionLocal(Generic[T]):
 
     def setdefault(self, session: Session, default: T) -> T:
         """Return the value, after setting it to `default` if there was none."""
-        value: T = transaction_state(session).values.setdefault(self, default)
+        value: T = _get_state(session).values.setdefault(self, default)
         return value
 
     def pop(self, session: Session) -> T | None:
         """Remove and return the value, or return None if there is none."""
-        value: T | None = transaction_state(session).values.pop(self, None)
+        value: T | None = _get_state(session).values.pop(self, None)
         return value
 
 
@@ -145,7 +143,7 @@ def retry_on_duplicate() -> Iterator[None]:
 
 def before_commit(session: Session, write: Callable[[Session], None]) -> None:
     """Register `write` to run just before COMMIT. Registering it again has no effect."""
-    hooks = transaction_state(session).before_commit
+    hooks = _get_state(session).before_commit
     if write not in hooks:
         hooks.append(write)
 
@@ -155,7 +153,7 @@ def before_commit_last(session: Session, write: Callable[[Session], None]) -> No
 
     Use this for writes to heavily contended rows, so that their locks are held only briefly.
     """
-    hooks = transaction_state(session).before_commit_last
+    hooks = _get_state(session).before_commit_last
     if write not in hooks:
         hooks.append(write)
 
@@ -163,27 +161,19 @@ def before_commit_last(session: Session, write: Callable[[Session], None]) -> No
 def run_before_commit(session: Session) -> None:
     """Run the before-commit hooks in the order in which they were registered.
 
-    If a hook fails, the transaction must be rolled back. Calling this again raises the same error.
+    If a hook fails, the transaction must be rolled back.
     """
-    state = transaction_state(session)
-    if state.error is not None:
-        raise state.error
+    state = _get_state(session)
     while writes := state.before_commit or state.before_commit_last:
-        try:
-            writes.pop(0)(session)
-        except BaseException as error:
-            state.error = error
-            raise
+        writes.pop(0)(session)
 
 
-def run_after_commit(session: Session) -> None:
+def _run_after_commit(session: Session) -> None:
     """Run the after-commit hooks of a transaction that has committed.
 
     An error is logged instead of raised, because the caller must not repeat the transaction.
     """
-    state = transaction_state(session)
-    hooks, state.after_commit = state.after_commit, []
-    for hook in hooks:
+    for hook in _get_state(session).after_commit:
         try:
             hook()
         except Exception:
@@ -195,7 +185,7 @@ def after_commit(session: Session, hook: Callable[[], None]) -> None:
 
     The callback is lost if the process dies. Store work that must happen in a row instead.
     """
-    transaction_state(session).after_commit.append(hook)
+    _get_state(session).after_commit.append(hook)
 
 
 class Database:
@@ -273,7 +263,7 @@ class Database:
                     self._sqlite_lock.release()
             else:
                 raise Overloaded
-        run_after_commit(session)
+        _run_after_commit(session)
         return result
 
     def new_session(self, retries: int = 0, *, wait: bool = True) -> FastSession:

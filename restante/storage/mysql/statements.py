@@ -130,21 +130,13 @@ class CompiledStatement(Generic[RowT_co]):
         rows = self.rows(session, values)
         return rows[0] if rows else None
 
-    def run(self, session: Session, values: Values) -> int:
-        """Execute an UPDATE and return the number of rows that it matched."""
-        connection = get_connection(session)
-        if connection.dialect.name == "sqlite":
-            return connection.execute(self._core, dict(values)).rowcount
-        (result,) = _execute(session, connection, [self._render(connection, values)])
-        return result.rowcount
-
     def defer(self, session: Session, values: Values) -> None:
         """Send an UPDATE with the session's next statement, or at once if the session cannot defer."""
         connection = get_connection(session)
-        if isinstance(session, FastSession) and connection.dialect.name != "sqlite":
-            session.defer(self._render(connection, values))
+        if connection.dialect.name == "sqlite":
+            connection.execute(self._core, dict(values))
         else:
-            self.run(session, values)
+            _defer(session, connection, [self._render(connection, values)])
 
     def defer_read(
         self, session: Session, values: Values, on_rows: Callable[[Sequence[RowT_co]], None]
@@ -179,7 +171,7 @@ class CompiledStatement(Generic[RowT_co]):
         connection = get_connection(session)
         if connection.dialect.name == "sqlite" or not isinstance(session, FastSession):
             for values in value_sets:
-                self.run(session, values)
+                self.defer(session, values)
         else:
             session.defer(*self._render_merged(connection, value_sets))
 
