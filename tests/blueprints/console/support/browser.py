@@ -41,7 +41,8 @@ class Browser:
 
     @property
     def page(self) -> Element:
-        return parse(self.answer.text)
+        """The current page. A browser does not show the body of a redirect."""
+        return parse("" if self.answer.status_code == 303 else self.answer.text)
 
     @property
     def heading(self) -> str:
