@@ -162,8 +162,9 @@ def _discover_pages(console: Console) -> dict[str, str]:
         status = browser.get(url).status_code
         if status == 404:
             raise RuntimeError(f"GET {url} returned 404. Check the seed data.")
-        if status == 200:  # Other pages redirect or need more parameters.
-            urls[template] = url
+        if status != 200:  # The page redirects or needs more parameters.
+            continue
+        urls[template] = url
         for link in _find_links(browser.page, url):
             variant = _to_template(link, console.ids)
             parts = urlsplit(variant)
