@@ -10,7 +10,7 @@ from http.client import HTTPException
 from itertools import chain, cycle, islice
 from typing import Any
 
-from bench.harness.clients import Agent, HTTPClient, generate_payloads
+from bench.harness.clients import Agent, HTTPClient, HTTPConnection, generate_payloads
 from bench.harness.noise import Noise, RawRequest
 from bench.harness.scenario import Context, Outcome, Result, Target, percentile
 from bench.harness.servers import RestanteServer
@@ -59,6 +59,7 @@ def _measure(context: Context, server: Server) -> Result:
         agents = app.create_agents(4)
         tenant = NoisyTenant(app)
         floods = _build_floods(tenant, context.args.noise)
+        _render_documentation(app.port)
         probe(app.port, agents, _stop_after(WARMUP_SECONDS))
         quiet = probe(app.port, agents, _stop_after(seconds / 2))
         results = {}
@@ -71,6 +72,13 @@ def _measure(context: Context, server: Server) -> Result:
             results[name]["noise_statuses"] = {k: dict(v) for k, v in sorted(statuses.items())}
         peak_kib = max(map(peak_rss_kib, app.worker_pids()))
     return {"quiet": quiet, "floods": results, "peak_rss_mib": round(peak_kib / 1024)}
+
+
+def _render_documentation(port: int) -> None:
+    """Make the workers build their search index, which takes seconds but happens only once."""
+    for _ in range(30):
+        with closing(HTTPConnection(port)) as connection:
+            connection.fetch("GET", "/docs/search?q=event", None, {})
 
 
 def _build_floods(tenant: NoisyTenant, names: str | None) -> dict[str, list[list[RawRequest]]]:

@@ -40,6 +40,8 @@ SETTLEMENT_ENDPOINTS = frozenset(
     for name in ("ack_event", "release_event", "reject_event", "renew_event", "settle_events")
 )
 """These have a share of their own, because a lease may expire while they wait."""
+URGENT_PATHS = ("/oauth/token", "/sign-in", "/health/ready", "/metrics")
+"""Anonymous requests to routes that start like this do not wait behind those to other routes."""
 REFUSAL_DELAY_SECONDS = 5.0
 """The delay of the response to a request that got no turn, so that retries stay cheap."""
 _CHUNK_BYTES = 256 * 1024
@@ -148,11 +150,13 @@ def _make_ticket(http_request: Request, owner: Owner | None) -> Ticket:
     blueprint = endpoint.partition(".")[0]
     if owner is None:
         owner = Owner(ANONYMOUS, (blueprint, http_request.remote_addr))
-    elif blueprint != "console":  # An open page is no reason to lower other tenants' shares.
+        if http_request.path == "/health/live":
+            return Ticket(scheduler, owner, Queue.LIVENESS)
+        is_urgent = endpoint and http_request.path.startswith(URGENT_PATHS)
+        return Ticket(scheduler, owner, Queue.URGENT if is_urgent else Queue.NORMAL)
+    if blueprint != "console":  # An open page is no reason to lower other tenants' shares.
         scheduler.mark_active(owner.tenant)
-    is_urgent = blueprint == "health" or (
-        endpoint in SETTLEMENT_ENDPOINTS and owner.tenant != ANONYMOUS
-    )
+    is_urgent = endpoint in SETTLEMENT_ENDPOINTS
     return Ticket(scheduler, owner, Queue.URGENT if is_urgent else Queue.NORMAL)
 
 

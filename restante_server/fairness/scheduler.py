@@ -34,7 +34,9 @@ class Queue(StrEnum):
 
     NORMAL = "normal"
     URGENT = "urgent"
-    """Settlements and health checks."""
+    """Settlements, and the anonymous requests for a token, a sign-in, readiness or metrics."""
+    LIVENESS = "liveness"
+    """The liveness check, which must not wait behind requests that wait for the database."""
     LARGE = "large"
     """Requests with a body above `LARGE_BYTES`, which can take 40 times its size when parsed."""
 
@@ -50,6 +52,7 @@ class Share(NamedTuple):
 SHARES = {
     Queue.NORMAL: Share(alone=32, beside_others=2, anonymous=2),
     Queue.URGENT: Share(alone=32, beside_others=2, anonymous=2),
+    Queue.LIVENESS: Share(alone=1, beside_others=1, anonymous=1),
     Queue.LARGE: Share(alone=4, beside_others=1, anonymous=2),
 }
 """Group commit needs many concurrent requests, but each one adds to another tenant's latency."""
@@ -63,7 +66,7 @@ MAX_WAIT_SECONDS = 10.0
 CONNECTION_WAIT_SECONDS = 1.0
 YIELD_SECONDS = 0.000_001
 """Any sleep above zero makes gevent look at the other sockets."""
-GIVE_WAY_SECONDS = {Queue.NORMAL: 0.03, Queue.URGENT: 0.03, Queue.LARGE: 0.002}
+GIVE_WAY_SECONDS = dict.fromkeys(Queue, 0.03) | {Queue.LARGE: 0.002}
 """The delay of a turn, see `must_give_way`. A large inbound webhook needs hundreds of turns."""
 ANONYMOUS_DELAY_FACTOR = 5
 MIN_ANONYMOUS_DELAY_SECONDS, MAX_ANONYMOUS_DELAY_SECONDS = 0.02, 0.5
@@ -163,7 +166,9 @@ class Scheduler:
         if pool.acquire(owner, amount, timeout=0):
             return True
         started_at = time.monotonic()
-        is_full = pool.is_waiting(owner) and pool.count_waiting(owner.tenant) >= self.max_queued
+        # A signed webhook has the same owner as forged ones until it has been checked.
+        is_repeat = owner.tenant != UNVERIFIED and pool.is_waiting(owner)
+        is_full = is_repeat and pool.count_waiting(owner.tenant) >= self.max_queued
         granted = not is_full and pool.acquire(owner, amount, timeout=timeout)
         self._on_wait(name, time.monotonic() - started_at, granted)
         return granted

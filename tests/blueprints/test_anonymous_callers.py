@@ -116,6 +116,10 @@ def test_anonymous_request_without_a_turn_is_not_refused_at_once(
     pauses: list[float] = []
     environ = {"gunicorn.socket": SimpleNamespace(pause=pauses.append)}
     assert world.client.get("/docs", environ_overrides=environ).status_code == 503
+    assert world.client.get("/sign-in", base_url=world.state.settings.public_url).status_code == 200
+    world.state.scheduler.turns[Queue.URGENT].force(
+        Owner(ANONYMOUS, 0), SHARES[Queue.URGENT].anonymous
+    )
     assert world.client.get("/health/live", environ_overrides=environ).status_code == 200
     assert len(pauses) == 1
 

@@ -29,7 +29,6 @@ from werkzeug.test import create_environ
 from app import create_app
 from restante.notifications.hub import Deduplicator
 from restante.operations import incarnation
-from restante.reporting.stats import usage
 from restante.storage.mysql.rewind import RewindDetector
 from restante_server.config import Settings
 from restante_server.jobs.base import JobGroup
@@ -70,7 +69,6 @@ def measure_costs(database_url: str, folder: Path) -> dict[str, Work]:
 def write_costs(database_url: str, folder: str) -> None:
     """Run the scenarios in this process, and save their work in `folder`."""
     gc.disable()  # A collection calls finalizers.
-    usage.RECHECK_BYTES = 0  # Otherwise the meter reads the events in idle passes too.
     with time_machine.travel(datetime(2030, 1, 1, tzinfo=UTC), tick=False) as clock:
         server = _Server(database_url, Path(folder), clock.shift)
         costs = {}
