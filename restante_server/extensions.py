@@ -24,7 +24,6 @@ from sqlalchemy import orm
 
 from restante.accounts.origins import AllowedOrigins
 from restante.audit.repeats import RepeatSummarizer
-from restante.auth.access_tokens import Claims
 from restante.auth.authenticator import Authenticator
 from restante.auth.denials import DenialRecorder
 from restante.auth.login.oidc_client import OidcProvider
@@ -49,7 +48,6 @@ from restante.instrumentation import combine_listeners
 from restante.member_notifications.notifier import MemberNotifier
 from restante.notifications.hub import Hub
 from restante.notifications.presence import PresenceBuffer
-from restante.notifications.streams import OpenStreams
 from restante.notifications.waiting import WaitingRequests
 from restante.reporting.stats.counters import CounterBuffer
 from restante.session import Session
@@ -73,6 +71,7 @@ from restante_server.fairness.scheduler import (
 )
 from restante_server.fairness.semaphore import Owner
 from restante_server.metrics import Metrics
+from restante_server.streams import OpenStreams
 from restante_server.tracing import make_tracer_provider
 
 if TYPE_CHECKING:
@@ -168,7 +167,7 @@ class AppState:
     denials: DenialRecorder
     audit_repeats: RepeatSummarizer
     hub: Hub
-    streams: OpenStreams[Claims]
+    streams: OpenStreams
     presence: PresenceBuffer
     reachability: ReachabilityCache
     metrics: Metrics

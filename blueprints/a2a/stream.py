@@ -17,16 +17,15 @@ from flask import Response
 from blueprints.a2a.call import A2ACall, run_authorized
 from blueprints.agents.stream import HEADERS, MEDIA_TYPE, FrameIterator
 from blueprints.api.call import LATENCY_START_KEY
-from blueprints.api.stream_socket import StreamSocket
 from restante.a2a.agents import Channel
 from restante.a2a.errors import A2AError, WaitEnded
 from restante.a2a.tasks import Task
 from restante.a2a.views import Json, list_updates, read_task, serialize_task
-from restante.auth.access_tokens import Claims
 from restante.errors import OutcomeUnknown, Overloaded, RateLimited, RestanteError
 from restante.notifications.notify import OUTCOME
-from restante.notifications.streams import MAX_STREAMS_PER_AGENT, EndReason, Stream
+from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from restante.session import Session
+from restante_server.streams import EndReason, Stream, StreamSocket
 
 MAX_WAIT_SECONDS = 600
 """How long a blocking send waits. An agent can be offline for days."""
@@ -70,7 +69,7 @@ def check_stream_limits(call: A2ACall) -> None:
 def follow_task(
     call: A2ACall,
     start: Callable[[], tuple[Task, Json]],
-    build_body: Callable[[A2ACall, Stream[Claims], Task, Json], TaskFrames],
+    build_body: Callable[[A2ACall, Stream, Task, Json], TaskFrames],
 ) -> Response:
     """Return a response that stays open and follows a task.
 
@@ -110,24 +109,15 @@ def follow_task(
     )
 
 
-class TaskFrames(FrameIterator[Claims]):
+class TaskFrames(FrameIterator):
     """The frames of a task's stream. With `ends_at_input`, it also ends when the task needs input."""
 
-    __slots__ = (
-        "_agent_id",
-        "_caller",
-        "_encoder",
-        "_ends_at_input",
-        "_read_at",
-        "_state",
-        "_task",
-    )
     media_type, keep_alive = MEDIA_TYPE, b": keep-alive\n\n"
 
     def __init__(
         self,
         call: A2ACall,
-        stream: Stream[Claims],
+        stream: Stream,
         task: Task,
         snapshot: Json,
         *,
@@ -164,7 +154,7 @@ class TaskFrames(FrameIterator[Claims]):
     def _is_finished(self) -> bool:
         return self._task.is_terminal or (self._ends_at_input and not self._task.is_active)
 
-    def _take_due_frames(self, stream: Stream[Claims]) -> bytes:
+    def _take_due_frames(self, stream: Stream) -> bytes:
         """Return the frames of the task's new entries, or else a keep-alive if one is due."""
         keep_alive = self.keep_alive if stream.heartbeat_pending else b""
         stream.heartbeat_pending = self._caller.confirmed = False
@@ -213,13 +203,12 @@ class BlockingResponse(TaskFrames):
     Until then it sends whitespace, which JSON allows before a value (RFC 8259, section 2).
     """
 
-    __slots__ = ("_history_length",)
     media_type, keep_alive = "application/json", b" "
 
     def __init__(
         self,
         call: A2ACall,
-        stream: Stream[Claims],
+        stream: Stream,
         task: Task,
         snapshot: Json,
         *,

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import random
 import time
-from typing import Any, Generic, Self
+from typing import Any, Self
 
 from flask import Request, Response, request
 from orjson import dumps
@@ -35,20 +35,19 @@ from blueprints.api.fields import QueryCursor, QueryModel
 from blueprints.api.idempotency import reject_idempotency_key
 from blueprints.api.parsing import read_content, read_query
 from blueprints.api.responses import ResponseModel
-from blueprints.api.stream_socket import StreamSocket
 from restante.accounts.names import ME
 from restante.auth.authenticator import Caller
 from restante.auth.tickets import TICKET_SECONDS, consume_ticket, find_ticket, issue_ticket
 from restante.errors import AmbiguousCredentials, Overloaded, Unauthenticated
-from restante.inbox.summary import InitialState, load_initial_state
+from restante.inbox.summary import InboxSummary, load_initial_state
 from restante.notifications.notify import Notification
-from restante.notifications.streams import EndReason, FinalFrame, OpenStreams, Stream, SubscriberT
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
 from restante.storage.clock import to_unix_time
 from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
+from restante_server.streams import EndReason, FinalFrame, OpenStreams, Stream, StreamSocket
 
 router = Router(agents, tag="Notifications")
 
@@ -111,11 +110,7 @@ def _authenticate_subscriber(http_request: Request, agent_id: str) -> tuple[Call
             used, expired, unknown or issued to another agent.
         AmbiguousCredentials: The request has both a ticket and a token.
     """
-    ticket = (
-        http_request.args.get(TICKET_PARAMETER)
-        if http_request.environ.get("QUERY_STRING")
-        else None
-    )
+    ticket = http_request.args.get(TICKET_PARAMETER)
     if ticket is None:
         return identify(http_request), None
     if (
@@ -140,16 +135,12 @@ class SubscribeQuery(QueryModel):
     ticket: str | None = None
 
 
-class FrameIterator(Generic[SubscriberT]):
+class FrameIterator:
     """The body of an SSE response: an iterator that blocks until the next frame is due."""
 
-    __slots__ = ("_first", "_notified_at", "_stream", "_streams")
-
-    def __init__(
-        self, streams: OpenStreams[SubscriberT], stream: Stream[SubscriberT], first: bytes
-    ) -> None:
+    def __init__(self, streams: OpenStreams, stream: Stream, first: bytes) -> None:
         self._streams = streams
-        self._stream: Stream[SubscriberT] | None = stream
+        self._stream: Stream | None = stream
         self._first: bytes | None = first
         self._notified_at = 0.0
 
@@ -181,7 +172,7 @@ class FrameIterator(Generic[SubscriberT]):
         if self._stream is not None:
             self._stream.connection = StreamSocket(connection)
 
-    def _take_due_frames(self, stream: Stream[SubscriberT]) -> bytes:
+    def _take_due_frames(self, stream: Stream) -> bytes:
         """Return the notification and heartbeat frames that are due, if any."""
         frame = b""
         if stream.notified:
@@ -213,8 +204,7 @@ def subscribe(agent_id: str) -> Response:
     state = app_state()
     caller, ticket = _authenticate_subscriber(request, agent_id)
     if is_signed(request.environ):
-        http_request = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - This is Flask's documented way to unwrap the proxy.
-        check_signature(http_request, caller, lambda: read_content(http_request, SMALL_BODY_BYTES))
+        check_signature(request, caller, lambda: read_content(request, SMALL_BODY_BYTES))
     confirm_now(caller)
     claims, principal = caller.claims, caller.principal
     path = {"agent_id": agent_id}
@@ -239,7 +229,8 @@ def subscribe(agent_id: str) -> Response:
         initial = state.database.run(lambda session: _start_stream(session, principal, ticket))
         stream.head = max(stream.head, initial.head)
         state.streams.limit_to_token(stream, claims.expires_at - to_unix_time(initial.now))
-        if initial.should_notify(query.after_cursor):
+        is_behind = query.after_cursor is not None and query.after_cursor < initial.head
+        if is_behind or initial.claimable():
             stream.deliver(Notification(principal.id, projects[0], initial.head))
         if (connection := request.environ.get("gunicorn.socket")) is not None:
             stream.connection = StreamSocket(connection)
@@ -254,7 +245,7 @@ def subscribe(agent_id: str) -> Response:
     return Response(frames, content_type=MEDIA_TYPE, headers=HEADERS, direct_passthrough=True)
 
 
-def _start_stream(session: Session, principal: Principal, ticket: str | None) -> InitialState:
+def _start_stream(session: Session, principal: Principal, ticket: str | None) -> InboxSummary:
     """Load the inbox's initial state, and consume the ticket in the same transaction.
 
     A request that fails before this point therefore leaves its ticket usable.
@@ -265,15 +256,15 @@ def _start_stream(session: Session, principal: Principal, ticket: str | None) ->
     return initial
 
 
-def ready_frame(initial: InitialState, heartbeat_seconds: float) -> bytes:
+def ready_frame(initial: InboxSummary, heartbeat_seconds: float) -> bytes:
     """Return the first frame. Its `retry` delay is random, so that clients do not reconnect together."""
     retry_ms = random.randint(*RETRY_MS)  # noqa: S311 - Jitter is not a secret.
     seconds = int(heartbeat_seconds) if heartbeat_seconds.is_integer() else heartbeat_seconds
     data = dumps(
         {
-            "epoch": initial.epoch,
+            "epoch": initial.epoch.hex(),
             "head": initial.head,
-            "claimable": initial.claimable,
+            "claimable": initial.claimable(),
             "heartbeat_seconds": seconds,
         }
     )

@@ -21,13 +21,13 @@ from werkzeug.exceptions import BadRequest, HTTPException, RequestEntityTooLarge
 
 from blueprints.api.admission import read_admitted
 from blueprints.api.body_limits import SMALL_BODY_BYTES
-from blueprints.api.stream_socket import StreamSocket
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.auth.access_tokens import Claims
 from restante.auth.authenticator import Caller
 from restante.errors import Overloaded
 from restante.permissions.principal import Principal
+from restante_server.streams import StreamSocket
 
 Model = TypeVar("Model", bound=BaseModel)
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import Any, NamedTuple, Protocol
@@ -362,22 +361,7 @@ def _select_due_recipient() -> ColumnElement[bytes]:
     )
 
 
-@dataclass(frozen=True, slots=True)
-class InitialState:
-    """The state of an inbox when a doorbell stream opens. `claimable` stops at `COUNT_CAP`."""
-
-    now: datetime
-    epoch: str
-    head: int
-    claimable: int
-
-    def should_notify(self, after_cursor: int | None) -> bool:
-        """Return whether there are events to claim, or events after this cursor."""
-        return self.claimable > 0 or (after_cursor is not None and self.head > after_cursor)
-
-
-def load_initial_state(session: Session, principal: Principal) -> InitialState:
+def load_initial_state(session: Session, principal: Principal) -> InboxSummary:
     """Run an inbox's due timers and return its state. Raises NotFound if there is no such inbox."""
     query = SummaryQuery(principal.id, principal.require_any(ScopeAction.READ))
-    summary = refresh_summaries(session, [query], nowait=False)[query.recipient_id]
-    return InitialState(summary.now, summary.epoch.hex(), summary.head, summary.claimable())
+    return refresh_summaries(session, [query], nowait=False)[query.recipient_id]

@@ -4,6 +4,5 @@ Read `notify` first, then `hub`. A notification reaches the hub of its own proce
 other processes on the same host through `peers`, and other hosts through the table that `tailer`
 polls. Delivery is best effort, so a periodic sweep finds any events that were missed.
 
-`streams` tracks the open streams of one process, and `registry` those of all processes. `presence`
-records when agents were last seen.
+`registry` lists the open streams of all processes. `presence` records when agents were last seen.
 """

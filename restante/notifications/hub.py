@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import threading
 import time
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
-from types import TracebackType
 from typing import Self
 
 from restante.notifications.notify import Notification
@@ -24,28 +23,19 @@ class Subscription:
     `notified_at` is the monotonic time of the latest notification.
     """
 
-    __slots__ = ("_hub", "_woken", "head", "notified", "notified_at", "project_ids", "recipient_id")
-
-    def __init__(
-        self, hub: Hub, recipient_id: bytes, project_ids: Iterable[bytes], head: int = 0
-    ) -> None:
+    def __init__(self, hub: Hub, recipient_id: bytes, project_ids: Iterable[bytes]) -> None:
         self._hub = hub
         self._woken = threading.Event()
         self.recipient_id = recipient_id
         self.project_ids = frozenset(project_ids)
-        self.head = head
+        self.head = 0
         self.notified = False
         self.notified_at = 0.0
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def deliver(self, notification: Notification) -> bool:
@@ -99,8 +89,6 @@ class Subscription:
 
 class Relay(Subscription):
     """A subscription that wakes another one, so that a subscriber can wait for two things."""
-
-    __slots__ = ("_target",)
 
     def __init__(
         self, hub: Hub, recipient_id: bytes, project_ids: Iterable[bytes], target: Subscription
@@ -220,68 +208,34 @@ class Deduplicator:
     subscriber's first query already covers the earlier notifications.
     """
 
-    def __init__(
-        self,
-        *,
-        window_seconds: float = DEDUPLICATION_SECONDS,
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
-        self._window_seconds = window_seconds
+    def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._lock = threading.Lock()
-        self._direct: dict[Notification, list[float]] = {}
-        self._from_table: dict[Notification, list[float]] = {}
-        self._order: deque[tuple[float, Notification]] = deque()
+        self._balances: OrderedDict[Notification, tuple[int, float]] = OrderedDict()
+        """The direct arrivals minus the rows, and when that balance expires. The oldest is first."""
 
     def record_direct(self, notifications: Iterable[Notification]) -> None:
         """Record notifications that arrived directly."""
-        now = self._clock()
         with self._lock:
-            self._expire(now)
             for notification in notifications:
-                if not _pop_oldest(self._from_table, notification):
-                    self._remember(self._direct, notification, now)
+                self._add(notification, 1)
 
     def filter_new(self, notifications: Iterable[Notification]) -> list[Notification]:
         """Return the notifications from the table that did not arrive directly."""
-        now = self._clock()
         with self._lock:
-            self._expire(now)
-            return [
-                notification for notification in notifications if self._is_new(notification, now)
-            ]
+            return [each for each in notifications if self._add(each, -1) < 0]
 
     def clear_direct(self) -> None:
         """Clear the direct arrivals, because the tailer may never read their rows."""
         with self._lock:
-            self._direct.clear()
+            self._balances = OrderedDict((n, b) for n, b in self._balances.items() if b[0] < 0)
 
-    def _is_new(self, notification: Notification, now: float) -> bool:
-        if _pop_oldest(self._direct, notification):
-            return False
-        self._remember(self._from_table, notification, now)
-        return True
-
-    def _remember(
-        self, arrivals: dict[Notification, list[float]], notification: Notification, now: float
-    ) -> None:
-        arrivals.setdefault(notification, []).append(now)
-        self._order.append((now, notification))
-
-    def _expire(self, now: float) -> None:
-        while self._order and self._order[0][0] + self._window_seconds < now:
-            arrived_at, notification = self._order.popleft()
-            for arrivals in (self._direct, self._from_table):
-                if (times := arrivals.get(notification)) and times[0] <= arrived_at:
-                    _pop_oldest(arrivals, notification)
-
-
-def _pop_oldest(arrivals: dict[Notification, list[float]], notification: Notification) -> bool:
-    """Remove the oldest arrival of a notification, and return whether there was one."""
-    times = arrivals.get(notification)
-    if times is None:
-        return False
-    del times[0]
-    if not times:
-        del arrivals[notification]
-    return True
+    def _add(self, notification: Notification, amount: int) -> int:
+        """Change the balance of a notification, and return it."""
+        now, balances = self._clock(), self._balances
+        while balances and next(iter(balances.values()))[1] < now:
+            balances.popitem(last=False)
+        balance = balances.pop(notification, (0, now))[0] + amount
+        if balance:
+            balances[notification] = balance, now + DEDUPLICATION_SECONDS
+        return balance

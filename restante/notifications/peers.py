@@ -50,16 +50,13 @@ class LocalPeers:
         self._stopped = False
         self._peers: list[str] = []
         self._scanned_at = float("-inf")
-        self._threads: list[threading.Thread] = []
 
     def start(self) -> None:
         """Bind the socket and start the sender and receiver threads."""
         self._socket.bind(str(self._path))
         self._path.chmod(0o600)
         for loop in (self._send_loop, self._receive_loop):
-            thread = threading.Thread(target=loop, name=f"restante{loop.__name__}", daemon=True)
-            thread.start()
-            self._threads.append(thread)
+            threading.Thread(target=loop, name=f"restante{loop.__name__}", daemon=True).start()
 
     def stop(self) -> None:
         """Remove the socket and stop the threads."""

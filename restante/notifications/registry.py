@@ -13,11 +13,11 @@ from datetime import timedelta
 
 from sqlalchemy import bindparam, delete, func, insert, select, update
 
-from restante.notifications.streams import MAX_STREAMS_PER_AGENT
 from restante.session import Session
 from restante.storage.clock import clock_offset, database_now, utc_now_plus
 from restante.storage.tables.notifications import node, open_stream
 
+MAX_STREAMS_PER_AGENT = 8
 NODE_TIMEOUT = timedelta(seconds=30)
 """A stream counts as open while the process that serves it was seen within this time."""
 NODE_RETENTION = timedelta(seconds=60)
@@ -38,10 +38,8 @@ def write_changes(
     opened: Sequence[StreamRegistration],
     closed: Collection[bytes],
 ) -> None:
-    """Insert the opened streams and delete the closed ones. A stream in both is skipped."""
-    ended = set(closed)
-    rows = [stream for stream in opened if stream.stream_id not in ended]
-    if rows:
+    """Insert the opened streams and delete the closed ones."""
+    if opened:
         now = database_now(session)
         session.execute(
             insert(open_stream),
@@ -52,12 +50,11 @@ def write_changes(
                     "node_id": node_id,
                     "opened_at": now - timedelta(seconds=stream.age_seconds),
                 }
-                for stream in rows
+                for stream in opened
             ],
         )
-    to_delete = sorted(ended - {stream.stream_id for stream in opened})
-    if to_delete:
-        session.execute(_DELETE, {"streams": to_delete})
+    if closed:
+        session.execute(_DELETE, {"streams": sorted(closed)})
 
 
 def delete_excess_streams(session: Session, recipient_ids: Collection[bytes]) -> list[bytes]:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import cache
 
-from sqlalchemy import TextClause, bindparam, delete, func, or_, select, text
+from sqlalchemy import TextClause, bindparam, delete, func, select, text
 
 from restante.lifecycle import State
 from restante.notifications.notify import Notification, notify
@@ -31,14 +31,6 @@ MAX_GAPS = 500
 MAX_ROWS = 2_000
 
 
-@dataclass(frozen=True, slots=True)
-class StoredNotification:
-    """A notification with the id of its row."""
-
-    notification_id: int
-    notification: Notification
-
-
 class Tailer:
     """One process's read position in the notification table. It is not thread-safe."""
 
@@ -51,8 +43,8 @@ class Tailer:
         self.skipped = False
         """Whether the position was reset, so that earlier notifications may have been missed."""
 
-    def read(self, session: Session) -> list[StoredNotification]:
-        """Return up to 2,000 new rows. The position stays until they are passed to `advance`.
+    def read(self, session: Session) -> dict[int, Notification]:
+        """Return up to 2,000 new rows by id. The position stays until they are passed to `advance`.
 
         The first call starts at the end of the table. So does a call that finds the end before the
         position, as after a restore.
@@ -67,21 +59,15 @@ class Tailer:
         self.is_stale = False
         self._expire_gaps()
         if highest == self._last_id and not self._gaps:
-            return []
-        statement = _NEWER if not self._gaps else _NEWER_OR_IN_GAPS
-        values = {"last": self._last_id, **({"missed": list(self._gaps)} if self._gaps else {})}
-        rows = session.execute(statement, values).all()
-        return [
-            StoredNotification(
-                r.notification_id, Notification(r.recipient_id, r.project_id, r.head)
-            )
-            for r in rows
-        ]
+            return {}
+        statement = _NEWER_OR_IN_GAPS if self._gaps else _NEWER
+        rows = session.execute(statement, {"last": self._last_id, "missed": list(self._gaps)})
+        return {row_id: Notification(*fields) for row_id, *fields in rows}
 
-    def advance(self, rows: list[StoredNotification]) -> list[Notification]:
+    def advance(self, rows: dict[int, Notification]) -> list[Notification]:
         """Move the position past the rows that `read` returned, and return their notifications."""
         last = self._last_id or 0
-        ids = {row.notification_id for row in rows}
+        ids = set(rows)
         for notification_id in ids:
             self._gaps.pop(notification_id, None)
         highest = max(ids, default=0)
@@ -90,7 +76,7 @@ class Tailer:
             self._last_id = highest
         while len(self._gaps) > MAX_GAPS:  # Drop the oldest. The sweep covers them.
             del self._gaps[next(iter(self._gaps))]
-        return [row.notification for row in rows]
+        return list(rows.values())
 
     def _skip_to(self, session: Session, last: int, after: int) -> None:
         """Move to an id. Missing ids just before it become gaps, because they may still commit."""
@@ -112,21 +98,15 @@ class Tailer:
 
 
 _MAX_ID = select(func.max(notification.c.notification_id))
-_COLUMNS = select(
-    notification.c.notification_id,
-    notification.c.recipient_id,
-    notification.c.project_id,
-    notification.c.head,
-)
-_IS_NEWER = notification.c.notification_id > bindparam("last")
-_NEWER = _COLUMNS.where(_IS_NEWER).order_by(notification.c.notification_id).limit(MAX_ROWS)
-_NEWER_OR_IN_GAPS = (
-    _COLUMNS.where(
-        or_(_IS_NEWER, notification.c.notification_id.in_(bindparam("missed", expanding=True)))
-    )
+_ROWS = (
+    select(*notification.c["notification_id", "recipient_id", "project_id", "head"])
     .order_by(notification.c.notification_id)
     .limit(MAX_ROWS)
 )
+_IS_NEWER = notification.c.notification_id > bindparam("last")
+_IS_IN_GAP = notification.c.notification_id.in_(bindparam("missed", expanding=True))
+_NEWER = _ROWS.where(_IS_NEWER)
+_NEWER_OR_IN_GAPS = _ROWS.where(_IS_NEWER | _IS_IN_GAP)
 
 
 RETENTION_SECONDS = 60.0

@@ -11,7 +11,6 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from restante.accounts.throttle import end_hours
 from restante.audit.repeats import RepeatSummarizer
-from restante.auth.access_tokens import Claims
 from restante.auth.server_keys import rotate_due_keys
 from restante.coordination.rerouting import due_assignments, run_timer
 from restante.erasure.agents import erase_agent_batch
@@ -19,7 +18,6 @@ from restante.errors import RestanteError
 from restante.inbox.timers import due_inboxes, run_due
 from restante.notifications.notify import Notification
 from restante.notifications.presence import PresenceBuffer, write_presence
-from restante.notifications.streams import OpenStreams
 from restante.notifications.tailer import sweep_inboxes
 from restante.operations import incarnation
 from restante.quarantine import runner
@@ -31,6 +29,7 @@ from restante_server import metrics
 from restante_server.config import Settings
 from restante_server.jobs.base import TRANSIENT_ERRORS, Job, JobResult, log_failure
 from restante_server.jobs.turns import TURN_SECONDS, Turns
+from restante_server.streams import OpenStreams
 
 BATCH_SIZE = 100
 """Inboxes, assignments or quarantined events per pass."""
@@ -139,7 +138,7 @@ def rotate_server_keys(job: Job) -> JobResult:
     return {"created": job.database.run(lambda session: rotate_due_keys(session, schedule))}
 
 
-def sweep_streams(job: Job, streams: OpenStreams[Claims]) -> JobResult:
+def sweep_streams(job: Job, streams: OpenStreams) -> JobResult:
     """Notify streams again while events are waiting, which also repairs lost notifications."""
     now = streams.clock()
     due = [(s, sweep_at) for s in streams.all() if (sweep_at := s.sweep_at) <= now and not s.ending]

@@ -16,9 +16,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 
-from restante.auth.access_tokens import Claims
 from restante.inbox.timers import oldest_due
-from restante.notifications.streams import OpenStreams
 from restante.reporting.stats import samples
 from restante.reporting.stats.arrivals import count_arrivals, save_arrivals
 from restante.reporting.stats.counters import CounterBuffer, add_counts
@@ -33,6 +31,7 @@ from restante.storage.transaction import Database
 from restante_server import metrics
 from restante_server.jobs.base import TRANSIENT_ERRORS, Job, JobResult
 from restante_server.metrics import Metrics
+from restante_server.streams import OpenStreams
 
 TOP_INBOXES = 20
 """The number of fullest inboxes that get their own depth metric."""
@@ -152,7 +151,7 @@ class MetricsUpdater:
 
     process_metrics: Metrics
     databases: list[Database]
-    streams: OpenStreams[Claims] | None = None
+    streams: OpenStreams | None = None
 
     def __post_init__(self) -> None:
         self._retries: Counter[str] = Counter()

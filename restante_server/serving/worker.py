@@ -13,11 +13,11 @@ import gevent
 from gunicorn.http.errors import InvalidHeader
 from gunicorn.workers.ggevent import GeventWorker
 
-from restante.notifications.streams import EndReason
 from restante_server.jobs.runtime import Runtime
 from restante_server.serving.connections import ClientConnection, OpenConnections
 from restante_server.serving.sockets import BufferedSocket, DeadlineBody, ErrorPageSocket
 from restante_server.serving.stream_handoff import with_detached_streams
+from restante_server.streams import EndReason
 
 GC_THRESHOLD = 20_000
 """The net number of container allocations that triggers a young-generation collection."""
@@ -142,8 +142,7 @@ class RestanteWorker(GeventWorker):
         ):
             gevent.sleep(0.05)
         for stream in streams.all():
-            if stream.connection is not None:
-                stream.connection.hang_up()
+            stream.hang_up()
         self.alive = False
         # Idle keep-alive connections would delay the exit until they time out.
         for connection in self.connections.all:

@@ -38,7 +38,7 @@ REASONS = {
     ),
     ("restante/storage/mysql/tls.py", "ssl"): "builds a context for PyMySQL, and opens no socket",
     ("restante/notifications/peers.py", "socket"): "datagrams between the processes of a host",
-    ("blueprints/api/stream_socket.py", "socket"): "a duplicate of the caller's own connection",
+    ("restante_server/streams.py", "socket"): "a duplicate of the caller's own connection",
     (
         "restante_server/serving/stream_handoff.py",
         "gevent.socket",

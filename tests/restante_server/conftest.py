@@ -11,10 +11,10 @@ from restante.accounts.enrollment import AuthenticatedClient, add_client_secret
 from restante.auth.access_tokens import Claims, verify
 from restante.auth.server_keys import TokenKeys
 from restante.notifications.hub import Hub
-from restante.notifications.streams import OpenStreams, Stream
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import credential
+from restante_server.streams import OpenStreams, Stream
 from testkit.factories import AgentInbox
 from tests.support.databases import TestDatabase
 
@@ -37,14 +37,12 @@ def clock() -> Clock:
 
 
 @pytest.fixture
-def streams(clock: Clock) -> OpenStreams[Claims]:
+def streams(clock: Clock) -> OpenStreams:
     return OpenStreams(Hub(), limit=100, heartbeat_seconds=HEARTBEAT_SECONDS, clock=clock)
 
 
 @pytest.fixture
-def subscribe(
-    database: TestDatabase, streams: OpenStreams[Claims]
-) -> Callable[[AgentInbox], Stream[Claims]]:
+def subscribe(database: TestDatabase, streams: OpenStreams) -> Callable[[AgentInbox], Stream]:
     """Opens a stream of an agent with a token of its own."""
     keys = TokenKeys(ISSUER, ["k" * 40])
 
@@ -59,7 +57,7 @@ def subscribe(
         now = database_now(session).timestamp()
         return verify(token, issuer=ISSUER, keys=keys.load_public_keys(session), now=now)
 
-    def open_one(inbox: AgentInbox) -> Stream[Claims]:
+    def open_one(inbox: AgentInbox) -> Stream:
         claims = database.run(lambda session: issue(session, inbox))
         projects = [p.id for p in inbox.tenant.projects.values()]
         stream = streams.open(inbox.id, projects, tenant_id=b"tenant", subscriber=claims)

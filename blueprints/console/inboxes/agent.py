@@ -23,7 +23,7 @@ from restante.coordination.assignment_listing import COUNT_CAP, count_held
 from restante.coordination.memory_listing import list_memory, read_value
 from restante.errors import NotFound
 from restante.lifecycle import Status
-from restante.notifications.streams import MAX_STREAMS_PER_AGENT
+from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.reporting.inbox_events import list_events

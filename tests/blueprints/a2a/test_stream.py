@@ -11,9 +11,10 @@ import pytest
 
 from blueprints.a2a import stream as task_stream
 from restante.errors import Overloaded
-from restante.notifications.streams import MAX_STREAMS_PER_AGENT, EndReason, Stream
+from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from restante.notifications.tailer import Tailer
 from restante_server.jobs.streams import AgentHeartbeatJob
+from restante_server.streams import EndReason, Stream
 from tests.blueprints.support.a2a import (
     ASK_FOR_INPUT,
     A2AClient,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 import socket
-from datetime import datetime
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,13 +16,12 @@ from blueprints.agents.stream import (
     notification_frame,
     ready_frame,
 )
-from blueprints.api.stream_socket import StreamSocket
-from restante.inbox.summary import InitialState
 from restante.notifications.hub import Hub
 from restante.notifications.notify import Notification
-from restante.notifications.streams import EndReason, FinalFrame, OpenStreams, Stream
+from restante_server.streams import EndReason, FinalFrame, OpenStreams, Stream, StreamSocket
 
 AGENT_ID, PROJECT_ID = b"m" * 16, b"p" * 16
+SUMMARY = Mock(epoch=b"\xab", head=1045, claimable=lambda: 3)
 
 
 def parse_frame(frame: bytes) -> tuple[str, dict[str, object]]:
@@ -34,19 +33,19 @@ def parse_frame(frame: bytes) -> tuple[str, dict[str, object]]:
 
 
 @pytest.fixture
-def streams() -> OpenStreams[object]:
+def streams() -> OpenStreams:
     return OpenStreams(Hub(), limit=5, heartbeat_seconds=30)
 
 
 @pytest.fixture
-def stream(streams: OpenStreams[object]) -> Stream[object]:
+def stream(streams: OpenStreams) -> Stream:
     found = streams.open(AGENT_ID, [PROJECT_ID], tenant_id=b"tenant", subscriber=None)
     assert found is not None
     return found
 
 
 def test_ready_frame_carries_the_initial_state() -> None:
-    frame = ready_frame(InitialState(datetime(2030, 1, 1), "ab", 1045, 3), 30.0)
+    frame = ready_frame(SUMMARY, 30.0)
     assert parse_frame(frame) == (
         "ready",
         {"epoch": "ab", "head": 1045, "claimable": 3, "heartbeat_seconds": 30},
@@ -54,8 +53,7 @@ def test_ready_frame_carries_the_initial_state() -> None:
 
 
 def test_retry_differs_per_connection() -> None:
-    found = InitialState(datetime(2030, 1, 1), "ab", 0, 0)
-    first_lines = {ready_frame(found, 0.5).split(b"\n")[0] for _ in range(20)}
+    first_lines = {ready_frame(SUMMARY, 0.5).split(b"\n")[0] for _ in range(20)}
     assert all(line.startswith(b"retry: ") for line in first_lines)
     assert len(first_lines) > 10
 
@@ -73,7 +71,7 @@ def test_notification_and_final_frames_have_expected_data() -> None:
         assert parse_frame(final_frame(FinalFrame(end, 1234))) == ("reconnect", reported)
 
 
-def test_frames_are_sent_in_order(streams: OpenStreams[object], stream: Stream[object]) -> None:
+def test_frames_are_sent_in_order(streams: OpenStreams, stream: Stream) -> None:
     frames = FrameIterator(streams, stream, b"first")
     assert next(frames) == b"first"
     streams.hub.publish(
@@ -90,7 +88,7 @@ def test_frames_are_sent_in_order(streams: OpenStreams[object], stream: Stream[o
 
 
 def test_rapid_notifications_are_coalesced_into_one_frame(
-    streams: OpenStreams[object], stream: Stream[object], monkeypatch: pytest.MonkeyPatch
+    streams: OpenStreams, stream: Stream, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pauses: list[float] = []
 
@@ -110,9 +108,7 @@ def test_rapid_notifications_are_coalesced_into_one_frame(
     assert not stream.notified
 
 
-def test_discarded_iterator_closes_its_stream(
-    streams: OpenStreams[object], stream: Stream[object]
-) -> None:
+def test_discarded_iterator_closes_its_stream(streams: OpenStreams, stream: Stream) -> None:
     frames = FrameIterator(streams, stream, b"first")
     assert len(streams) == 1
     del frames

@@ -61,7 +61,6 @@ def test_unmatched_notification_expires() -> None:
     echoes.record_direct([Notification(ME, P)])
     clock.now += DEDUPLICATION_SECONDS + 1
     assert echoes.filter_new([Notification(ME, P)]) == [Notification(ME, P)]
-    assert not echoes._direct
     clock.now += DEDUPLICATION_SECONDS + 1
-    assert echoes.filter_new([]) == []
-    assert not echoes._from_table
+    echoes.record_direct([Notification(ME, P, 5)])
+    assert list(echoes._balances) == [Notification(ME, P, 5)]

@@ -33,11 +33,11 @@ def streams(count: int, recipient_id: bytes = ME, *, age: float = 0) -> list[Str
 
 
 def test_openings_and_closings_are_written_together(database: TestDatabase) -> None:
-    first, second, brief = streams(3)
-    write(database, HERE, [first, second, brief], [brief.stream_id])
+    first, second, third = streams(3)
+    write(database, HERE, [first, second], [])
     assert rows(database) == {first.stream_id: HERE, second.stream_id: HERE}
-    write(database, HERE, [], [first.stream_id, brief.stream_id])
-    assert rows(database) == {second.stream_id: HERE}
+    write(database, HERE, [third], [first.stream_id])
+    assert rows(database) == {second.stream_id: HERE, third.stream_id: HERE}
 
 
 def test_oldest_streams_beyond_eight_are_evicted_across_nodes(database: TestDatabase) -> None:

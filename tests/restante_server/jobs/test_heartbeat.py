@@ -8,22 +8,20 @@ from datetime import UTC, datetime
 import pytest
 from sqlalchemy import Executable, delete, event, insert, update
 
-from restante.auth.access_tokens import Claims
 from restante.errors import Overloaded
 from restante.notifications.presence import PresenceBuffer
-from restante.notifications.streams import EndReason, OpenStreams, Stream
 from restante.storage.tables.accounts import credential, granted_scope, principal, server_key
 from restante.storage.tables.auth import revoked_token
 from restante_server.jobs.streams import (
     MAX_UNCHECKED_HEARTBEATS,
-    SLICING_THRESHOLD,
     AgentHeartbeatJob,
 )
+from restante_server.streams import EndReason, OpenStreams, Stream
 from testkit.factories import AgentInbox, Tenant
 from tests.restante_server.conftest import HEARTBEAT_SECONDS, Clock
 from tests.support.databases import TestDatabase
 
-Subscribe = Callable[[AgentInbox], Stream[Claims]]
+Subscribe = Callable[[AgentInbox], Stream]
 
 
 class FakeConnection:
@@ -45,12 +43,12 @@ def notes() -> PresenceBuffer:
 
 @pytest.fixture
 def heartbeat(
-    database: TestDatabase, streams: OpenStreams[Claims], notes: PresenceBuffer
+    database: TestDatabase, streams: OpenStreams, notes: PresenceBuffer
 ) -> AgentHeartbeatJob:
     return AgentHeartbeatJob(database, streams, notes)
 
 
-def reason(stream: Stream[Claims]) -> EndReason | None:
+def reason(stream: Stream) -> EndReason | None:
     return None if stream.ending is None else stream.ending.reason
 
 
@@ -158,7 +156,7 @@ def test_statement_count_does_not_grow_with_streams(
 def test_a_stream_ends_with_its_token(
     heartbeat: AgentHeartbeatJob,
     subscribe: Subscribe,
-    streams: OpenStreams[Claims],
+    streams: OpenStreams,
     inbox: AgentInbox,
     clock: Clock,
 ) -> None:
@@ -232,23 +230,24 @@ def test_a_closed_connection_is_noticed_within_five_passes(
 def test_many_streams_are_checked_in_batches_and_on_time(
     heartbeat: AgentHeartbeatJob,
     subscribe: Subscribe,
-    streams: OpenStreams[Claims],
+    streams: OpenStreams,
     inbox: AgentInbox,
     clock: Clock,
 ) -> None:
-    streams.limit = 2 * SLICING_THRESHOLD
+    count = 200
+    streams.limit = 2 * count
     standing, projects = subscribe(inbox).subscriber, [p.id for p in inbox.tenant.projects.values()]
-    for number in range(SLICING_THRESHOLD):
+    for number in range(count):
         assert (
             streams.open(number.to_bytes(16), projects, tenant_id=b"tenant", subscriber=standing)
             is not None
         )
     for number, stream in enumerate(streams.all()):
-        stream.heartbeat_at = clock.now + 0.9 * HEARTBEAT_SECONDS * number / SLICING_THRESHOLD
+        stream.heartbeat_at = clock.now + 0.9 * HEARTBEAT_SECONDS * number / count
     beats = []
-    for _ in range(120):
-        clock.now += HEARTBEAT_SECONDS / 120
+    for _ in range(round(HEARTBEAT_SECONDS / heartbeat.pause_seconds)):
+        clock.now += heartbeat.pause_seconds
         beats.append(heartbeat.run_once()["beats"])
     assert all(stream.heartbeat_pending for stream in streams.all())
-    assert sum(beats) == SLICING_THRESHOLD + 1
+    assert sum(beats) == count + 1
     assert 15 <= sum(map(bool, beats)) <= 30

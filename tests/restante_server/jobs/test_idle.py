@@ -21,12 +21,10 @@ from unittest.mock import Mock
 import pytest
 from sqlalchemy import event
 
-from restante.auth.access_tokens import Claims
 from restante.inbox import retention
 from restante.member_notifications import notifier
 from restante.member_notifications.items import Item
 from restante.notifications.peers import LocalPeers
-from restante.notifications.streams import Stream
 from restante.notifications.tailer import GAP_TIMEOUT_SECONDS
 from restante.sources.manage import create_source
 from restante.sources.schemes import Scheme
@@ -36,6 +34,7 @@ from restante.webhooks.callbacks import CallbackMode
 from restante.webhooks.scheduler import Capacity
 from restante_server.jobs.base import log
 from restante_server.jobs.runtime import Runtime
+from restante_server.streams import Stream
 from testkit.factories import AgentInbox
 from testkit.serving import SECRET_KEY, scratch
 from tests.blueprints.support.callbacks import http
@@ -128,7 +127,7 @@ def server(database: TestDatabase, inbox: AgentInbox, tmp_path: Path) -> Iterato
 def stream_count(
     server: Server,
     inbox: AgentInbox,
-    subscribe: Callable[[AgentInbox], Stream[Claims]],
+    subscribe: Callable[[AgentInbox], Stream],
     request: pytest.FixtureRequest,
     monkeypatch: pytest.MonkeyPatch,
 ) -> int:

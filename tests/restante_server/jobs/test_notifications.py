@@ -7,22 +7,21 @@ from typing import Any
 
 import pytest
 
-from restante.auth.access_tokens import Claims
 from restante.notifications.hub import Deduplicator
 from restante.notifications.notify import Notification
-from restante.notifications.streams import OpenStreams, Stream
 from restante_server.jobs import passes
 from restante_server.jobs.notifications import NotificationPollJob
+from restante_server.streams import OpenStreams, Stream
 from testkit.factories import AgentInbox, pass_time
 from tests.restante_server.conftest import Clock
 from tests.support.databases import TestDatabase
 from tests.support.jobs import make_job
 
-Subscribe = Callable[[AgentInbox], Stream[Claims]]
+Subscribe = Callable[[AgentInbox], Stream]
 
 
 def test_commit_on_another_host_notifies_local_streams(
-    database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, inbox: AgentInbox
+    database: TestDatabase, streams: OpenStreams, subscribe: Subscribe, inbox: AgentInbox
 ) -> None:
     tailing = NotificationPollJob(database, streams.hub, Deduplicator())
     stream = subscribe(inbox)
@@ -35,7 +34,7 @@ def test_commit_on_another_host_notifies_local_streams(
 
 
 def test_commit_before_the_first_poll_is_not_missed(
-    database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, inbox: AgentInbox
+    database: TestDatabase, streams: OpenStreams, subscribe: Subscribe, inbox: AgentInbox
 ) -> None:
     """A worker accepts subscribers before its first poll finds the end of the table."""
     tailing = NotificationPollJob(database, streams.hub, Deduplicator())
@@ -53,7 +52,7 @@ def test_commit_before_the_first_poll_is_not_missed(
 
 
 def test_commit_before_a_table_reset_is_not_missed(
-    database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, inbox: AgentInbox
+    database: TestDatabase, streams: OpenStreams, subscribe: Subscribe, inbox: AgentInbox
 ) -> None:
     tailing = NotificationPollJob(database, streams.hub, Deduplicator())
     sweeper = make_job("sweeper", database, streams=streams)
@@ -71,7 +70,7 @@ def test_commit_before_a_table_reset_is_not_missed(
 
 def test_recheck_requested_during_a_sweep_is_not_lost(
     database: TestDatabase,
-    streams: OpenStreams[Claims],
+    streams: OpenStreams,
     subscribe: Subscribe,
     inbox: AgentInbox,
     clock: Clock,
@@ -103,7 +102,7 @@ def test_recheck_requested_during_a_sweep_is_not_lost(
 
 
 def test_direct_notification_is_not_repeated(
-    database: TestDatabase, streams: OpenStreams[Claims], subscribe: Subscribe, inbox: AgentInbox
+    database: TestDatabase, streams: OpenStreams, subscribe: Subscribe, inbox: AgentInbox
 ) -> None:
     hub, echoes = streams.hub, Deduplicator()
     tailing = NotificationPollJob(database, hub, echoes)
@@ -119,7 +118,7 @@ def test_direct_notification_is_not_repeated(
 
 def test_sweep_repeats_with_backoff_until_the_event_is_claimed(
     database: TestDatabase,
-    streams: OpenStreams[Claims],
+    streams: OpenStreams,
     subscribe: Subscribe,
     inbox: AgentInbox,
     clock: Clock,
@@ -143,7 +142,7 @@ def test_sweep_repeats_with_backoff_until_the_event_is_claimed(
 
 def test_lost_notification_is_recovered_within_a_minute(
     database: TestDatabase,
-    streams: OpenStreams[Claims],
+    streams: OpenStreams,
     subscribe: Subscribe,
     inbox: AgentInbox,
     clock: Clock,
@@ -165,7 +164,7 @@ def test_lost_notification_is_recovered_within_a_minute(
 
 def test_overdue_timer_notifies_the_stream(
     database: TestDatabase,
-    streams: OpenStreams[Claims],
+    streams: OpenStreams,
     subscribe: Subscribe,
     inbox: AgentInbox,
     clock: Clock,

@@ -7,21 +7,21 @@ from collections.abc import Callable
 import pytest
 from sqlalchemy import delete, select
 
-from restante.auth.access_tokens import Claims
 from restante.errors import Overloaded
 from restante.notifications.hub import Hub
-from restante.notifications.streams import MAX_STREAMS_PER_AGENT, EndReason, OpenStreams, Stream
+from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from restante.storage.tables.notifications import node, open_stream
 from restante_server.jobs.streams import LIVENESS_UPDATE_PASSES, StreamRegistryJob
+from restante_server.streams import EndReason, OpenStreams, Stream
 from testkit.factories import AgentInbox, pass_time
 from tests.restante_server.conftest import Clock
 from tests.support.databases import TestDatabase
 
-Subscribe = Callable[[AgentInbox], Stream[Claims]]
+Subscribe = Callable[[AgentInbox], Stream]
 
 
 @pytest.fixture
-def registrar(database: TestDatabase, streams: OpenStreams[Claims]) -> StreamRegistryJob:
+def registrar(database: TestDatabase, streams: OpenStreams) -> StreamRegistryJob:
     return StreamRegistryJob(database, streams)
 
 
@@ -33,7 +33,7 @@ def rows(database: TestDatabase) -> set[bytes]:
 def test_rows_follow_streams(
     registrar: StreamRegistryJob,
     database: TestDatabase,
-    streams: OpenStreams[Claims],
+    streams: OpenStreams,
     subscribe: Subscribe,
     inbox: AgentInbox,
 ) -> None:
@@ -92,7 +92,7 @@ def test_process_presumed_dead_registers_its_streams_again(
 def test_all_rows_are_rewritten_after_a_failure(
     registrar: StreamRegistryJob,
     database: TestDatabase,
-    streams: OpenStreams[Claims],
+    streams: OpenStreams,
     subscribe: Subscribe,
     inbox: AgentInbox,
     monkeypatch: pytest.MonkeyPatch,

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 
 from restante.notifications.hub import Hub
-from restante.notifications.streams import EndReason, OpenStreams, Stream
 from restante_server.serving import worker
 from restante_server.serving.worker import (
     DRAIN_SECONDS,
@@ -16,6 +15,7 @@ from restante_server.serving.worker import (
     SLICE_SECONDS,
     RestanteWorker,
 )
+from restante_server.streams import EndReason, OpenStreams, Stream
 
 
 class DrainingWorker:
@@ -28,7 +28,7 @@ class DrainingWorker:
         self.hung_up: list[bytes] = []
         monkeypatch.setattr(worker, "time", SimpleNamespace(monotonic=lambda: self.now))
         monkeypatch.setattr(worker, "gevent", SimpleNamespace(sleep=self.sleep))
-        self.streams: OpenStreams[None] = OpenStreams(
+        self.streams: OpenStreams = OpenStreams(
             Hub(), limit=2 * count, heartbeat_seconds=30, clock=lambda: self.now
         )
         for number in range(count):
@@ -52,7 +52,7 @@ class DrainingWorker:
             self.write(stream)
         self.now += seconds
 
-    def write(self, stream: Stream[None]) -> None:
+    def write(self, stream: Stream) -> None:
         assert stream.ending is not None
         assert stream.ending.reason is EndReason.SHUTDOWN
         if not self.stuck:

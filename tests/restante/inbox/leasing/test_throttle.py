@@ -36,7 +36,7 @@ def list_claimable_counts(inbox: AgentInbox) -> list[int]:
         inbox.page().claimable,
         inbox.run(lambda s: read_state(s, inbox.agent, limit=1, token=None)).claimable,
         inbox.run(lambda s: load_stats(s, inbox.agent))["claimable"],
-        inbox.run(lambda s: load_initial_state(s, inbox.agent)).claimable,
+        inbox.run(lambda s: load_initial_state(s, inbox.agent)).claimable(),
     ]
 
 

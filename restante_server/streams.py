@@ -3,24 +3,27 @@
 from __future__ import annotations
 
 import random
+import socket
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Generic, Protocol, TypeVar
+from typing import Any
 
+from restante.auth.access_tokens import Claims
 from restante.notifications.hub import Hub, Subscription
 from restante.notifications.notify import OUTCOME
+from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from restante.storage.ids import new_id
 
-MAX_STREAMS_PER_AGENT = 8
 STREAMS_PER_FREE_PLACE = 4
 """A tenant leaves one place free for each four that it holds, so the first can take 80%."""
+LIFETIME_SECONDS = 3600.0
 MIN_SWEEP_SECONDS = 1.0
 MAX_SWEEP_SECONDS = 60.0
-SubscriberT = TypeVar("SubscriberT")
 
 
 class EndReason(StrEnum):
@@ -51,21 +54,35 @@ class FinalFrame:
     retry_after_ms: int
 
 
-class StreamConnection(Protocol):
-    """The network connection of a stream."""
+class StreamSocket:
+    """A request's gunicorn socket, used to detect a disconnect or to force one."""
+
+    __slots__ = ("_socket",)
+
+    def __init__(self, connection: Any) -> None:
+        # A gevent socket blocks when there is nothing to read, so use the raw socket that it wraps.
+        self._socket: socket.socket = getattr(connection, "_sock", connection)
 
     def is_gone(self) -> bool:
         """Return whether the client has closed the connection."""
+        try:
+            return not self._socket.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+        except BlockingIOError:
+            return False
+        except OSError:
+            return True
 
     def hang_up(self) -> None:
-        """Close the connection, even if another thread is writing to it."""
+        """Shut the socket down, even if another greenlet is writing to it."""
+        with suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
 
 
-class Stream(Subscription, Generic[SubscriberT]):
+class Stream(Subscription):
     """An open stream. All times are monotonic.
 
     Attributes:
-        subscriber: The identity with which the stream is periodically authorised again.
+        subscriber: The token with which the stream is periodically authorised again.
         ends_at: When the stream expires.
         expiry_reason: The reason to send at `ends_at`.
         heartbeat_at: When the next heartbeat is due.
@@ -75,22 +92,6 @@ class Stream(Subscription, Generic[SubscriberT]):
         sweep_at: When the sweep should next check the inbox for claimable events.
     """
 
-    __slots__ = (
-        "connection",
-        "ending",
-        "ends_at",
-        "expiry_reason",
-        "failed_checks",
-        "heartbeat_at",
-        "heartbeat_pending",
-        "opened_at",
-        "stream_id",
-        "subscriber",
-        "sweep_at",
-        "sweep_interval_seconds",
-        "tenant_id",
-    )
-
     def __init__(
         self,
         hub: Hub,
@@ -98,8 +99,7 @@ class Stream(Subscription, Generic[SubscriberT]):
         project_ids: Iterable[bytes],
         *,
         tenant_id: bytes,
-        subscriber: SubscriberT,
-        ends_at: float,
+        subscriber: Claims,
         now: float,
     ) -> None:
         super().__init__(hub, recipient_id, project_ids)
@@ -107,7 +107,8 @@ class Stream(Subscription, Generic[SubscriberT]):
         self.tenant_id = tenant_id
         self.subscriber = subscriber
         self.opened_at = now
-        self.ends_at = ends_at
+        # Add jitter, so that streams opened together do not all end together.
+        self.ends_at = now + LIFETIME_SECONDS * random.uniform(0.9, 1.0)  # noqa: S311 - jitter
         self.expiry_reason = EndReason.LIFETIME
         self.heartbeat_at = now
         self.heartbeat_pending = False
@@ -115,7 +116,7 @@ class Stream(Subscription, Generic[SubscriberT]):
         self.ending: FinalFrame | None = None
         self.sweep_interval_seconds = MIN_SWEEP_SECONDS
         self.sweep_at = now + self.sweep_interval_seconds
-        self.connection: StreamConnection | None = None
+        self.connection: StreamSocket | None = None
 
     @property
     def follows_task(self) -> bool:
@@ -159,11 +160,10 @@ class Stream(Subscription, Generic[SubscriberT]):
         self.back_off(now)
 
 
-class OpenStreams(Generic[SubscriberT]):
+class OpenStreams:
     """The open streams of this process, up to `limit`.
 
-    A ninth stream for one recipient replaces the oldest. Opened and closed streams are collected
-    for `registry`, which other processes read.
+    A ninth stream for one recipient replaces the oldest.
     """
 
     def __init__(
@@ -172,19 +172,15 @@ class OpenStreams(Generic[SubscriberT]):
         *,
         limit: int,
         heartbeat_seconds: float,
-        lifetime_seconds: float = 3600.0,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self.hub = hub
         self.limit = limit
         self.heartbeat_seconds = heartbeat_seconds
-        self.lifetime_seconds = lifetime_seconds
         self.clock = clock
         self._lock = threading.Lock()
-        self._streams: dict[bytes, Stream[SubscriberT]] = {}
+        self._streams: dict[bytes, Stream] = {}
         self._by_tenant: Counter[bytes] = Counter()
-        self._opened: list[Stream[SubscriberT]] = []
-        self._closed: list[bytes] = []
         hub.on_wake = self._on_wake
 
     def __len__(self) -> int:
@@ -201,24 +197,16 @@ class OpenStreams(Generic[SubscriberT]):
         project_ids: Iterable[bytes],
         *,
         tenant_id: bytes,
-        subscriber: SubscriberT,
-    ) -> Stream[SubscriberT] | None:
+        subscriber: Claims,
+    ) -> Stream | None:
         """Open and subscribe a stream. Return None if `has_room` is false.
 
         Call `limit_to_token` next. If the agent now has nine streams in this process, the oldest is
         ended. `registry` enforces the same limit across processes.
         """
         now = self.clock()
-        # Add jitter, so that streams opened together do not all end together.
-        lifetime = self.lifetime_seconds * random.uniform(0.9, 1.0)  # noqa: S311 - jitter
         stream = Stream(
-            self.hub,
-            recipient_id,
-            project_ids,
-            tenant_id=tenant_id,
-            subscriber=subscriber,
-            ends_at=now + lifetime,
-            now=now,
+            self.hub, recipient_id, project_ids, tenant_id=tenant_id, subscriber=subscriber, now=now
         )
         stream.heartbeat_at = now + self.heartbeat_seconds * random.uniform(0.5, 0.9)  # noqa: S311 - jitter
         with self._lock:
@@ -226,46 +214,33 @@ class OpenStreams(Generic[SubscriberT]):
                 return None
             self._by_tenant[tenant_id] += 1
             self._streams[stream.stream_id] = stream
-            self._opened.append(stream)
         self.hub.add(stream)
         self._close_oldest(stream)
         return stream
 
-    def limit_to_token(self, stream: Stream[SubscriberT], token_seconds: float) -> None:
+    def limit_to_token(self, stream: Stream, token_seconds: float) -> None:
         """Make the stream end shortly before its token, which expires in `token_seconds`."""
         end = self.clock() + token_seconds - min(2.0, token_seconds / 10)
         if end < stream.ends_at:
             stream.ends_at, stream.expiry_reason = end, EndReason.TOKEN_EXPIRED
 
-    def close(self, stream: Stream[SubscriberT]) -> None:
+    def close(self, stream: Stream) -> None:
         """Remove a stream whose connection has ended."""
         self.hub.remove(stream)
         with self._lock:
             if self._streams.pop(stream.stream_id, None) is not None:
                 self._by_tenant[stream.tenant_id] -= 1
-                self._closed.append(stream.stream_id)
 
-    def all(self) -> list[Stream[SubscriberT]]:
+    def all(self) -> list[Stream]:
         """Return all open streams."""
         with self._lock:
             return list(self._streams.values())
-
-    def get(self, stream_id: bytes) -> Stream[SubscriberT] | None:
-        """Return the open stream with this id, or None."""
-        return self._streams.get(stream_id)
-
-    def take_changes(self) -> tuple[list[Stream[SubscriberT]], list[bytes]]:
-        """Return the streams opened and the ids closed since the last call. A stream can be in both."""
-        with self._lock:
-            opened, self._opened = self._opened, []
-            closed, self._closed = self._closed, []
-        return opened, closed
 
     def _on_wake(self, subscription: Subscription) -> None:
         if isinstance(subscription, Stream):
             subscription.reset_backoff(self.clock())
 
-    def _close_oldest(self, new: Stream[SubscriberT]) -> None:
+    def _close_oldest(self, new: Stream) -> None:
         siblings = [
             subscription
             for subscription in self.hub.get_subscriptions(new.recipient_id)

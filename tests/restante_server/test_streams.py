@@ -6,8 +6,8 @@ import pytest
 
 from restante.notifications.hub import Hub
 from restante.notifications.notify import Notification
-from restante.notifications.streams import (
-    MAX_STREAMS_PER_AGENT,
+from restante.notifications.registry import MAX_STREAMS_PER_AGENT
+from restante_server.streams import (
     MAX_SWEEP_SECONDS,
     RECONNECT_DELAYS,
     EndReason,
@@ -35,19 +35,17 @@ def clock() -> Clock:
 
 
 @pytest.fixture
-def streams(clock: Clock) -> OpenStreams[str]:
+def streams(clock: Clock) -> OpenStreams:
     return OpenStreams(Hub(), limit=30, heartbeat_seconds=30, clock=clock)
 
 
-def opened(streams: OpenStreams[str], number: int = 1) -> Stream[str]:
+def opened(streams: OpenStreams, number: int = 1) -> Stream:
     stream = streams.open(agent(number), [P], tenant_id=b"tenant", subscriber="token")
     assert stream is not None
     return stream
 
 
-def test_a_ninth_stream_of_an_agent_closes_its_oldest(
-    streams: OpenStreams[str], clock: Clock
-) -> None:
+def test_a_ninth_stream_of_an_agent_closes_its_oldest(streams: OpenStreams, clock: Clock) -> None:
     mine = []
     for _ in range(MAX_STREAMS_PER_AGENT + 2):
         mine.append(opened(streams))
@@ -57,7 +55,7 @@ def test_a_ninth_stream_of_an_agent_closes_its_oldest(
     assert ends == [EndReason.REPLACED, EndReason.REPLACED] + [None] * MAX_STREAMS_PER_AGENT
 
 
-def test_each_tenant_leaves_streams_for_the_next(streams: OpenStreams[str]) -> None:
+def test_each_tenant_leaves_streams_for_the_next(streams: OpenStreams) -> None:
     def take_all(tenant: bytes) -> int:
         tries = (streams.open(agent(n), [P], tenant_id=tenant, subscriber="t") for n in range(30))
         return sum(stream is not None for stream in tries)
@@ -68,12 +66,12 @@ def test_each_tenant_leaves_streams_for_the_next(streams: OpenStreams[str]) -> N
     assert take_all(b"a") == 24
 
 
-def test_a_draining_process_opens_none(streams: OpenStreams[str]) -> None:
+def test_a_draining_process_opens_none(streams: OpenStreams) -> None:
     streams.hub.drain()
     assert streams.open(agent(1), [P], tenant_id=b"tenant", subscriber="token") is None
 
 
-def test_a_stream_ends_before_its_token(streams: OpenStreams[str], clock: Clock) -> None:
+def test_a_stream_ends_before_its_token(streams: OpenStreams, clock: Clock) -> None:
     stream = opened(streams)
     assert stream.expiry_reason is EndReason.LIFETIME
     streams.limit_to_token(stream, 600)
@@ -84,14 +82,14 @@ def test_a_stream_ends_before_its_token(streams: OpenStreams[str], clock: Clock)
     assert clock.now < short.ends_at < clock.now + 1
 
 
-def test_long_lived_token_does_not_extend_stream(streams: OpenStreams[str]) -> None:
+def test_long_lived_token_does_not_extend_stream(streams: OpenStreams) -> None:
     stream = opened(streams)
     end = stream.ends_at
     streams.limit_to_token(stream, 100_000)
     assert (stream.ends_at, stream.expiry_reason) == (end, EndReason.LIFETIME)
 
 
-def test_first_end_reason_wins(streams: OpenStreams[str]) -> None:
+def test_first_end_reason_wins(streams: OpenStreams) -> None:
     stream = opened(streams)
     stream.end(EndReason.REVOKED)
     stream.end(EndReason.SHUTDOWN)
@@ -99,7 +97,7 @@ def test_first_end_reason_wins(streams: OpenStreams[str]) -> None:
     assert stream.ending.reason is EndReason.REVOKED
 
 
-def test_reconnect_delays_are_jittered(streams: OpenStreams[str]) -> None:
+def test_reconnect_delays_are_jittered(streams: OpenStreams) -> None:
     waits = set()
     for number in range(20):
         stream = opened(streams, number)
@@ -111,7 +109,7 @@ def test_reconnect_delays_are_jittered(streams: OpenStreams[str]) -> None:
     assert max(waits) - min(waits) > 2000
 
 
-def test_sweep_backs_off_until_notified(streams: OpenStreams[str], clock: Clock) -> None:
+def test_sweep_backs_off_until_notified(streams: OpenStreams, clock: Clock) -> None:
     stream = opened(streams)
     pauses = []
     for _ in range(10):
@@ -126,11 +124,9 @@ def test_sweep_backs_off_until_notified(streams: OpenStreams[str], clock: Clock)
     assert stream.sweep_at - clock.now <= 1
 
 
-def test_changes_are_returned_once(streams: OpenStreams[str]) -> None:
+def test_closing_a_stream_twice_frees_one_place(streams: OpenStreams) -> None:
     first, second = opened(streams), opened(streams)
     streams.close(first)
     streams.close(first)
-    assert streams.take_changes() == ([first, second], [first.stream_id])
-    assert streams.take_changes() == ([], [])
-    assert streams.get(second.stream_id) is second
-    assert streams.get(first.stream_id) is None
+    assert streams.all() == [second]
+    assert streams._by_tenant.total() == 1
