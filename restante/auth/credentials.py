@@ -151,7 +151,9 @@ def add_secret(
         TooManyKeys: The client already has `MAX_SECRETS` live secrets.
     """
     client = _lock_for_new_credential(session, admin, kind, public_id)
-    _check_limit(session, client, CLIENT_SECRET, MAX_SECRETS, "client secrets")
+    live = _select_live(session, client).where(credential.c.kind == CLIENT_SECRET)
+    if count_rows(session, live) >= MAX_SECRETS:
+        raise _limit_error(client, MAX_SECRETS, "client secrets")
     raw_id = new_id()
     secret = add_client_secret(session, client.id, credential_id=raw_id)
     return _audit_and_load(session, admin, client, raw_id, CLIENT_SECRET, secret=secret)
@@ -279,11 +281,6 @@ def _lock_for_new_credential(
     client = lock_live_client(session, admin.tenant_id, kind, public_id)
     admin.require_can_act_as(get_grants(session, client.id))
     return client
-
-
-def _check_limit(session: Session, client: Client, kind: str, limit: int, noun: str) -> None:
-    if count_rows(session, _select_live(session, client).where(credential.c.kind == kind)) >= limit:
-        raise _limit_error(client, limit, noun)
 
 
 def _limit_error(client: Client, limit: int, noun: str) -> TooManyKeys:

@@ -32,6 +32,7 @@ from restante.permissions.scopes import Scope
 from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
 from restante.storage.ids import new_id
+from restante.storage.loading import RowLoader
 from restante.storage.tables.accounts import server_key
 from restante.storage.tables.stats import incarnation
 
@@ -150,21 +151,18 @@ def list_server_keys(
     session: Session, now: datetime, purposes: Collection[KeyPurpose] = tuple(KeyPurpose)
 ) -> list[ServerKey]:
     """Return the unexpired keys for the given purposes, oldest first."""
-    rows = session.execute(
-        select(*(server_key.c[name] for name in ServerKey.__dataclass_fields__))
-        .where(
-            server_key.c.purpose.in_([purpose.value for purpose in purposes]),
-            _null_or_after(server_key.c.verifies_until, now),
-        )
-        .order_by(server_key.c.created_at, server_key.c.kid)
+    query = _KEYS.select().where(
+        server_key.c.purpose.in_([purpose.value for purpose in purposes]),
+        _null_or_after(server_key.c.verifies_until, now),
     )
-    return [ServerKey(**{**row._mapping, "purpose": KeyPurpose(row.purpose)}) for row in rows]  # noqa: SLF001 - `_mapping` is public in SQLAlchemy.
+    return _KEYS.all(session, query.order_by(server_key.c.created_at, server_key.c.kid))
 
 
 def _null_or_after(column: Any, now: datetime | ColumnElement[datetime]) -> ColumnElement[bool]:
     return or_(column.is_(None), column > now)
 
 
+_KEYS = RowLoader(ServerKey, server_key)
 _ACTIVE_KEY = (
     select(server_key.c.kid, server_key.c.private_encrypted)
     .where(
@@ -296,7 +294,6 @@ class TokenKeys:
     def __init__(self, issuer: str, secret_keys: Sequence[str]) -> None:
         self.issuer = issuer
         self.keys = ServerKeys(secret_keys, KeyPurpose.TOKEN)
-        self._public: dict[str, OKPKey] = {}
 
     def issue(
         self,
@@ -330,12 +327,8 @@ class TokenKeys:
 
     def load_public_keys(self, session: Session) -> Mapping[str, OKPKey]:
         """Return the public keys that currently verify access tokens, by key id."""
-        public = {
-            key.kid: self._public.get(key.kid) or OKPKey.import_key(json.loads(key.public_jwk))
-            for key in self.keys.list_live(session, database_now(session))
-        }
-        self._public = public
-        return public
+        keys = self.keys.list_live(session, database_now(session))
+        return {key.kid: OKPKey.import_key(json.loads(key.public_jwk)) for key in keys}
 
     def public_key_set(self, session: Session) -> dict[str, Any]:
         """Return the JWK set (RFC 7517, section 5) of all live token and webhook keys."""

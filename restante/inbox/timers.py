@@ -19,6 +19,7 @@ from restante.inbox.publishing.publication import NewEvent
 from restante.lifecycle import LockedEvent, State, Trigger, has_passed
 from restante.session import Session
 from restante.storage.clock import database_now
+from restante.storage.due import DueQuery
 from restante.storage.group_commit import RunSeparately
 from restante.storage.tables.inbox import inbox, lease_entry, scheduled_event, timer_entry
 from restante.storage.transaction import may_wait
@@ -29,6 +30,7 @@ MAX_IN_GROUP = 5
 """The most timers that one inbox may run while other requests wait for the same transaction."""
 TIMER_COLUMNS = (lease_entry.c.due_at, timer_entry.c.due_at, scheduled_event.c.due_at)
 """The columns that hold every timer. Each has its own index, except in the small table of leases."""
+DUE_TIMERS = DueQuery(*TIMER_COLUMNS)
 
 
 def run_due(session: Session, recipient_id: bytes, *, nowait: bool = False) -> int:
@@ -110,20 +112,7 @@ def _find_due_inboxes(
 
 def oldest_due(session: Session) -> datetime | None:
     """Return the time of the oldest overdue timer, which shows how far maintenance lags."""
-    now = database_now(session)
-    earliest = union_all(
-        select(_select_due_leases(now).subquery().c.due_at),
-        *(
-            select(table.c.due_at)
-            .where(table.c.due_at.is_not(None), table.c.due_at <= now)
-            .order_by(table.c.due_at)
-            .limit(1)
-            .subquery()
-            .select()
-            for table in (timer_entry, scheduled_event)
-        ),
-    )
-    return min(session.execute(earliest).scalars(), default=None)
+    return DUE_TIMERS.load_oldest(session)
 
 
 def _append_scheduled(session: Session, recipient_id: bytes, *, nowait: bool) -> tuple[int, bool]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 from sqlalchemy import Column, Select, func, select
@@ -30,6 +30,11 @@ class DueQuery:
         now, *times = session.execute(self._query).one()
         now += clock_offset(session)
         return {column: now - at for column, at in zip(self._columns, times, strict=True) if at}
+
+    def load_oldest(self, session: Session) -> datetime | None:
+        """Return the earliest time in any of the columns, or None if nothing is due."""
+        now, *times = session.execute(self._query).one()
+        return min((at for at in times if at and at <= now + clock_offset(session)), default=None)
 
 
 def _select_earliest(column: Column[Any]) -> Select[Any]:

@@ -45,7 +45,7 @@ class Job:
         pause_seconds: The interval between passes, with 20% jitter. It doubles after each failed
             pass, up to five seconds.
         run: Takes the job and does one pass. See `run_once`.
-        on_stop: Takes the job and cleans up after the loop has ended.
+        runs_at_stop: Whether a last pass follows the loop, to save what is still in memory.
         due: Finds the time of the job's next work. Until then, a pass runs only this query. While
             there is work, passes are at most a second apart.
         cursor: The id after which the next pass continues.
@@ -56,7 +56,7 @@ class Job:
     name: str
     pause_seconds: float
     run: Callable[[Job], JobResult] | None = None
-    on_stop: Callable[[Job], None] | None = None
+    runs_at_stop: bool = False
     due: DueQuery | None = None
 
     def __post_init__(self) -> None:
@@ -83,8 +83,12 @@ class Job:
 
     def finish(self) -> None:
         """Clean up after the loop has ended."""
-        if self.on_stop is not None:
-            self.on_stop(self)
+        if self.runs_at_stop:
+            try:
+                self.run_once()
+            except TRANSIENT_ERRORS as error:
+                message = "A background job could not save its data at shutdown."
+                log_failure(message, "service_failed", error, name_=self.name)
 
     def start(self) -> None:
         """Start the loop in a new thread."""

@@ -1,4 +1,4 @@
-"""The work of the simple background jobs. Each function does one pass, or cleans up at shutdown."""
+"""The work of the simple background jobs. Each function does one pass."""
 
 from __future__ import annotations
 
@@ -174,25 +174,10 @@ def save_refusals(job: Job, refusals: RefusalCounter) -> JobResult:
     return {"counts": refusals.save(job.database)}
 
 
-def flush_refusals(job: Job, refusals: RefusalCounter) -> None:
-    """Write the remaining counts at shutdown, if the database is available."""
-    with suppress(*TRANSIENT_ERRORS):
-        refusals.save(job.database)
-
-
 def save_audit_summaries(job: Job, repeats: RepeatSummarizer) -> JobResult:
-    """Write the summaries of repeated audit entries when their window is over."""
-    return {"summaries": repeats.end_window(job.database) if repeats.is_due else 0}
-
-
-def flush_audit_summaries(job: Job, repeats: RepeatSummarizer) -> None:
-    """Write the remaining summaries at shutdown."""
-    try:
-        repeats.end_window(job.database)
-    except TRANSIENT_ERRORS as error:
-        log_failure(
-            "Could not save the summaries of repeated audit entries.", "summaries_lost", error
-        )
+    """Write the summaries of repeated audit entries when their window is over, or at shutdown."""
+    is_due = repeats.is_due or job.is_stopping
+    return {"summaries": repeats.end_window(job.database) if is_due else 0}
 
 
 def advance_checkpoint(job: Job, settings: Settings) -> JobResult:

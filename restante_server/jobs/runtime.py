@@ -21,7 +21,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
-from restante.inbox.timers import TIMER_COLUMNS
+from restante.inbox.timers import DUE_TIMERS
 from restante.instrumentation import combine_listeners
 from restante.member_notifications.notifier import MemberNotifier
 from restante.notifications.hub import Deduplicator
@@ -75,7 +75,7 @@ def make_maintenance_jobs(
     prune = partial(delete_expired_rows, notifications=NotificationPruner())
     jobs = [
         job("clock", 10.0, ClockChecker().run),
-        job("timers", 1.0, passes.run_inbox_timers, due=DueQuery(*TIMER_COLUMNS)),
+        job("timers", 1.0, passes.run_inbox_timers, due=DUE_TIMERS),
         job("retention", min(3_600.0, tenth_of_retention), apply_retention),
         job("pruner", min(60.0, tenth_of_retention), prune),
         job("sampler", stats.SAMPLE_SECONDS, stats.write_sample),
@@ -97,24 +97,16 @@ def make_process_jobs(database: Database, state: AppState) -> list[Job]:
     job = partial(Job, database)
     sweep = partial(passes.sweep_streams, streams=state.streams)
     save_presence = partial(passes.save_presence, presence=state.presence)
+    save_refusals = partial(passes.save_refusals, refusals=state.source_refusals)
+    save_summaries = partial(passes.save_audit_summaries, repeats=state.audit_repeats)
     databases = [state.database, database]
     updater = stats.MetricsUpdater(state.metrics, databases, state.streams)
     return [
         job("sweeper", 0.5, sweep),
         _make_history_job(database, state.counters),
         job("presence", 1.0, save_presence),
-        job(
-            "source_refusals",
-            1.0,
-            partial(passes.save_refusals, refusals=state.source_refusals),
-            on_stop=partial(passes.flush_refusals, refusals=state.source_refusals),
-        ),
-        job(
-            "audit_summaries",
-            5.0,
-            partial(passes.save_audit_summaries, repeats=state.audit_repeats),
-            on_stop=partial(passes.flush_audit_summaries, repeats=state.audit_repeats),
-        ),
+        job("source_refusals", 1.0, save_refusals, runs_at_stop=True),
+        job("audit_summaries", 5.0, save_summaries, runs_at_stop=True),
         job("watermark", 60.0, partial(passes.advance_checkpoint, settings=state.settings)),
         _make_metrics_job(database, updater),
     ]
@@ -122,8 +114,7 @@ def make_process_jobs(database: Database, state: AppState) -> list[Job]:
 
 def _make_history_job(database: Database, counters: CounterBuffer) -> Job:
     save = partial(stats.save_history, counters=counters)
-    flush = partial(stats.flush_history, counters=counters)
-    return Job(database, "history", SLOT_SECONDS, save, on_stop=flush)
+    return Job(database, "history", SLOT_SECONDS, save, runs_at_stop=True)
 
 
 def _make_metrics_job(database: Database, updater: stats.MetricsUpdater) -> Job:

@@ -11,7 +11,6 @@ import heapq
 import time
 from collections import Counter, deque
 from collections.abc import Iterable
-from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
@@ -29,7 +28,7 @@ from restante.storage.ids import Prefix, encode_id
 from restante.storage.lookups import find_tenant_ids
 from restante.storage.transaction import Database
 from restante_server import metrics
-from restante_server.jobs.base import TRANSIENT_ERRORS, Job, JobResult
+from restante_server.jobs.base import Job, JobResult
 from restante_server.metrics import Metrics
 from restante_server.streams import OpenStreams
 
@@ -91,18 +90,10 @@ def _write_batch(session: Session, at: datetime, batch: list[InboxDepth]) -> lis
 def _compute_sample(
     inboxes: Iterable[InboxDepth], now: datetime, oldest_timer: datetime | None
 ) -> samples.SampleValues:
-    pending = 0
-    oldest = None
-    deepest: list[tuple[int, bytes]] = []
-    for inbox in inboxes:
-        depth = inbox.total
-        if not depth.pending:
-            continue
-        pending += depth.pending
-        oldest = min(filter(None, (oldest, depth.oldest_at)), default=None)
-        heapq.heappush(deepest, (depth.pending, inbox.recipient_id))
-        if len(deepest) > TOP_INBOXES:
-            heapq.heappop(deepest)
+    totals = {inbox.recipient_id: total for inbox in inboxes if (total := inbox.total).pending}
+    pending = sum(total.pending for total in totals.values())
+    oldest = min((total.oldest_at for total in totals.values() if total.oldest_at), default=None)
+    deepest = heapq.nlargest(TOP_INBOXES, ((total.pending, key) for key, total in totals.items()))
     values: samples.SampleValues = {
         (encode_id(Prefix.AGENT, recipient_id), samples.Measure.PENDING): count
         for count, recipient_id in deepest
@@ -137,12 +128,6 @@ def save_history(job: Job, counters: CounterBuffer) -> JobResult:
     finally:
         counters.restore(counts)
     return {"inboxes": len({key.recipient_id for key in keys})}
-
-
-def flush_history(job: Job, counters: CounterBuffer) -> None:
-    """Save the remaining counts at shutdown, if the database is available."""
-    with suppress(*TRANSIENT_ERRORS):
-        save_history(job, counters)
 
 
 @dataclass

@@ -22,7 +22,7 @@ from tests.support.jobs import make_job
 def end_window(world: World) -> None:
     make_job(
         "audit_summaries", world.state.database, audit_repeats=world.state.audit_repeats
-    ).finish()
+    ).stop()
 
 
 def load_entries(world: World, action: Action = Action.REQUEST_REFUSE) -> list[Any]:

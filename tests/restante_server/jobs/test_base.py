@@ -96,13 +96,13 @@ def test_job_group_starts_and_stops_all_jobs() -> None:
     assert all(service.finished for service in some.jobs if isinstance(service, CountingJob))
 
 
-def test_job_passes_itself_to_its_functions() -> None:
-    run, on_stop = Mock(return_value={"rows": 2}), Mock()
-    job = Job(Mock(), "example", 1.0, run, on_stop=on_stop)
+def test_failure_of_the_last_pass_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    run = Mock(side_effect=[{"rows": 2}, OSError])
+    job = Job(Mock(), "example", 1.0, run, runs_at_stop=True)
     assert job.run_once() == {"rows": 2}
-    job.stop()
     run.assert_called_once_with(job)
-    on_stop.assert_called_once_with(job)
+    job.stop()
+    assert [record.verb for record in caplog.records] == ["service_failed"]
 
 
 def test_only_a_bug_is_logged_with_its_traceback(caplog: pytest.LogCaptureFixture) -> None:
