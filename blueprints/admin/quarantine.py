@@ -186,7 +186,8 @@ def list_quarantined_events(
 
 
 def _serialize_group(group: FailureCause) -> dict[str, Any]:
-    return FailureGroup.of(group, count=min(group.count, COUNT_CAP)).to_dict()
+    count = min(group.count, COUNT_CAP)
+    return FailureGroup.of(group, count=count, capped=group.count > count).to_dict()
 
 
 class QuarantineFilter(QuarantineFilterFields, fields.RequestModel):

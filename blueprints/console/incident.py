@@ -32,7 +32,7 @@ def acknowledge(session: Session) -> Response:
         request.form.get(responses.NEXT_FIELD), max_length=responses.MAX_URL_LENGTH
     )
     response = redirect(next_url or responses.home_url(), 303)
-    if (spike := find_spike(session, current_user.admin, cap=0)) is not None:
+    if (spike := find_spike(session, current_user.admin)) is not None:
         value = ".".join([database_now(session).strftime(_TIME_FORMAT), *spike.signatures])
         set_cookie(response, INCIDENT_COOKIE, value, max_age=LIFETIME)
     return response

@@ -31,7 +31,7 @@ from restante.coordination.assignment_listing import COUNT_CAP as UNROUTABLE_COU
 from restante.coordination.assignment_listing import count_unroutable
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import find_spike
-from restante.quarantine.listing import count_quarantined
+from restante.quarantine.listing import COUNT_CAP, count_quarantined
 from restante.questions.listing import COUNT_CAP as QUESTION_COUNT_CAP
 from restante.questions.listing import count_open
 from restante.reporting.used_features import list_unused_features
@@ -43,8 +43,6 @@ from restante_server.extensions import db, get_db_session, htmx
 
 blueprint = Blueprint("layout", __name__)
 
-BADGE_COUNT_CAP = 1_000
-"""The navigation stops counting quarantined events here. The overview counts further."""
 _THEME_COOKIE_LIFETIME = timedelta(days=365)
 
 
@@ -146,7 +144,7 @@ def build_template_context() -> dict[str, Any]:
 def _load_layout(session: Session) -> dict[str, Any]:
     """Query what the sidebar and the banners show. A view that has the badges sets `g.badges`."""
     return {
-        **(g.pop("badges", None) or load_badges(session, BADGE_COUNT_CAP)),
+        **(g.pop("badges", None) or load_badges(session)),
         "suggests_passkey": _should_suggest_passkey(session),
         "now": database_now(session),
     }
@@ -169,23 +167,20 @@ def _current_url() -> str:
     return responses.nearest_page(max_length=responses.MAX_URL_LENGTH)
 
 
-def load_badges(session: Session, cap: int) -> dict[str, Any]:
-    """Return the layout's template variables, counting up to `cap` quarantined events.
+def load_badges(session: Session) -> dict[str, Any]:
+    """Return the template variables of the badges and the incident banner.
 
     Platform administrators belong to no tenant, so they get no badges.
     """
     if not current_user.can(Permission.EVENTS_READ):
         return {"badges": {}, "quarantined_count": 0, "quarantined_capped": False, "spike": None}
     admin = current_user.admin
-    spike = find_spike(session, admin, cap=cap)
-    # If one cause already exceeds the cap, so does the total.
-    needs_count = spike is None or not spike.cause.capped
-    quarantined = count_quarantined(session, admin, cap=cap) if needs_count else cap + 1
+    spike, quarantined = find_spike(session, admin), count_quarantined(session, admin)
     can_approve = current_user.can(Permission.CALLBACKS_WRITE)
     to_approve = count_callbacks(session, admin) if can_approve else 0
     return {
         "badges": {
-            "quarantine": Badge(quarantined, cap, "event" if quarantined == 1 else "events"),
+            "quarantine": Badge(quarantined, COUNT_CAP, "event" if quarantined == 1 else "events"),
             "questions": Badge(
                 count_open(session, current_user.operator), QUESTION_COUNT_CAP, "open"
             ),
@@ -194,8 +189,8 @@ def load_badges(session: Session, cap: int) -> dict[str, Any]:
                 count_unroutable(session, admin), UNROUTABLE_COUNT_CAP, "unroutable"
             ),
         },
-        "quarantined_count": min(quarantined, cap),
-        "quarantined_capped": quarantined > cap,
+        "quarantined_count": min(quarantined, COUNT_CAP),
+        "quarantined_capped": quarantined > COUNT_CAP,
         "unused_features": list_unused_features(session, admin.tenant_id),
         "spike": spike,
         "is_spike_acknowledged": spike is not None and is_acknowledged(session, spike),

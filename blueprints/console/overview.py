@@ -18,7 +18,6 @@ from restante.coordination.assignment_listing import COUNT_CAP as UNROUTABLE_COU
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.quarantine.causes import load_trends
-from restante.quarantine.listing import COUNT_CAP
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.alerts import (
     MAX_INBOXES,
@@ -54,11 +53,11 @@ def index(session: Session) -> ResponseReturnValue:
         return redirect(url_for("console.platform.index"), 303)
     admin = current_user.admin
     history, now = load_charts(session), database_now(session)
-    layout_context, show_all = load_badges(session, COUNT_CAP), request.args.get("needs") == "all"
-    summary = load_alerts(session, admin, unroutable=layout_context["badges"]["assignments"].count)
-    all_alerts = build_alerts(summary, open_questions=layout_context["badges"]["questions"].count)
+    g.badges = load_badges(session)
+    badges, show_all = g.badges["badges"], request.args.get("needs") == "all"
+    summary = load_alerts(session, admin, unroutable=badges["assignments"].count)
+    all_alerts = build_alerts(summary, open_questions=badges["questions"].count)
     alerts = all_alerts if show_all else all_alerts[:MAX_ALERTS]
-    g.badges = layout_context
     return render_template(
         "console/overview.html",
         checklist=load_checklist(session, admin),
@@ -69,7 +68,6 @@ def index(session: Session) -> ResponseReturnValue:
         growing=summary.growth,
         pending_callbacks=summary.to_approve[:MAX_CALLBACKS_NAMED],
         count_caps={
-            "questions": layout_context["badges"]["questions"].cap,
             "unroutable": UNROUTABLE_COUNT_CAP,
             "callbacks": CALLBACK_COUNT_CAP,
             "filling": NEARLY_FULL_COUNT_CAP,
@@ -77,7 +75,6 @@ def index(session: Session) -> ResponseReturnValue:
         },
         figures=_load_figures(session, summary, history, now),
         scan_limit=MAX_INBOXES,
-        count_cap=COUNT_CAP,
         inbox_count_cap=INBOX_COUNT_CAP,
         day=timedelta(days=1),
         history=history,
@@ -109,7 +106,7 @@ def _load_alert_trends(
     admin = current_user.admin
     signatures = [cause.failure_signature for cause in summary.causes]
     failures = load_trends(session, admin, FailureFilter(), signatures) if signatures else {}
-    trends = {signature: sparkline(t.hours, bars=True) for signature, t in failures.items()}
+    trends = {signature: sparkline(hours, bars=True) for signature, hours in failures.items()}
     ids_by_kind = {
         kind: [(item.inbox if kind == "untaken" else item).agent.id for item in subject]
         for kind, subject in alerts

@@ -47,7 +47,7 @@ def find_errors(
             encode_id(Prefix.EVENT, cause.sample_id),
             is_quarantined=True,
         )
-        for cause in list_groups(session, administrator, FailureFilter(), cap=1)
+        for cause in list_groups(session, administrator, FailureFilter())
         if text.lower() in f"{cause.code}\n{cause.message}".lower()
     }
     failure = event_failure.c

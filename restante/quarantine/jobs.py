@@ -23,7 +23,6 @@ from restante.inbox.publishing.reachability import get_presences
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import check_may_amend
 from restante.quarantine.selection import (
-    CHUNK_SIZE,
     FailureFilter,
     TriageSelection,
     select_by_filter,
@@ -240,8 +239,8 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
         {"job_id": job_id, "ordinal": n, "event_id": event_id}
         for n, event_id in enumerate(_eligible_ids(request, selection))
     ]
-    for offset in range(0, len(items), CHUNK_SIZE):
-        session.execute(insert(triage_item), items[offset : offset + CHUNK_SIZE])
+    if items:
+        session.execute(insert(triage_item), items)
     administrator.record(
         session,
         _AUDIT_ACTIONS[request.action],

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import Select, and_, literal, or_, select
+from sqlalchemy import Select, and_, or_, select
 
 from restante.accounts.operators import Administrator
 from restante.context import PAGE_BYTES
@@ -26,32 +26,19 @@ from restante.storage.ids import Prefix, encode_id
 from restante.storage.loading import count_rows
 from restante.storage.pagination import Page
 from restante.storage.tables.quarantine import event_failure
-from restante.storage.transaction import TransactionLocal
 
 COUNT_CAP = 10_000
 """Counts are exact up to this number."""
-CAUSE_COUNT_CACHE: TransactionLocal[dict[str, int]] = TransactionLocal()
-"""Counts by failure signature, cached for the rest of the transaction."""
 
 
 def count_quarantined(
-    session: Session, administrator: Administrator, *, cap: int = COUNT_CAP
+    session: Session, administrator: Administrator, failure_signature: str | None = None
 ) -> int:
-    """Count the tenant's quarantined events, stopping at `cap` + 1."""
+    """Count the quarantined events of the tenant or of one cause, stopping at `COUNT_CAP` + 1."""
     administrator.require(Permission.QUARANTINE_READ)
-    if sum((CAUSE_COUNT_CACHE.get(session) or {}).values()) > cap:
-        return cap + 1
-    return _count(session, administrator.tenant_id, FailureFilter(), cap)
-
-
-def count_by_cause(session: Session, administrator: Administrator, failure_signature: str) -> int:
-    """Count the quarantined events with a failure signature, stopping at `COUNT_CAP` + 1."""
-    administrator.require(Permission.QUARANTINE_READ)
-    cached = CAUSE_COUNT_CACHE.setdefault(session, {})
-    if failure_signature not in cached:
-        filters = FailureFilter(failure_signature=failure_signature)
-        cached[failure_signature] = _count(session, administrator.tenant_id, filters, COUNT_CAP)
-    return cached[failure_signature]
+    filters = FailureFilter(failure_signature=failure_signature)
+    query = select_failures(administrator.tenant_id, filters, event_failure.c.quarantined_at)
+    return count_rows(session, query.limit(COUNT_CAP + 1))
 
 
 def list_quarantined(
@@ -115,11 +102,6 @@ def select_failures(tenant_id: bytes, filters: FailureFilter, *columns: Any) -> 
         .where(event_failure.c.tenant_id == tenant_id, event_failure.c.quarantined_at.is_not(None))
         .where(*filters.conditions())
     )
-
-
-def _count(session: Session, tenant_id: bytes, filters: FailureFilter, cap: int) -> int:
-    query = select_failures(tenant_id, filters, literal(1).label("one"))
-    return count_rows(session, query.limit(cap + 1))
 
 
 def _quarantined_json(session: Session, found: LocatedEvent, at: datetime) -> bytes:

@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-import orjson
 from sqlalchemy import func, select
 
 from restante.accounts.operators import Administrator
 from restante.permissions.roles import Permission
-from restante.quarantine.causes import SAMPLE_EVENTS
 from restante.quarantine.jobs import JOBS, QUARANTINE_ACTIONS, TriageJob
-from restante.quarantine.selection import FailureFilter, was_quarantined_by
+from restante.quarantine.selection import EVENT_TYPE, FailureFilter, was_quarantined_by
 from restante.session import Session
 from restante.storage.tables.quarantine import event_failure, triage_item, triage_job
 
@@ -24,7 +22,7 @@ SCAN_LIMIT = 2_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemainingEvents:
-    """The number of events of one cause that a job has yet to process."""
+    """The number of events of one cause that a job has yet to process, with one of their messages."""
 
     failure_signature: str
     type: str
@@ -100,32 +98,20 @@ def _load_progress(
     query = (
         select(
             event_failure.c.failure_signature,
-            func.count().label("events"),
-            func.min(event_failure.c.event_id).label("sample_id"),
-            func.count(event_failure.c.message.distinct()).label("messages"),
+            func.max(EVENT_TYPE).label("type"),
+            func.max(event_failure.c.code).label("code"),
+            func.max(event_failure.c.message).label("message"),
+            func.count().label("count"),
+            (func.count(event_failure.c.message.distinct()) > 1).label("has_variants"),
         )
         .join(next_items, next_items.c.event_id == event_failure.c.event_id)
         .where(was_quarantined_by(session, job.created_at))
         .group_by(event_failure.c.failure_signature)
+        .order_by(func.count().desc(), event_failure.c.failure_signature)
     )
     if isinstance(target, FailureFilter):
         query = query.where(*target.conditions())
     elif target is not None:
         query = query.where(event_failure.c.event_id.in_([item for item in target if item]))
-    count_rows = session.execute(query).all()
-    ids = [row.sample_id for row in count_rows]
-    samples = {row.event_id: row for row in session.execute(SAMPLE_EVENTS, {"events": ids})}
-    remaining = [
-        RemainingEvents(
-            failure_signature=row.failure_signature,
-            type=orjson.loads(samples[row.sample_id].envelope)["type"],
-            code=samples[row.sample_id].code,
-            message=samples[row.sample_id].message,
-            count=row.events,
-            has_variants=row.messages > 1,
-        )
-        for row in count_rows
-        if row.sample_id in samples
-    ]
-    remaining.sort(key=lambda item: (-item.count, item.failure_signature))
+    remaining = [RemainingEvents(**row) for row in session.execute(query).mappings()]
     return JobProgress(job, tuple(remaining), job.remaining > SCAN_LIMIT)

@@ -41,6 +41,14 @@ _IS_ASSIGNED = (
     "belongs to an assignment and cannot be amended. Redrive the event or create a new assignment."
 )
 _EVENT = agent_inbox.alias("failed_event")
+EVENT_TYPE, EVENT_SENDER = (
+    select(column)
+    .filter_by(event_id=event_failure.c.event_id)
+    .correlate(event_failure)
+    .scalar_subquery()
+    for column in _EVENT.c["type", "sender"]
+)
+"""The type and the sender of the event, in a query on `event_failure`."""
 _OrderingKeyId = tuple[bytes, bytes, bytes]
 
 
@@ -82,12 +90,6 @@ class FailureFilter:
     since: datetime | None = None
     until: datetime | None = None
 
-    @property
-    def splits_causes(self) -> bool:
-        """Whether the filter can select part of a cause by anything other than time."""
-        texts = (self.code, self.error_text, self.type, self.sender, self.quarantine_reason)
-        return any((self.recipient_id, self.project_id, *texts))
-
     def index_hint(self) -> str:
         """Return the hint for the index that has the matching events in time order."""
         index = (
@@ -115,14 +117,12 @@ class FailureFilter:
             (column.project_id, self.project_id),
             (column.code, self.code),
             (column.quarantine_reason, self.quarantine_reason),
+            (EVENT_TYPE, self.type or None),
+            (EVENT_SENDER, self.sender or None),
         )
         found = [name == value for name, value in equal if value is not None]
         if text := self.error_text:
             found.append(contains_text(column.code, text) | contains_text(column.message, text))
-        for label, value in ((_EVENT.c.type, self.type), (_EVENT.c.sender, self.sender)):
-            if value:
-                stored = select(label).where(_EVENT.c.event_id == column.event_id)
-                found.append(stored.correlate(event_failure).scalar_subquery() == value)
         if self.since is not None:
             found.append(column.quarantined_at >= self.since)
         if self.until is not None:

@@ -1,4 +1,4 @@
-"""The cost of the console's quarantine queries does not grow with the quarantine.
+"""Causes and trends read each matching event once, and a list of events reads only its page.
 
 Each query is checked before and after the database updates its table statistics.
 """
@@ -92,14 +92,14 @@ def test_quarantine_pages_read_few_rows(
         (
             "causes of a reason",
             lambda s: causes.list_groups(s, administrator, often),
-            3 * causes.SCAN_LIMIT + LOOK,
+            2 * EVENTS + LOOK,
         ),
         (
             "trends",
             lambda s: causes.load_trends(
                 s, administrator, FailureFilter(), [f"{n:032}" for n in range(3)]
             ),
-            3 * causes.SCAN_LIMIT + LOOK,
+            2 * EVENTS + LOOK,
         ),
     ]
     cases += [

@@ -23,7 +23,7 @@ from restante.inbox.event_chain import load_chain
 from restante.inbox.provenance import WORK_ASSIGNMENT, is_server_type
 from restante.lifecycle import FINAL_STATUSES, Status
 from restante.permissions.roles import Permission
-from restante.quarantine.listing import COUNT_CAP, count_by_cause
+from restante.quarantine.listing import COUNT_CAP, count_quarantined
 from restante.quarantine.republish import republish
 from restante.questions.answerers import is_answerer
 from restante.questions.answering import load_answer
@@ -155,7 +155,7 @@ def _render_event(
     quarantined = event.status is Status.QUARANTINED
     same_cause = 0
     if quarantined and event.failure_signature is not None:
-        same_cause = count_by_cause(session, admin, event.failure_signature)
+        same_cause = count_quarantined(session, admin, event.failure_signature)
     return render_form(
         "console/inboxes/event.html",
         section="inboxes",

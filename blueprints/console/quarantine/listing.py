@@ -17,9 +17,8 @@ from blueprints.console.quarantine.filter import REASON_LABELS, TIME_RANGES, par
 from blueprints.console.user import current_user
 from restante.permissions.roles import Permission
 from restante.quarantine import causes
-from restante.quarantine.cause_breakdown import load_breakdown
 from restante.quarantine.jobs import QUARANTINE_ACTIONS, list_jobs
-from restante.quarantine.listing import COUNT_CAP, list_quarantined
+from restante.quarantine.listing import list_quarantined
 from restante.quarantine.progress import list_job_progress
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_detail import read_content
@@ -34,8 +33,6 @@ blueprint = Blueprint("quarantine", __name__)
 PAGE_SIZE = 20
 MAX_SHARES = 5
 """The number of inboxes, and of senders, that a cause's page names."""
-CAUSE_COUNT_CAP = 2_000
-"""A list of causes stops counting here. A cause's own page and a dry run count further."""
 
 
 @blueprint.get("/quarantine")
@@ -47,7 +44,7 @@ def index(session: Session) -> ResponseReturnValue:
     jobs, _ = list_jobs(session, admin, limit=1)
     jobs = [job for job in jobs if job.action in QUARANTINE_ACTIONS]
     running = list_job_progress(session, admin, selection.filter)
-    groups = causes.list_groups(session, admin, selection.filter, cap=CAUSE_COUNT_CAP)
+    groups = causes.list_groups(session, admin, selection.filter)
     actor_ids = [progress.job.actor_id for progress in running] + [job.actor_id for job in jobs]
     return render_template(
         "console/quarantine/causes.html",
@@ -56,8 +53,6 @@ def index(session: Session) -> ResponseReturnValue:
         trends=causes.load_trends(
             session, admin, selection.filter, [group.failure_signature for group in groups]
         ),
-        count_cap=CAUSE_COUNT_CAP,
-        scan_limit=causes.SCAN_LIMIT,
         max_causes=causes.MAX_GROUPS,
         running=running,
         last_job=jobs[0] if jobs else None,
@@ -92,7 +87,7 @@ def _describe_cause(
 ) -> dict[str, Any]:
     """Return the template variables for the top of a cause's page."""
     admin, signature = current_user.admin, cause.failure_signature
-    breakdown = load_breakdown(session, admin, filters)
+    breakdown = causes.load_breakdown(session, admin, filters)
     return {
         "breakdown": breakdown,
         "max_shares": MAX_SHARES,
@@ -144,7 +139,6 @@ def _render_events(session: Session, *, cause: str | None) -> ResponseReturnValu
         selection=selection,
         group=group,
         **({} if group is None else _describe_cause(session, selection.filter, group)),
-        count_cap=COUNT_CAP,
         rows=rows,
         page_token=token,
         running=running,

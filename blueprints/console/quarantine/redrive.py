@@ -17,7 +17,6 @@ from blueprints.console.guard import permission_required
 from blueprints.console.lookups import load_names
 from blueprints.console.quarantine import filter as quarantine_filter
 from blueprints.console.quarantine.jobs import start_job_once
-from blueprints.console.quarantine.listing import CAUSE_COUNT_CAP
 from blueprints.console.responses import render_form, render_form_error
 from blueprints.console.user import current_user
 from restante.errors import ValidationFailed
@@ -25,7 +24,6 @@ from restante.permissions.roles import Permission
 from restante.quarantine import jobs
 from restante.quarantine.causes import list_groups, mark_variants
 from restante.quarantine.jobs import SelectionChanged, TriageAction, TriageJob, TriageRequest
-from restante.quarantine.listing import COUNT_CAP as EVENT_COUNT_CAP
 from restante.quarantine.progress import list_job_progress
 from restante.reporting.event_detail import inspect_event
 from restante.reporting.inboxes import read_inbox
@@ -154,8 +152,7 @@ def _describe_dry_run(
 ) -> dict[str, Any]:
     """Return the template variables for a dry run: its events, running jobs and saved input."""
     admin = current_user.admin
-    cap = EVENT_COUNT_CAP if "cause" in selection.fields else CAUSE_COUNT_CAP
-    causes = [] if selection.events else list_groups(session, admin, selection.filter, cap=cap)
+    causes = [] if selection.events else list_groups(session, admin, selection.filter)
     if "cause" in selection.fields:
         causes = mark_variants(session, admin, selection.filter, causes)
     running = [

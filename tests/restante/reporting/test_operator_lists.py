@@ -75,32 +75,23 @@ def test_assignments_are_sorted_by_state_then_newest(inbox: AgentInbox) -> None:
     )
 
 
-def test_causes_come_from_the_latest_events(inbox: AgentInbox, monkeypatch) -> None:
+def test_causes_count_all_matching_events(inbox: AgentInbox, monkeypatch) -> None:
     poison(inbox, 2, message="older")
     poison(inbox, 3, message="newer")
     who = operator(inbox.tenant.id)
     groups = inbox.run(lambda s: causes.list_groups(s, who, FailureFilter()))
     assert [(item.message, item.count) for item in groups] == [("newer", 3), ("older", 2)]
     signature = groups[0].failure_signature
-    assert inbox.run(lambda s: listing.count_by_cause(s, who, signature)) == 3
+    assert inbox.run(lambda s: listing.count_quarantined(s, who, signature)) == 3
     result = inbox.run(lambda s: load_trends(s, who, FailureFilter(), [signature]))
-    before = list(result[signature].hours)
-    assert (len(before), sum(before), result[signature].truncated) == (24, 3, False)
+    before = list(result[signature])
+    assert (len(before), sum(before)) == (24, 3)
     pass_time(inbox.database, 3 * 3600)
-    after = list(
-        inbox.run(lambda s: load_trends(s, who, FailureFilter(), [signature]))[signature].hours
-    )
+    after = list(inbox.run(lambda s: load_trends(s, who, FailureFilter(), [signature]))[signature])
     # one more if a new hour has just begun
     assert after in (before[3:] + [0] * 3, before[4:] + [0] * 4)
-    monkeypatch.setattr(causes, "SCAN_LIMIT", 2)
-    result = inbox.run(lambda s: load_trends(s, who, FailureFilter(), [signature]))
-    assert (sum(result[signature].hours), result[signature].truncated) == (2, True)
-    assert len(result[signature].hours) < 24  # limited to the rows scanned
     mine = FailureFilter(recipient_id=inbox.id)
-    monkeypatch.setattr(causes, "SCAN_LIMIT", 4)
     groups = inbox.run(lambda s: causes.list_groups(s, who, mine))
-    assert [(item.message, item.count) for item in groups] == [("newer", 3), ("older", 1)]
-    groups = inbox.run(lambda s: causes.list_groups(s, who, FailureFilter()))
     assert [(item.message, item.count) for item in groups] == [("newer", 3), ("older", 2)]
     monkeypatch.setattr(causes, "MAX_GROUPS", 1)
     groups = inbox.run(lambda s: causes.list_groups(s, who, FailureFilter()))
