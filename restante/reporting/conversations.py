@@ -17,6 +17,7 @@ from sqlalchemy import func, select
 
 from restante.accounts.operators import Administrator
 from restante.accounts.tenants import load_redacted_paths
+from restante.audit.entries import Action
 from restante.errors import NotFound
 from restante.inbox import failures, rows
 from restante.inbox.answers import AnsweredBy, load_answered_by
@@ -25,13 +26,14 @@ from restante.inbox.publishing.publication import hash_key
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.reporting import event_detail
-from restante.reporting.content_access import grant_access, has_access
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.inbox import event_correlation
 
 COUNT_CAP = 500
+ACCESS_MINUTES = 60
+"""How long one audit entry covers a conversation. An entry for each poll would flood the log."""
 _EVENT_ID = event_correlation.c.event_id
 
 
@@ -100,12 +102,13 @@ def read_conversation(
     *,
     limit: int,
     start: bytes | None = None,
-    access_token: str | None = None,
+    shows_contents: bool = False,
 ) -> Conversation | None:
     """Return up to `limit` events from the id `start` on, or None if no event has the correlation id.
 
     Archived events are included. If there are no events from `start` on, the last page is returned.
-    The redacted contents are included if `access_token` is a valid result of `open_conversation`.
+    `shows_contents` adds the redacted contents. Pass it only within ACCESS_MINUTES of the
+    administrator's call to `open_conversation`, which audits the read.
     """
     administrator.require(Permission.EVENTS_READ)
     all_ids = _EventIds(session, administrator, correlation_id)
@@ -115,7 +118,6 @@ def read_conversation(
     first_id = (all_ids.first(1) or last_ids)[0]
     start = last_ids[-1] if start and start > last_ids[0] else start or first_id
     ids, older_ids = all_ids.first(limit + 1, start=start), all_ids.last(limit, before=start)
-    shows_contents = has_access(session, administrator, _subject(correlation_id), access_token)
     rules = load_redacted_paths(session, administrator) if shows_contents else None
     now = database_now(session)
     messages = _load_messages(session, ids[:limit], now, rules)
@@ -137,23 +139,21 @@ def read_conversation(
     )
 
 
-def open_conversation(session: Session, administrator: Administrator, correlation_id: str) -> str:
-    """Audit that the administrator reads a conversation's contents, and return the access token.
+def open_conversation(session: Session, administrator: Administrator, correlation_id: str) -> None:
+    """Audit that the administrator reads a conversation's contents.
 
     The entry names the first event, because a correlation id can be erased and the log cannot.
 
     Raises:
         NotFound: No event of the tenant has this correlation id.
     """
+    administrator.require(Permission.EVENTS_READ)
     first_ids = _EventIds(session, administrator, correlation_id).first(1)
     if not first_ids:
         raise NotFound
-    return grant_access(
-        session,
-        administrator,
-        _subject(correlation_id),
-        target=encode_id(Prefix.EVENT, first_ids[0]),
-    )
+    target = encode_id(Prefix.EVENT, first_ids[0])
+    reason = f"all events in this event's conversation, for up to {ACCESS_MINUTES} minutes"
+    administrator.record(session, Action.PAYLOAD_READ, target, reason=reason)
 
 
 MAX_THREAD_DEPTH = 6
@@ -201,10 +201,6 @@ def load_thread(
     # Events in a causation cycle have no root.
     ordered += [ThreadEntry(event, 0) for rest in children.values() for event in rest]
     return ordered, len(ids) > limit
-
-
-def _subject(correlation_id: str) -> str:
-    return f"conversation {hash_key(correlation_id).hex()}"
 
 
 class _EventIds:

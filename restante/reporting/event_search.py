@@ -12,28 +12,22 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 
-import orjson
-from sqlalchemy import (
-    Select,
-    Subquery,
-    select,
-    union_all,
-)
+from sqlalchemy import Select, Subquery, select, union_all
 
 from restante.accounts.operators import Administrator
 from restante.inbox import indexes
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
 from restante.inbox.publishing.publication import hash_key
 from restante.inbox.rows import join_content, select_by_event_id
-from restante.lifecycle import PENDING_STATES, STATUS_BY_STATE, Status, effective_state
+from restante.lifecycle import PENDING_STATES, Status
 from restante.permissions.roles import Permission
 from restante.quarantine.listing import select_failures
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_filter import EventFilter, EventKey
+from restante.reporting.inbox_events import InboxEvent, build_event
 from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.loading import count_rows
 from restante.storage.tables.inbox import (
     agent_inbox,
@@ -49,25 +43,6 @@ from restante.storage.tables.quarantine import event_failure
 
 SCAN_LIMIT = 5_000
 """The number of events that one step of a search examines."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ListedEvent:
-    """An event in the tenant-wide list. A scheduled event has no sequence number."""
-
-    key: EventKey
-    event_id: str
-    recipient_id: str
-    sequence_number: int | None
-    status: Status
-    type: str
-    project: str
-    sender: str
-    correlation_id: str | None
-    ordering_key: str | None
-    attempts: int
-    max_attempts: int
-    available_at: datetime
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +67,7 @@ class EventPage:
         searched_to: The time that the search reached, if a limit ended the page early.
     """
 
-    events: list[ListedEvent]
+    events: list[InboxEvent]
     next_page_token: str | None = None
     searched_to: datetime | None = None
 
@@ -266,7 +241,7 @@ def _list_key(administrator: Administrator, filters: EventFilter) -> tuple[str, 
 
 def load_events(
     session: Session, filters: EventFilter, keys: Sequence[EventKey]
-) -> list[ListedEvent]:
+) -> list[InboxEvent]:
     """Load the events that `find_matches` has found, leaving out those that have moved since."""
     if not keys:
         return []
@@ -276,26 +251,7 @@ def load_events(
     listed = table.c.event_id.in_([key.event_id for key in keys])
     rows = {row.event_id: row for row in session.execute(query.where(listed))}
     now = database_now(session)
-    return [_build_event(key, row, now) for key in keys if (row := rows.get(key.event_id))]
+    return [build_event(row, now) for key in keys if (row := rows.get(key.event_id))]
 
 
 _EVENTS = join_content(select_by_event_id(agent_inbox, event_content.c.envelope))
-
-
-def _build_event(key: EventKey, row: Any, now: datetime) -> ListedEvent:
-    envelope = orjson.loads(row.envelope)
-    return ListedEvent(
-        key=key,
-        event_id=encode_id(Prefix.EVENT, row.event_id),
-        recipient_id=encode_id(Prefix.AGENT, row.recipient_id),
-        sequence_number=getattr(row, "sequence_number", None),
-        status=STATUS_BY_STATE[effective_state(row, now)],
-        type=row.type,
-        project=envelope["project"],
-        sender=row.sender,
-        correlation_id=envelope["correlation_id"],
-        ordering_key=envelope["ordering_key"],
-        attempts=getattr(row, "attempts", 0),
-        max_attempts=row.max_attempts,
-        available_at=row.available_at,
-    )

@@ -18,6 +18,7 @@ from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
 from restante.inbox.rows import join_content, select_by_pk
 from restante.lifecycle import FINAL_STATUSES, STATUS_BY_STATE, State, Status, effective_state
 from restante.permissions.roles import Permission
+from restante.reporting.event_filter import EventKey
 from restante.reporting.inboxes import INBOX_COUNT_CAP
 from restante.session import Session
 from restante.storage import pagination
@@ -40,21 +41,21 @@ _NUMBER = agent_inbox.c.sequence_number
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InboxEvent:
-    """An event in the list of one inbox. Times are in UTC.
+    """An event in a list. A scheduled event has no sequence number. Times are in UTC.
 
     Attributes:
-        key: The ordering key.
         retry_at: The end of the retry delay, if the event is waiting for it.
     """
 
+    key: EventKey
     event_id: str
+    recipient_id: str
     sequence_number: int | None
     status: Status
     type: str
     project: str
-    producer: str
-    priority: int
-    key: str | None
+    sender: str
+    ordering_key: str | None
     correlation_id: str | None
     attempts: int
     max_attempts: int
@@ -130,7 +131,7 @@ def list_events(
     rows = [*unnumbered, *numbered] if newest_first else [*numbered, *unnumbered]
     now = database_now(session)
     found = pagination.paginate(session, list_key, rows, limit, _get_position)
-    return found.map(lambda row: _build_event(row, now))
+    return found.map(lambda row: build_event(row, now))
 
 
 def _get_position(row: Any) -> Any:
@@ -166,7 +167,7 @@ def list_leases(
     return [
         event
         for row in rows
-        if (event := _build_event(row, now)).status is Status.CLAIMED
+        if (event := build_event(row, now)).status is Status.CLAIMED
         and (not generations or generations[row.event_id] == row.claim_generation)
         and consumer in (None, row.consumer)
     ]
@@ -254,20 +255,22 @@ def _load_unnumbered(session: Session, statuses: set[Status], page: _Range) -> S
     return session.execute(query).all()
 
 
-def _build_event(row: Any, now: datetime) -> InboxEvent:
+def build_event(row: Any, now: datetime) -> InboxEvent:
     """Build an event from a row of `agent_inbox`, or of `scheduled_event` with fewer columns."""
     envelope = orjson.loads(row.envelope)
     state = effective_state(row, now)
     is_claimed = state is State.CLAIMED
+    key = EventKey(row.available_at, row.event_id, getattr(row, "sequence_number", None))
     return InboxEvent(
+        key=key,
         event_id=encode_id(Prefix.EVENT, row.event_id),
-        sequence_number=getattr(row, "sequence_number", None),
+        recipient_id=encode_id(Prefix.AGENT, row.recipient_id),
+        sequence_number=key.sequence_number,
         status=STATUS_BY_STATE[state],
         type=row.type,
         project=envelope["project"],
-        producer=row.sender,
-        priority=-row.rank,
-        key=envelope["ordering_key"],
+        sender=row.sender,
+        ordering_key=envelope["ordering_key"],
         correlation_id=envelope["correlation_id"],
         attempts=getattr(row, "attempts", 0),
         max_attempts=row.max_attempts,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from werkzeug import Response
@@ -10,11 +12,16 @@ from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.waterfall import build_waterfall
 from blueprints.console.json_viewer import choose_message_bytes
 from blueprints.console.lookups import load_names
+from blueprints.console.sealed import seal, unseal
 from blueprints.console.user import current_user
 from restante.accounts.projects import load_projects
 from restante.permissions.roles import Permission
-from restante.reporting.content_access import ACCESS_MINUTES
-from restante.reporting.conversations import COUNT_CAP, open_conversation, read_conversation
+from restante.reporting.conversations import (
+    ACCESS_MINUTES,
+    COUNT_CAP,
+    open_conversation,
+    read_conversation,
+)
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
@@ -34,13 +41,14 @@ def show(session: Session) -> ResponseReturnValue:
     """
     admin, correlation_id = current_user.admin, request.args.get("correlation_id", "")
     start = _parse_start(request.args.get("start", ""))
+    opened = unseal(session, request.args.get("view", ""), purpose=f"conversation {correlation_id}")
     conversation = read_conversation(
         session,
         admin,
         correlation_id,
         limit=PAGE_SIZE,
         start=decode_id(Prefix.EVENT, start or ""),
-        access_token=request.args.get("view"),
+        shows_contents=opened is not None,
     )
     if conversation is None:
         html = render_template(
@@ -77,7 +85,13 @@ def show(session: Session) -> ResponseReturnValue:
 def show_contents(session: Session) -> Response:
     """Redirect to the conversation with its contents. This is a POST because it writes an audit entry."""
     correlation_id = request.form.get("correlation_id", "")
-    view = open_conversation(session, current_user.admin, correlation_id)
+    open_conversation(session, current_user.admin, correlation_id)
+    view = seal(
+        session,
+        "",
+        purpose=f"conversation {correlation_id}",
+        lifetime=timedelta(minutes=ACCESS_MINUTES),
+    )
     start = _parse_start(request.form.get("start", ""))
     return redirect(url_for(".show", correlation_id=correlation_id, start=start, view=view), 303)
 

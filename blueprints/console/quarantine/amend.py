@@ -48,7 +48,7 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
     if event.assigned or not quarantined:
         return render_template("console/quarantine/no_matches.html", assigned=quarantined), 409
     check_may_amend(session, admin)
-    original = format_json(read_payload(session, admin, raw_id) or b"{}", max_bytes=None)
+    original = format_json(read_payload(session, admin, raw_id) or b"{}")
     order = TriageRequest(
         action=TriageAction.AMEND,
         chosen=[raw_id],

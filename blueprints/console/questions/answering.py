@@ -160,7 +160,7 @@ def _render_question(
         _audit_reads(session, [question.public_id], "question", once=is_background_request())
     proposal = None if content is None else content.proposed_text
     if proposal is None and content is not None and content.proposal is not None:
-        proposal = format_json(content.proposal, max_bytes=None)
+        proposal = format_json(content.proposal)
     return render_form(
         "console/questions/question.html",
         error=error,

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from blueprints.api import parsing
-from blueprints.console.json_format import MAX_INDENTED, format_json, indent_start
+from blueprints.console.json_format import MAX_INDENTED, format_json
 from restante.accounts.redaction import MARK, TOKEN, RedactedJson, split_pointer
 from restante.auth.signatures.base import join_header_lines
 
@@ -77,10 +77,9 @@ def test_redaction_equals_matching_every_rule_against_every_path(
 
 def test_indentation_does_not_multiply_the_size_of_deep_json() -> None:
     payload = nested_numbers(30_000)
-    assert format_json(payload) == format_json(payload, max_bytes=None) == payload.decode()
-    assert count_calls(lambda: format_json(nested_numbers(HUGE), max_bytes=None)) < MAX_INDENTED
-    assert count_calls(lambda: indent_start(nested_numbers(HUGE), 100)) < 1_000
-    assert indent_start(b'{"a":[1]}', 10) == '{\n  "a": ['
+    assert format_json(payload) == payload.decode()
+    assert count_calls(lambda: format_json(nested_numbers(HUGE))) < MAX_INDENTED
+    assert format_json(nested_numbers(15_000)) == nested_numbers(15_000).decode()
 
 
 def test_unterminated_string_is_scanned_once() -> None:

@@ -94,12 +94,7 @@ def test_events_are_paged_in_sequence_order(inbox: AgentInbox) -> None:
         inbox.publish(project="pq"[n % 2], priority=n % 3)
     (held,) = inbox.take(limit=1)
     pending = events(inbox, Status.PENDING)
-    assert [(row.priority, row.sequence_number) for row in pending] == [
-        (0, 1),
-        (1, 2),
-        (0, 4),
-        (1, 5),
-    ]
+    assert [row.sequence_number for row in pending] == [1, 2, 4, 5]
     (row,) = events(inbox, Status.CLAIMED)
     assert (row.event_id, row.generation, row.attempts) == (held.told["event_id"], 1, 1)
     assert len(events(inbox, None)) == 5

@@ -6,7 +6,6 @@ import pytest
 
 from blueprints.console.inboxes import conversations
 from restante.permissions.roles import Role
-from restante.reporting import content_access
 from tests.blueprints.console.inboxes.test_redaction import IBAN, set_redacted_paths
 from tests.blueprints.console.support.browser import Browser, actions, audit_entries, signed_in
 from tests.blueprints.console.support.html import Element
@@ -98,7 +97,7 @@ def test_one_audit_entry_covers_all_pages_for_one_operator(
     for query in ("view=x", "view=%00", "view=", "start=x", f"start=evt_{'f' * 32}"):
         response = browser.get(f"{PAGE}&{query}")
         assert (response.status_code, "secret" in response.text) == (200, False)
-    monkeypatch.setattr(content_access, "ACCESS_MINUTES", -1)
+    monkeypatch.setattr(conversations, "ACCESS_MINUTES", -1)
     show_contents(browser)
     assert "secret" not in browser.answer.text
 
