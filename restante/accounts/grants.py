@@ -9,9 +9,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
 
-from sqlalchemy import Select, delete, insert, select
+from sqlalchemy import ColumnElement, delete, insert, select
 
 from restante.accounts.clients import NAME_INDEX_HINT, ClientStatus, find_client, lock_live_client
 from restante.accounts.operators import Administrator
@@ -273,8 +272,6 @@ def change_grants(
 
 
 ALL_PROJECTS = "*"
-MAX_ID_LOOKUPS = 200
-Query = TypeVar("Query", bound=Select[*tuple[Any, ...]])
 
 
 @dataclass(frozen=True, slots=True)
@@ -333,9 +330,8 @@ def list_agent_grants(
         query = query.where(contains_text(principal.c.name, name_part))
     if project or verb:
         slugs = [project] if project else list(load_projects(session, admin.tenant_id))
-        query = _filter_by_grant(
-            session, query, [*slugs, ALL_PROJECTS], [verb] if verb else list(ScopeAction)
-        )
+        query = query.where(has_grant(slugs, [verb] if verb else list(ScopeAction)))
+        query = query.with_hint(principal, NAME_INDEX_HINT, "mysql")
     page = fetch_page(session, query, list_key, by=principal.c.name, limit=limit, token=token)
     grants = load_grants_by_principal(session, [row.principal_id for row in page.items])
     agents = [
@@ -366,27 +362,14 @@ def load_grants_by_principal(
     return {id_: parse_scopes(grants[id_]) for id_ in ids}
 
 
-def _filter_by_grant(
-    session: Session, agents: Query, slugs: Sequence[str], verbs: Sequence[ScopeAction]
-) -> Query:
-    """Restrict a query to agents that are granted one of the actions in one of the projects.
-
-    If there are few such agents, they are looked up by id. Otherwise the query scans the name
-    index.
-    """
-    scopes = [str(ProjectScope(slug, verb)) for slug in slugs for verb in verbs]
-    holders = select(granted_scope.c.principal_id).where(granted_scope.c.scope.in_(scopes))
-    holder_ids = session.execute(holders.limit(MAX_ID_LOOKUPS + 1)).scalars().all()
-    if len(holder_ids) <= MAX_ID_LOOKUPS:
-        return agents.where(principal.c.principal_id.in_(holder_ids)).with_hint(
-            principal, "FORCE INDEX (PRIMARY)", "mysql"
-        )
-    # Use a scalar subquery. For EXISTS, MySQL and MariaDB would first collect all holders.
-    agent_grant = (
-        holders.where(granted_scope.c.principal_id == principal.c.principal_id)
+def has_grant(slugs: Iterable[str], verbs: Sequence[ScopeAction]) -> ColumnElement[bool]:
+    """Build the condition that a `principal` has one of the actions in one of the projects or in `*`."""
+    scopes = [str(ProjectScope(slug, verb)) for slug in (*slugs, ALL_PROJECTS) for verb in verbs]
+    grant = (
+        select(granted_scope.c.principal_id)
         .with_hint(granted_scope, "FORCE INDEX (PRIMARY)", "mysql")
-        .limit(1)
+        .where(granted_scope.c.principal_id == principal.c.principal_id)
+        .where(granted_scope.c.scope.in_(scopes))
     )
-    return agents.where(agent_grant.scalar_subquery().is_not(None)).with_hint(
-        principal, NAME_INDEX_HINT, "mysql"
-    )
+    # Use a scalar subquery. For EXISTS, MySQL and MariaDB would first collect all holders.
+    return grant.limit(1).scalar_subquery().is_not(None)

@@ -11,9 +11,8 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import func, insert, literal, select, update
+from sqlalchemy import ColumnElement, func, insert, select, update
 
-from restante.accounts.clients import STATUS_INDEX_HINT
 from restante.accounts.names import check_name
 from restante.accounts.operators import Administrator, Operator
 from restante.accounts.origins import check_origins
@@ -27,7 +26,7 @@ from restante.permissions.roles import Permission, require, role_allows
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id, not_self_test
-from restante.storage.loading import RowLoader, as_public_id, converted, count_rows
+from restante.storage.loading import RowLoader, as_public_id, converted
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import principal, project, tenant
 from restante.storage.tenant_status import TenantStatus, load_tenant_status
@@ -141,9 +140,6 @@ def dismiss_checklist(session: Session, admin: Administrator) -> None:
         admin.record(session, Action.TENANT_UPDATE, target, reason=reason)
 
 
-COUNT_CAP = 10_000
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TenantSummary:
     """A tenant and its numbers of projects, agents and services. Removed clients are not counted."""
@@ -158,8 +154,22 @@ class TenantSummary:
     services: int
 
 
+def _count_clients(kind: str) -> ColumnElement[int]:
+    clients = select(func.count()).where(principal.c.tenant_id == tenant.c.tenant_id)
+    return clients.where(
+        principal.c.kind == kind, principal.c.status != "removed"
+    ).scalar_subquery()
+
+
 _SUMMARIES = RowLoader(
-    TenantSummary, tenant, tenant_id=as_public_id(tenant.c.tenant_id, Prefix.TENANT)
+    TenantSummary,
+    tenant,
+    tenant_id=as_public_id(tenant.c.tenant_id, Prefix.TENANT),
+    projects=select(func.count())
+    .where(project.c.tenant_id == tenant.c.tenant_id)
+    .scalar_subquery(),
+    agents=_count_clients("agent"),
+    services=_count_clients("service"),
 )
 
 
@@ -168,54 +178,21 @@ def list_tenants(
 ) -> Page[TenantSummary]:
     """Return a page of tenants, ordered by name.
 
-    Agents and services are counted up to `COUNT_CAP` + 1.
-
     Raises:
         PermissionDenied: The operator may not read tenants.
         PageTokenInvalid: `token` does not belong to this query.
     """
     require(operator.role, Permission.TENANTS_READ)
-    return load_tenant_page(session, limit=limit, token=token, count_cap=COUNT_CAP + 1)
+    return load_tenant_page(session, limit=limit, token=token)
 
 
 def load_tenant_page(
-    session: Session, *, limit: int, token: str | None = None, count_cap: int | None = None
+    session: Session, *, limit: int, token: str | None = None
 ) -> Page[TenantSummary]:
     """Return a page like `list_tenants`, without a permission check, for direct database access."""
-    list_key = ("tenants",)
-    query = _SUMMARIES.select(tenant.c.tenant_id.label("id")).where(
-        not_self_test(tenant.c.tenant_id)
-    )
-    page = fetch_page(session, query, list_key, by=tenant.c.name, limit=limit, token=token)
-    ids = [row.id for row in page.items]
-    projects = session.execute(
-        select(project.c.tenant_id, func.count().label("many"))
-        .where(project.c.tenant_id.in_(ids))
-        .group_by(project.c.tenant_id)
-    )
-    project_counts = {row.tenant_id: row.many for row in projects}
-    return page.map(
-        lambda row: _SUMMARIES.build(
-            row,
-            projects=project_counts.get(row.id, 0),
-            agents=_count_clients(session, row.id, "agent", count_cap),
-            services=_count_clients(session, row.id, "service", count_cap),
-        )
-    )
-
-
-def _count_clients(session: Session, tenant_id: bytes, kind: str, cap: int | None) -> int:
-    clients = (
-        select(literal(1).label("one"))
-        .with_hint(principal, STATUS_INDEX_HINT, "mysql")
-        .where(
-            principal.c.tenant_id == tenant_id,
-            principal.c.kind == kind,
-            principal.c.status != "removed",
-        )
-        .limit(cap)
-    )
-    return count_rows(session, clients)
+    query = _SUMMARIES.select().where(not_self_test(tenant.c.tenant_id))
+    page = fetch_page(session, query, ("tenants",), by=tenant.c.name, limit=limit, token=token)
+    return page.map(_SUMMARIES.build)
 
 
 def add_tenant(

@@ -36,7 +36,6 @@ from restante.storage.tables.a2a import a2a_task
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import device_authorization, refresh_family
 from restante.storage.tables.coordination import (
-    agent_memory,
     assignment,
     memory_entry,
     room,
@@ -304,13 +303,6 @@ def _delete_rows(owner: Column[Any], batch: _Batch, after: str) -> str | None:
     return str(int(after or 0) + 1) if keys else None
 
 
-def _delete_memory(batch: _Batch, after: str) -> str | None:
-    """Delete some of the agent's memory. The new revision makes the usage job measure it again."""
-    statement = update(agent_memory).filter_by(agent_id=batch.agent_id)
-    batch.session.execute(statement.values(memory_revision=agent_memory.c.memory_revision + 1))
-    return _delete_rows(memory_entry.c.agent_id, batch, after)
-
-
 def _erase_saved_responses(batch: _Batch, after: str) -> str | None:
     """Erase the responses that were saved for the agent's retries. They can name memory keys."""
     is_own = inbox_tables.idempotency_key.c.principal_id == batch.agent_id
@@ -363,7 +355,7 @@ _STEPS: dict[str, _Step] = {
     "assignments": _erase_assignments,
     "tasks": _erase_tasks,
     "posts": _delete_posts,
-    "memory": _delete_memory,
+    "memory": partial(_delete_rows, memory_entry.c.agent_id),
     "ordering_keys": partial(_delete_rows, inbox_tables.ordering_key.c.recipient_id),
     "supersede_keys": partial(_delete_rows, inbox_tables.supersede_key.c.recipient_id),
     "outage": partial(_delete_rows, inbox_tables.inbox_outage.c.recipient_id),

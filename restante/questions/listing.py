@@ -160,12 +160,8 @@ def list_answered(
         query = query.where(
             answer.c.answered_at <= at, or_(answer.c.answered_at < at, answer.c.event_id < event_id)
         )
-    found = [
-        RecordedAnswer(*row)
-        for agent in inboxes
-        for row in session.execute(query.filter_by(recipient_id=agent.id).limit(limit + 1))
-    ]
-    found.sort(key=lambda item: (item.answered_at, item.event_id), reverse=True)
+    query = query.where(answer.c.recipient_id.in_([agent.id for agent in inboxes]))
+    found = [RecordedAnswer(*row) for row in session.execute(query.limit(limit + 1))]
     return pagination.paginate(
         session, key, found, limit, lambda item: [item.answered_at, item.event_id]
     )
@@ -185,8 +181,8 @@ def audit_reads(
     Args:
         event_ids: The public ids of the events.
         reason: The place where the operator saw them.
-        once: Skip the events that already have such an entry. Pass it for lists and for live
-            updates, which would otherwise repeat their entries every few seconds.
+        once: Skip the events that already have such an entry. Pass it for lists and for
+            polls, which would otherwise repeat their entries every few seconds.
     """
     tenant_id, targets = not_null(person.tenant_id), set(event_ids)
     if once and targets:

@@ -357,24 +357,14 @@ def find_growing_inboxes(
     deepest 15 minutes ago have a baseline sample, so others are never included.
     """
     baseline_time = database_now(session) - GROWTH_PERIOD
-    sampled_at = session.execute(
-        select(func.max(sample.c.sampled_at)).where(
-            sample.c.sampled_at <= baseline_time,
-            sample.c.sampled_at > baseline_time - BASELINE_TOLERANCE,
-            sample.c.scope == GLOBAL_SCOPE,
-            sample.c.measure == Measure.PENDING,
-        )
-    ).scalar()
-    if sampled_at is None or not overviews:
-        return {}
-    ids = [overview.agent.public_id for overview in overviews]
-    rows = session.execute(
-        select(sample.c.scope, sample.c.amount).where(
-            sample.c.sampled_at == sampled_at,
-            sample.c.scope.in_(ids),
-            sample.c.measure == Measure.PENDING,
-        )
+    sampled_at = select(func.max(sample.c.sampled_at)).where(
+        sample.c.sampled_at <= baseline_time,
+        sample.c.sampled_at > baseline_time - BASELINE_TOLERANCE,
+        sample.c.scope == GLOBAL_SCOPE,
+        sample.c.measure == Measure.PENDING,
     )
+    depths = select(sample.c.scope, sample.c.amount).filter_by(measure=Measure.PENDING)
+    rows = session.execute(depths.filter_by(sampled_at=session.scalar(sampled_at)))
     baselines: Mapping[str, float] = {row.scope: row.amount for row in rows}
     growth = {}
     for overview in overviews:

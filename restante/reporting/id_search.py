@@ -60,7 +60,8 @@ def _lookup(prefix: Prefix, own: Column[Any], part: Column[Any] | None = None) -
     if own.table is principal:
         kind = PrincipalKind.AGENT if prefix is Prefix.AGENT else PrincipalKind.SERVICE
         query = query.where(principal.c.kind == kind.value)
-    return _Lookup(prefix, query, own if part is None else part, own.table.c.tenant_id)
+    tenant_id = audit_entry.c.chain_id if prefix is Prefix.AUDIT else own.table.c.tenant_id
+    return _Lookup(prefix, query, own if part is None else part, tenant_id)
 
 
 _OWN_IDS = {
@@ -73,6 +74,7 @@ _OWN_IDS = {
     Prefix.ASSIGNMENT: assignment.c.assignment_id,
     Prefix.SCHEDULE: schedule.c.schedule_id,
     Prefix.JOB: triage_job.c.job_id,
+    Prefix.AUDIT: audit_entry.c.entry_id,
 }
 _TASK = _Lookup(
     Prefix.EVENT,
@@ -86,14 +88,6 @@ _LOOKUPS: dict[Prefix, Sequence[_Lookup]] = {
     **{prefix: [_lookup(prefix, column)] for prefix, column in _OWN_IDS.items()},
     Prefix.PROJECT: [
         _Lookup(Prefix.PROJECT, select(project.c.slug), project.c.project_id, project.c.tenant_id)
-    ],
-    Prefix.AUDIT: [
-        _Lookup(
-            Prefix.AUDIT,
-            select(audit_entry.c.entry_id),
-            audit_entry.c.entry_id,
-            audit_entry.c.chain_id,
-        )
     ],
     Prefix.KEY: [
         *(

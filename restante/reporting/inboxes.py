@@ -22,7 +22,6 @@ from sqlalchemy import (
     case,
     exists,
     func,
-    literal,
     not_,
     or_,
     select,
@@ -35,7 +34,7 @@ from restante.accounts.clients import (
     ClientStatus,
     read_client,
 )
-from restante.accounts.grants import ALL_PROJECTS, load_grants_by_principal
+from restante.accounts.grants import has_grant, load_grants_by_principal
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.context import context
@@ -54,7 +53,7 @@ from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.pagination import Page
-from restante.storage.tables.accounts import granted_scope, principal
+from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import (
     agent_inbox,
     inbox,
@@ -149,74 +148,50 @@ def load_inbox_overview(session: Session, agent: Client, now: datetime) -> Inbox
     )
 
 
-_LIMIT = bindparam("limit", type_=Integer())
-_COUNTED_STATUSES = (Status.SCHEDULED, Status.PENDING, Status.CLAIMED, Status.QUARANTINED)
-
-
-def _select_in_states(*states: State) -> Select[Any]:
-    """Build a limited query for the recipient's sequence numbers in these states."""
-    rows = select_in_states(*states).where(inbox.c.recipient_id == bindparam("recipient"))
-    return rows.limit(_LIMIT)
-
-
-_CLAIMED = (
-    select(lease_entry.c.sequence_number)
-    .where(lease_entry.c.recipient_id == bindparam("recipient"))
-    .limit(_LIMIT)
-)
-_SCHEDULED = (
-    select(literal(1).label("one"))
-    .where(
-        scheduled_event.c.recipient_id == bindparam("recipient"),
-        scheduled_event.c.due_at.is_not(None),
+def _select_streams(agent_id: Any, alive_since: Any) -> Select[Any, Any, Any]:
+    """Select an agent's streams on the server processes that were seen after `alive_since`."""
+    return (
+        select(open_stream.c.opened_at, open_stream.c.node_id, node.c.seen_at)
+        .join(node, node.c.node_id == open_stream.c.node_id)
+        .where(open_stream.c.recipient_id == agent_id, node.c.seen_at > alive_since)
     )
-    .limit(_LIMIT)
-    .subquery()
-)
-_PENDING_SEQUENCES = _select_in_states(*PENDING_STATES).subquery()
+
+
+def _count(rows: Select[*tuple[Any, ...]]) -> ColumnElement[int]:
+    return select(func.count()).select_from(rows.limit(_LIMIT).subquery()).scalar_subquery()
+
+
+_COUNTED_STATUSES = (Status.SCHEDULED, Status.PENDING, Status.CLAIMED, Status.QUARANTINED)
+_LIMIT = bindparam("limit", type_=Integer())
+_RECIPIENT = bindparam("recipient", type_=inbox.c.recipient_id.type)
+_IS_INBOX = inbox.c.recipient_id == _RECIPIENT
+_SCHEDULED = select(scheduled_event.c.due_at).filter_by(recipient_id=_RECIPIENT)
+_PENDING = select_in_states(*PENDING_STATES).where(_IS_INBOX)
+_FIRST_PENDING = select(func.min(_PENDING.limit(_LIMIT).subquery().c.sequence_number))
 _OVERVIEW = (
     select(
         inbox.c.tenant_id,
         *inbox_outage.c["started_at", "reported_at", "reason"],
-        select(func.count()).select_from(_SCHEDULED).scalar_subquery().label("scheduled"),
-        *(
-            select(func.count()).select_from(rows.subquery()).scalar_subquery().label(name)
-            for name, rows in (
-                ("pending", _select_in_states(*PENDING_STATES)),
-                ("claimed", _CLAIMED),
-                ("quarantined", _select_in_states(State.QUARANTINED)),
-            )
-        ),
+        _count(_SCHEDULED.where(scheduled_event.c.due_at.is_not(None))).label("scheduled"),
+        _count(_PENDING).label("pending"),
+        _count(select(lease_entry.c.due_at).filter_by(recipient_id=_RECIPIENT)).label("claimed"),
+        _count(select_in_states(State.QUARANTINED).where(_IS_INBOX)).label("quarantined"),
+        _count(_select_streams(_RECIPIENT, bindparam("alive"))).label("streams"),
         select(agent_inbox.c.available_at)
-        .where(
-            agent_inbox.c.recipient_id == bindparam("recipient"),
-            agent_inbox.c.sequence_number
-            == select(func.min(_PENDING_SEQUENCES.c.sequence_number)).scalar_subquery(),
-        )
-        .scalar_subquery()
+        .filter_by(recipient_id=_RECIPIENT, sequence_number=_FIRST_PENDING.scalar_subquery())
         .label("oldest_at"),
-        select(func.count())
-        .select_from(open_stream)
-        .join(node, node.c.node_id == open_stream.c.node_id)
-        .where(
-            open_stream.c.recipient_id == bindparam("recipient"),
-            node.c.seen_at > bindparam("alive", type_=node.c.seen_at.type),
-        )
-        .scalar_subquery()
-        .label("streams"),
-        has_active_callback(bindparam("recipient")).label("has_callback"),
+        has_active_callback(_RECIPIENT).label("has_callback"),
         select(callback.c.status)
         .where(
-            callback.c.agent_id == bindparam("recipient"),
+            callback.c.agent_id == _RECIPIENT,
             callback.c.status.not_in(("rejected", "removed")),
         )
         .order_by(callback.c.status != "active", callback.c.status.desc())
         .limit(1)
-        .scalar_subquery()
         .label("callback_status"),
     )
     .outerjoin_from(inbox, inbox_outage, inbox_outage.c.recipient_id == inbox.c.recipient_id)
-    .where(inbox.c.recipient_id == bindparam("recipient"))
+    .where(_IS_INBOX)
 )
 
 
@@ -261,7 +236,8 @@ def _is_in_category(
 def _is_away(now: datetime) -> ColumnElement[bool]:
     since = presence.c.last_seen_at
     unseen = or_(since.is_(None), since <= now - ONLINE_WINDOW)
-    connected = or_(_has_open_stream(now), has_active_callback(principal.c.principal_id))
+    streams = _select_streams(principal.c.principal_id, now - NODE_TIMEOUT)
+    connected = or_(streams.exists(), has_active_callback(principal.c.principal_id))
     expected = and_(not_(principal.c.paused), not_(principal.c.answered_by_people))
     reports_outage = exists().where(
         inbox_outage.c.recipient_id == principal.c.principal_id,
@@ -282,31 +258,6 @@ def _select_inbox_depths(tenant_id: bytes) -> Subquery:
         func.max(unsettled).label("unsettled"),
     )
     return totals.group_by(depth.recipient_id).subquery("depths")
-
-
-def _has_scope_in(slug: str) -> ColumnElement[bool]:
-    scopes = [
-        str(ProjectScope(name, verb)) for name in (slug, ALL_PROJECTS) for verb in ScopeAction
-    ]
-    grant = (
-        select(granted_scope.c.principal_id)
-        .with_hint(granted_scope, "FORCE INDEX (PRIMARY)", "mysql")
-        .where(granted_scope.c.principal_id == principal.c.principal_id)
-        .where(granted_scope.c.scope.in_(scopes))
-    )
-    # Use a scalar subquery. For EXISTS, MySQL and MariaDB would first collect all holders.
-    return grant.limit(1).scalar_subquery().is_not(None)
-
-
-def _has_open_stream(now: datetime) -> ColumnElement[bool]:
-    return exists(
-        select(literal(1))
-        .select_from(open_stream.join(node, node.c.node_id == open_stream.c.node_id))
-        .where(
-            open_stream.c.recipient_id == principal.c.principal_id,
-            node.c.seen_at > now - NODE_TIMEOUT,
-        )
-    )
 
 
 class InboxSort(StrEnum):
@@ -360,7 +311,7 @@ def list_inboxes(
     if name_part:
         query = query.where(agent.name.icontains(name_part, autoescape=True))
     if project:
-        query = query.where(_has_scope_in(project))
+        query = query.where(has_grant([project], list(ScopeAction)))
     if sort_by is InboxSort.NAME:
         query = query.order_by(agent.name.desc() if reverse else agent.name)
     else:
@@ -401,14 +352,6 @@ class OpenStream:
 def list_streams(session: Session, administrator: Administrator, agent: Client) -> list[OpenStream]:
     """Return the open streams of one of the tenant's agents, oldest first."""
     administrator.require(Permission.EVENTS_READ)
-    rows = session.execute(
-        select(open_stream.c.opened_at, open_stream.c.node_id, node.c.seen_at)
-        .join(node, node.c.node_id == open_stream.c.node_id)
-        .where(
-            open_stream.c.recipient_id == agent.id,
-            node.c.seen_at > database_now(session) - NODE_TIMEOUT,
-        )
-        .order_by(open_stream.c.opened_at)
-        .limit(MAX_STREAMS)
-    )
+    streams = _select_streams(agent.id, database_now(session) - NODE_TIMEOUT)
+    rows = session.execute(streams.order_by(open_stream.c.opened_at).limit(MAX_STREAMS))
     return [OpenStream(row.opened_at, row.node_id.hex()[-8:], row.seen_at) for row in rows]

@@ -90,7 +90,7 @@ def _set_up(session: Session, email: str, name: str | None) -> tuple[operators.O
     """Return the admin, the secret of a sign-in link, and whether the tenant is new."""
     audit = command_audit_context()
     lock_platform_chain(session)  # Concurrent commands must not create a tenant each.
-    if existing := tenants.load_tenant_page(session, limit=1, count_cap=1).items:
+    if existing := tenants.load_tenant_page(session, limit=1).items:
         try:
             tenant_id = tenants.find_tenant(session, name).id if name else None
             admin = operators.find_operator(session, email, tenant_id)

@@ -57,7 +57,7 @@ def select_tenant(tenant: str | None) -> str:
     """Return the value of `--tenant`, or the ID of the only tenant if the option was omitted."""
     if tenant is not None:
         return tenant
-    found = run(load_tenant_page, limit=2, count_cap=1).items
+    found = run(load_tenant_page, limit=2).items
     if not found:
         raise click.ClickException("There is no tenant yet. Run `restante init` first.")
     if len(found) > 1:

@@ -17,7 +17,7 @@ from blueprints.console.user import current_user
 from restante import __version__
 from restante.accounts.names import display_names
 from restante.accounts.suspension import change_suspension
-from restante.accounts.tenants import COUNT_CAP, add_tenant, list_tenants, load_tenant_names
+from restante.accounts.tenants import add_tenant, list_tenants, load_tenant_names
 from restante.audit.listing import list_entries
 from restante.auth.server_keys import ServerKey, list_server_keys
 from restante.errors import ValidationFailed
@@ -135,7 +135,6 @@ def _render_tenants(
         "console/tenant/platform_tenants.html",
         error=error,
         tenants=rows,
-        count_cap=COUNT_CAP,
         page_token=token,
         current_page=request.args.get("page", ""),
         tenant_name=name,

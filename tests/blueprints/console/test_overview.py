@@ -291,7 +291,7 @@ def test_overview_runs_no_duplicate_count_queries(
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     with record_statements() as statements:
         browser.get("/overview")
-    counts = [item for item in statements if "count(" in item and "oldest_cursor" not in item]
+    counts = [item for item in statements if "count(" in item and "callback_status" not in item]
     actual = {
         table: sum(f"FROM {table} " in item for item in counts)
         for table in ("restante_assignment", "restante_callback")
