@@ -6,8 +6,15 @@ from typing import Any
 
 from sqlalchemy import Connection, Select, Table, insert, select
 
+from restante.inbox.indexes import AT_ONCE
 from restante.lifecycle import State
-from restante.storage.tables.inbox import agent_inbox, lease_entry, queue_entry, timer_entry
+from restante.storage.tables.inbox import (
+    agent_inbox,
+    lease_entry,
+    ordering_key,
+    queue_entry,
+    timer_entry,
+)
 
 _STATE = agent_inbox.c.state
 _HAS_ENTRY: dict[Table, Any] = {
@@ -15,13 +22,20 @@ _HAS_ENTRY: dict[Table, Any] = {
     lease_entry: State.CLAIMED.value == _STATE,
     timer_entry: agent_inbox.c.due_at.is_not(None) & (State.CLAIMED.value != _STATE),
 }
+_COMPLETED_HEADS = select(agent_inbox.c.recipient_id, agent_inbox.c.sequence_number).where(
+    agent_inbox.c.recipient_id == ordering_key.c.recipient_id,
+    agent_inbox.c.sequence_number == ordering_key.c.head_sequence,
+    agent_inbox.c.state == State.COMPLETED.value,
+)
 
 
 def find_wrong_entries(connection: Connection) -> list[str]:
     """Describe each entry that is missing or has no matching event. No writer may be running."""
     wrong = []
     for table in _HAS_ENTRY:
-        expected = set(connection.execute(_select_expected(table)))
+        expected: set[Any] = set(connection.execute(_select_expected(table)))
+        if table is timer_entry:
+            expected |= {(id_, AT_ONCE, n) for id_, n in connection.execute(_COMPLETED_HEADS)}
         stored = set(connection.execute(select(table)))
         wrong += [f"{table.name} lacks {row}." for row in expected - stored]
         wrong += [f"{table.name} has the stray row {row}." for row in stored - expected]

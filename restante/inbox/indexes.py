@@ -10,7 +10,7 @@ need an entry (decision record 0017). An event's entries follow from its row alo
 | all other states     | `queue_entry`, and `timer_entry` if `due_at` is set  |
 
 The exception is a completed event that is still the head of its key (see `ordering`). It has a
-`timer_entry` at its `finished_at`.
+`timer_entry` at `AT_ONCE`.
 
 Code that inserts or deletes an event, or changes its `state` or `due_at`, must call this module in
 the same transaction, while it holds the lock of the event's row. The events of one call may belong
@@ -33,6 +33,9 @@ from restante.storage.tables.inbox import agent_inbox, inbox, lease_entry, queue
 
 _CLAIMED = State.CLAIMED.value
 _WITHOUT_QUEUE_ENTRY = frozenset({State.CLAIMED, State.COMPLETED})
+
+AT_ONCE = datetime(2000, 1, 1)
+"""The time of a completed head's timer. It stays due even if the database's clock steps back."""
 
 SCHEDULED_INDEX_HINT = "FORCE INDEX (ix_restante_scheduled_event_recipient_id_due_at_event_id)"
 """The index hint for counting the scheduled events of an inbox."""
@@ -62,6 +65,11 @@ Placement = tuple[IndexedEvent, int, datetime | None]
 def add_entries(session: Session, events: Iterable[IndexedEvent]) -> None:
     """Add the entries of new events."""
     _insert_entries(session, [(event, event.state, event.due_at) for event in events])
+
+
+def add_key_timers(session: Session, heads: Iterable[IndexedEvent]) -> None:
+    """Add the timers of completed events that are still the heads of their keys."""
+    _insert_entries(session, [(head, State.COMPLETED, AT_ONCE) for head in heads])
 
 
 def delete_entries(session: Session, events: Iterable[IndexedEvent]) -> None:

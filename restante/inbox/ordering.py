@@ -5,7 +5,8 @@ serves as its lock. Publishing, redriving and ending the head take this lock, bu
 Lock keys with `lock_keys` before locking any events.
 
 An ack does not wait for a key that is locked. The completed event then stays the head, with a timer
-that is due at once, until `transitions.release_keys` promotes the next event.
+that is due at once, until `transitions.release_keys` promotes the next event. Timers skip
+locked keys, so the server's publishers also do that for the keys that they hold.
 
 An event's position in its key is its `ordering_sequence`. Do not compare sequence numbers instead:
 an amended copy has a new sequence number, but can take over the position of its original.

@@ -97,6 +97,7 @@ class InboxSummary(NamedTuple):
     in_flight: int | None
     claimable_count: int
     claimable_projects: tuple[Project, ...]
+    has_locked_timers: bool = False
 
     @property
     def throttled_until(self) -> datetime | None:
@@ -135,12 +136,15 @@ def next_poll_ms(
     The interval is 1 second if events were delivered or are claimable (`has_events`), or if the
     inbox was active in the last 10 seconds. Otherwise it is half the idle time, between 10 seconds
     and 5 minutes, and ends at the inbox's next timer. Open streams have no effect, because only the
-    agent knows whether its stream works.
+    agent knows whether its stream works. An agent without events polls soon if a due timer was
+    locked, because that timer may start the next event of an ordering key.
     """
     millisecond, now = timedelta(milliseconds=1), summary.now
     if (until := summary.throttled_until) is not None:
         # Not the whole hour, because an administrator may raise the limit.
         return min(MAX_POLL_MS, BUSY_POLL_MS + (until - now) // millisecond)
+    if summary.has_locked_timers and not has_events:
+        return MIN_TIMER_POLL_MS
     jitter = random.uniform(0.8, 1.2)  # noqa: S311 - Jitter is not a secret.
     idle = timedelta.max if summary.changed_at is None else now - summary.changed_at
     if has_events or idle < BUSY_WINDOW:
@@ -182,6 +186,7 @@ def refresh_summaries(
     for i, (query, project) in enumerate(counted):
         values[f"recipient_{i}"], values[f"project_{i}"] = query.recipient_id, project.id
         values[f"cap_{i}"] = query.cap
+    locked_ids = set()
     while True:
         rows = _summary_statement(len(counted)).rows(session, values)
         if len(rows) < len(queries):
@@ -191,12 +196,17 @@ def refresh_summaries(
         if due_id is None:
             break
         values["unchecked"].remove(due_id)
-        if not timers.run_due(session, due_id, nowait=nowait) and not values["unchecked"]:
-            break
+        if not timers.run_due(session, due_id, nowait=nowait):
+            locked_ids.add(due_id)
+            if not values["unchecked"]:
+                break
     by_id, counts = {row.recipient_id: row for row in states}, iter(states[0].counts)
     return {
         query.recipient_id: _build_summary(
-            session, by_id[query.recipient_id], [(p, next(counts)) for p in query.projects]
+            session,
+            by_id[query.recipient_id],
+            [(p, next(counts)) for p in query.projects],
+            has_locked_timers=query.recipient_id in locked_ids,
         )
         for query in queries
     }
@@ -208,7 +218,11 @@ def _split_row(row: tuple[Any, ...]) -> InboxStateRow:
 
 
 def _build_summary(
-    session: Session, row: InboxStateRow, counts: Sequence[tuple[Project, int]]
+    session: Session,
+    row: InboxStateRow,
+    counts: Sequence[tuple[Project, int]],
+    *,
+    has_locked_timers: bool,
 ) -> InboxSummary:
     now = row.now + clock_offset(session)
     server_limit = context(session).limits.max_in_flight
@@ -224,6 +238,7 @@ def _build_summary(
         in_flight=row.in_flight,
         claimable_count=sum([count for _, count in counts]),
         claimable_projects=tuple([project for project, count in counts if count]),
+        has_locked_timers=has_locked_timers,
     )
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from datetime import datetime
 
-from sqlalchemy import ColumnElement, Select, Table, delete, func, select, union_all
+from sqlalchemy import ColumnElement, Select, Table, bindparam, delete, func, select, union_all
 
 from restante.inbox import failures, indexes, locks, ordering, transitions
 from restante.inbox.page_size import fit_page
@@ -46,6 +46,14 @@ def run_due(session: Session, recipient_id: bytes, *, nowait: bool = False) -> i
         if count < BATCH_SIZE and not has_more:
             break
     return moved
+
+
+def run_key_timers(session: Session, key_ids: Collection[ordering.OrderingKeyId]) -> None:
+    """Advance those of the caller's locked ordering keys whose head is completed."""
+    found = session.execute(_COMPLETED_HEADS, {"recipients": list({id_[0] for id_ in key_ids})})
+    if heads := [row for row in found if ordering.key_id(row) in key_ids]:
+        keys = ordering.lock_keys(session, ordering.key_ids(heads))
+        transitions.release_keys(session, heads, keys)
 
 
 def end_retry_delays(session: Session, event_ids: Collection[bytes]) -> int:
@@ -112,7 +120,7 @@ def _find_due_inboxes(
 
 def oldest_due(session: Session) -> datetime | None:
     """Return the time of the oldest overdue timer, which shows how far maintenance lags."""
-    return DUE_TIMERS.load_oldest(session)
+    return _LAG.load_oldest(session)
 
 
 def _append_scheduled(session: Session, recipient_id: bytes, *, nowait: bool) -> tuple[int, bool]:
@@ -208,3 +216,10 @@ def _decide_timer(row: LockedEvent, now: datetime) -> transitions.Change | None:
     if row.state == State.CLAIMED:
         return transitions.decide(row, Trigger.LEASE_END, now, failure=failures.LEASE_EXPIRED)
     return transitions.decide(row, Trigger.RETRY, now)
+
+
+_LAG = DueQuery(*TIMER_COLUMNS, after=indexes.AT_ONCE)
+_COMPLETED_HEADS = indexes.select_events(timer_entry, *locks.LOCATION_COLUMNS).where(
+    timer_entry.c.recipient_id.in_(bindparam("recipients", expanding=True)),
+    timer_entry.c.due_at == indexes.AT_ONCE,
+)

@@ -179,7 +179,7 @@ def change_states(
         lifecycle.check_transition(before, trigger, after)
     _write_rows(session, changes, now)
     _replace_payloads(session, changes)
-    _advance_keys(session, _postpone_locked_keys(session, changes, keys, now), keys)
+    _advance_keys(session, _postpone_locked_keys(session, changes, keys), keys)
     _return_to_keys(session, changes, keys)
     _record_failures(session, changes, now)
     _update_lapses(session, changes, now)
@@ -197,7 +197,7 @@ def release_keys(session: Session, events: Iterable[Any], keys: ordering.LockedK
     acked = [
         row for row in locks.lock_rows(session, heads).values() if row.state == State.COMPLETED
     ]
-    indexes.delete_entries(session, [row._replace(due_at=row.finished_at) for row in acked])
+    indexes.delete_entries(session, [row._replace(due_at=indexes.AT_ONCE) for row in acked])
     _advance_keys(session, [Change(row, Trigger.ACK, State.COMPLETED) for row in acked], keys)
     return len(acked)
 
@@ -312,14 +312,14 @@ class _HeadColumns(NamedTuple):
 
 
 def _postpone_locked_keys(
-    session: Session, changes: Sequence[Change], keys: ordering.LockedKeys, now: datetime
+    session: Session, changes: Sequence[Change], keys: ordering.LockedKeys
 ) -> Sequence[Change]:
     """Set a timer for each ack that lacks its ordering key's lock. Return the other changes."""
     acked = [c.row for c in changes if c.trigger is Trigger.ACK and c.row.key_hash]
     heads = [row for row in acked if ordering.key_id(row) not in keys]
     if not heads:
         return changes
-    indexes.add_entries(session, [row._replace(state=State.COMPLETED, due_at=now) for row in heads])
+    indexes.add_key_timers(session, heads)
     for row in heads:  # The next claim runs the timer.
         notify(session, row.recipient_id, row.project_id)
     return [change for change in changes if change.row not in heads]

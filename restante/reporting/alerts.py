@@ -20,7 +20,7 @@ from restante.accounts.projects import load_projects
 from restante.auth.ending_logins import EndingLogin, list_ending_logins
 from restante.context import context
 from restante.coordination.assignment_listing import count_unroutable
-from restante.inbox.indexes import select_events
+from restante.inbox.indexes import AT_ONCE, select_events
 from restante.inbox.leasing.claim_order import select_claimable
 from restante.inbox.outages import LONG_OUTAGE, MAX_REPORT_GAP
 from restante.inbox.stuck_events import StuckEvent, list_stuck_events
@@ -328,6 +328,7 @@ def find_near_expiry(session: Session, recipient_id: bytes, now: datetime) -> da
     timers = (
         select_events(timer_entry, agent_inbox.c.expires_at)
         .where(timer_entry.c.recipient_id == recipient_id, timer_entry.c.due_at <= until)
+        .where(timer_entry.c.due_at > AT_ONCE)
         .order_by(timer_entry.c.due_at)
         .limit(SCAN_LIMIT)
     )

@@ -18,12 +18,13 @@ class DueQuery:
     """A query for the earliest time in each of several indexed columns.
 
     It reads one index entry per column and takes no locks, so it is cheap to poll. If a table's
-    policy stops work for suspended tenants, their rows are skipped.
+    policy stops work for suspended tenants, their rows are skipped. So are times up to `after`.
     """
 
-    def __init__(self, *columns: Column[Any]) -> None:
+    def __init__(self, *columns: Column[Any], after: datetime | None = None) -> None:
         self._columns = columns
-        self._query = select(utc_now(), *(_select_earliest(c).scalar_subquery() for c in columns))
+        earliest = (_select_earliest(column, after).scalar_subquery() for column in columns)
+        self._query = select(utc_now(), *earliest)
 
     def load_ages(self, session: Session) -> dict[Column[Any], timedelta]:
         """Return the age of each column's earliest time, if any. A future time has a negative age."""
@@ -37,11 +38,12 @@ class DueQuery:
         return min((at for at in times if at and at <= now + clock_offset(session)), default=None)
 
 
-def _select_earliest(column: Column[Any]) -> Select[Any]:
+def _select_earliest(column: Column[Any], after: datetime | None) -> Select[Any]:
     if column is lease_entry.c.due_at:  # It has no index, so read the first lease of each inbox.
         firsts = select(func.min(column).label("at")).group_by(lease_entry.c.recipient_id)
         return select(func.min(firsts.subquery().c.at))
+    later = [] if after is None else [column > after]
     if not POLICIES[column.table].suspends:
-        return select(func.min(column))
-    rows = select(column).where(column.is_not(None), not_suspended(column.table))
+        return select(func.min(column)).where(*later)
+    rows = select(column).where(column.is_not(None), not_suspended(column.table), *later)
     return rows.order_by(column).limit(1)

@@ -15,19 +15,24 @@ from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import Session
 
 from restante.erasure.events import erase
-from restante.inbox import publish, retention
+from restante.inbox import publish, retention, timers
 from restante.inbox.leasing.exchange import settle_and_claim
 from restante.inbox.leasing.settle import Ack, Renew
 from restante.inbox.publishing.requests import publish_requests
+from restante.inbox.summary import MIN_TIMER_POLL_MS
 from restante.lifecycle import State
+from restante.operations.restore import restore_inboxes
+from restante.reporting.alerts import find_near_expiry
+from restante.storage.clock import database_now
 from restante.storage.engine import make_engine
 from restante.storage.group_commit import GroupCommitter, Postponed
+from restante.storage.numbering import SKIP_SIZE
 from restante.storage.transaction import Database
 from testkit.entries import find_wrong_entries
 from testkit.factories import AgentInbox, Tenant
 from testkit.waiting import wait_until
 from tests.races.players import TIMEOUT_SECONDS, Player
-from tests.races.verbs import acking, later
+from tests.races.verbs import acking, later, publishing
 from tests.support.groups import exchange_request, publish_request, run_group
 
 pytestmark = pytest.mark.servers_only
@@ -126,6 +131,55 @@ def test_key_moves_on_after_an_ack_that_found_it_locked(
     assert (taken.id, taken.told["fence"]) == (successor.event_id, head.told["fence"] + 1)
     assert meanwhile == "retention" or inbox.state(head.id) is State.COMPLETED
     assert not inbox.run(lambda session: list(find_wrong_entries(session.connection())))
+
+
+def ack_while_key_is_locked(inbox: AgentInbox, head: Any) -> bytes:
+    """Leave a completed event as the head of its key, and return the id of the next event."""
+    publisher = Player(inbox.database, publishing(inbox, ordering_key="k"), holding=True)
+    inbox.ack(head)
+    event_id: bytes = publisher.commit()[0].event_id
+    return event_id
+
+
+def test_key_moves_on_after_the_clock_steps_back(inbox: AgentInbox) -> None:
+    inbox.publish(ordering_key="k")
+    ahead = later(inbox, 86_400)
+    next_id = ack_while_key_is_locked(ahead, ahead.take_one())
+    assert inbox.take_one().id == next_id
+
+
+def test_completed_head_raises_no_alarm(inbox: AgentInbox) -> None:
+    inbox.publish(ordering_key="k", expires_in_seconds=600)
+    ack_while_key_is_locked(inbox, inbox.take_one())
+    assert inbox.run(lambda s: find_near_expiry(s, inbox.id, database_now(s))) is None
+    assert inbox.run(timers.oldest_due) is None
+    assert not inbox.run(lambda session: find_wrong_entries(session.connection()))
+
+
+def test_restore_skips_fences_behind_a_completed_head(inbox: AgentInbox) -> None:
+    inbox.publish(ordering_key="k")
+    next_id = ack_while_key_is_locked(inbox, inbox.take_one())
+    inbox.run(lambda session: restore_inboxes(session, b""))
+    taken = inbox.take_one()
+    assert taken.id == next_id
+    assert taken.told["fence"] > SKIP_SIZE
+
+
+def test_worker_advances_while_publishers_always_hold_the_key(inbox: AgentInbox) -> None:
+    inbox.publish(ordering_key="k")
+    acks: list[Ack] = []
+    seen = []
+    for _ in range(7):
+        publisher = Player(inbox.database, publishing(inbox, ordering_key="k"), holding=True)
+        if acks:
+            (result,) = run_group(inbox, settle_and_claim, exchange_request(inbox, acks.pop()))
+            assert result.claimed.next_poll_ms == MIN_TIMER_POLL_MS
+        else:
+            for event in inbox.take():
+                acks.append(Ack(event.id, event.generation))
+                seen.append((event.told["ordering_sequence"], event.told["fence"]))
+        publisher.commit()
+    assert seen == [(1, 1), (2, 2), (3, 3)]
 
 
 def test_publish_that_times_out_halfway_leaves_nothing_to_commit(

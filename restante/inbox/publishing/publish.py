@@ -15,7 +15,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from sqlalchemy import insert
 
-from restante.inbox import failures
+from restante.inbox import failures, ordering, timers
 from restante.inbox.envelope import read_type_and_sender
 from restante.inbox.publishing import capacity, idempotency, prepare, supersede
 from restante.inbox.publishing.append import LockedInboxRow, append, lock_inboxes
@@ -25,6 +25,7 @@ from restante.inbox.publishing.recipients import check_recipients
 from restante.lifecycle import State
 from restante.permissions.principal import Principal
 from restante.session import Session
+from restante.storage.application import JoinedTransaction
 from restante.storage.mysql.statements import BulkInsert
 from restante.storage.tables.inbox import event_correlation, scheduled_event
 from restante.storage.transaction import RetryTransaction, TransactionLocal, before_commit
@@ -125,6 +126,11 @@ def write_batches(
     for batch in batches:
         if batch.loops:
             failures.record_quarantined(session, batch.loops, now, LOOP_REASON)
+    waiting = [e for e in due if e.key_hash and e.published and e.published.state is State.WAITING]
+    # Busy publishers can keep timers from ever locking a key. An application is left out, because it
+    # would keep the events' locks for long.
+    if waiting and not isinstance(session, JoinedTransaction):
+        timers.run_key_timers(session, ordering.key_ids(waiting))
 
 
 def _schedule(
