@@ -7,7 +7,7 @@ which is locked first (see the lock order in `restante.storage.transaction`).
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from datetime import datetime
 
 from sqlalchemy import ColumnElement, Select, Table, bindparam, delete, func, select, union_all
@@ -33,14 +33,23 @@ TIMER_COLUMNS = (lease_entry.c.due_at, timer_entry.c.due_at, scheduled_event.c.d
 DUE_TIMERS = DueQuery(*TIMER_COLUMNS)
 
 
-def run_due(session: Session, recipient_id: bytes, *, nowait: bool = False) -> int:
+def run_due(
+    session: Session,
+    recipient_id: bytes,
+    *,
+    nowait: bool = False,
+    on_locked: Callable[[bytes], None] | None = None,
+) -> int:
     """Run the due timers of one inbox, and return how many events changed.
 
     With `nowait`, scheduled events are left for the next run if a publisher has locked the inbox.
+    `on_locked` then receives the inbox's id.
     """
     moved = 0
     for _ in range(MAX_ROUNDS):
-        appended, has_more = _append_scheduled(session, recipient_id, nowait=nowait)
+        appended, has_more = _append_scheduled(
+            session, recipient_id, nowait=nowait, on_locked=on_locked
+        )
         count = appended + _run_batch(session, recipient_id)
         moved += count
         if count < BATCH_SIZE and not has_more:
@@ -123,7 +132,13 @@ def oldest_due(session: Session) -> datetime | None:
     return _LAG.load_oldest(session)
 
 
-def _append_scheduled(session: Session, recipient_id: bytes, *, nowait: bool) -> tuple[int, bool]:
+def _append_scheduled(
+    session: Session,
+    recipient_id: bytes,
+    *,
+    nowait: bool,
+    on_locked: Callable[[bytes], None] | None = None,
+) -> tuple[int, bool]:
     """Append the scheduled events that are due, in order of due time and event id.
 
     Returns:
@@ -141,6 +156,8 @@ def _append_scheduled(session: Session, recipient_id: bytes, *, nowait: bool) ->
         return 0, False
     inboxes = lock_inboxes(session, [recipient_id], skip_locked=nowait)
     if not inboxes:
+        if on_locked is not None:
+            on_locked(recipient_id)
         return 0, False
     # The inbox lock keeps other timer runs out. A row that a cancellation has locked is skipped for
     # now.

@@ -64,6 +64,7 @@ class Job:
         self.failures = 0
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
+        self._waiter: threading.Thread | None = None
 
     @property
     def is_stopping(self) -> bool:
@@ -80,6 +81,26 @@ class Job:
         if self.run is None:
             raise NotImplementedError
         return self.run(self)
+
+    def run_blocking(self, work: Callable[[], object]) -> None:
+        """Run work that may wait for a locked inbox, without delaying the next passes.
+
+        A looping job uses one extra thread, and drops the work while that thread is busy.
+        """
+
+        def run_and_log() -> None:
+            try:
+                work()
+            except TRANSIENT_ERRORS as error:
+                message = "A background job could not write to a locked inbox and will try again."
+                log_failure(message, "service_failed", error, name_=self.name)
+
+        if not self.is_looping:
+            run_and_log()
+        elif self._waiter is None or not self._waiter.is_alive():
+            waiter = threading.Thread(target=run_and_log, daemon=True)
+            waiter.start()
+            self._waiter = waiter
 
     def finish(self) -> None:
         """Clean up after the loop has ended."""
@@ -105,6 +126,8 @@ class Job:
         self.request_stop()
         if self._thread is not None:
             self._thread.join(timeout_seconds)
+        if self._waiter is not None:
+            self._waiter.join(timeout_seconds)
         self.finish()
 
     def _loop(self) -> None:

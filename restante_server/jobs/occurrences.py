@@ -27,8 +27,8 @@ def publish_due_occurrences(job: Job) -> JobResult:
     counts = Counter(published=0, failed=0)
     skipped = [left for batch in batches if (left := _publish(job, batch, counts, wait=False))]
     if skipped:
-        # A busy inbox may be locked at every attempt, so one batch per pass waits for it.
-        _publish(job, skipped[0], counts, wait=True)
+        # A busy inbox may be locked at every attempt, so one batch at a time waits for it.
+        job.run_blocking(partial(_publish, job, skipped[0], counts, wait=True))
     # Look for more at once only after progress, so that failing schedules cause no busy loop.
     return {**counts, "more": int(counts["published"] > 0)}
 

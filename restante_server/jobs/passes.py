@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -51,13 +52,19 @@ def run_inbox_timers(job: Job) -> JobResult:
     # Continue after a full batch, so that busy inboxes with low ids cannot starve the others.
     job.cursor = due[-1] if len(due) == BATCH_SIZE else b""
     moved = failed = 0
+    locked: list[bytes] = []
+    run_without_waiting = partial(run_due, nowait=True, on_locked=locked.append)
     for recipient_id in turns:
         try:
-            moved += job.database.run(partial(run_due, recipient_id=recipient_id))
+            moved += job.database.run(partial(run_without_waiting, recipient_id=recipient_id))
         except (RestanteError, SQLAlchemyError) as error:
             failed += 1
             message = "Could not process an inbox's expired leases and due events."
             log_failure(message, "timers_failed", error, recipient=recipient_id.hex())
+    if locked:
+        # A busy inbox may be locked at every attempt, so wait for one at a time.
+        chosen = random.choice(locked)  # noqa: S311 - not a secret
+        job.run_blocking(lambda: job.database.run(partial(run_due, recipient_id=chosen)))
     more = moved > 0 if len(due) == BATCH_SIZE else bool(after)
     more |= turns.is_cut_short and moved > 0
     return {"inboxes": len(due), "moved": moved, "failed": failed, "more": int(more)}

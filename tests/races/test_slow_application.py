@@ -28,11 +28,15 @@ from restante.storage.engine import make_engine
 from restante.storage.group_commit import GroupCommitter, Postponed
 from restante.storage.numbering import SKIP_SIZE
 from restante.storage.transaction import Database
+from restante_server.jobs.base import Job
+from restante_server.jobs.occurrences import publish_due_occurrences
+from restante_server.jobs.passes import run_inbox_timers
 from testkit.entries import find_wrong_entries
-from testkit.factories import AgentInbox, Tenant
+from testkit.factories import AgentInbox, Tenant, pass_time
 from testkit.waiting import wait_until
 from tests.races.players import TIMEOUT_SECONDS, Player
 from tests.races.verbs import acking, later, publishing
+from tests.restante.schedules.helpers import START, add_schedule, set_clock
 from tests.support.groups import exchange_request, publish_request, run_group
 
 pytestmark = pytest.mark.servers_only
@@ -193,3 +197,23 @@ def test_publish_that_times_out_halfway_leaves_nothing_to_commit(
     application.commit()
     holder.commit()
     assert not inbox.publish(ordering_key="k", idempotency_key="i").existing
+
+
+@pytest.mark.parametrize("run", [run_inbox_timers, publish_due_occurrences])
+def test_job_serves_other_inboxes_while_it_waits_for_a_locked_one(
+    inbox: AgentInbox, tenant: Tenant, run: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Job, "is_looping", True)
+    monkeypatch.setattr("restante_server.jobs.turns.TURN_SECONDS", TIMEOUT_SECONDS)
+    other, job = tenant.agent(), Job(inbox.database, "test", 1, run)
+    set_clock(inbox.database, START)
+    for each in (inbox, other):
+        each.publish(delay_seconds=600)
+        add_schedule(each)
+    pass_time(inbox.database, 3600)
+    publisher = Player(inbox.database, publishing(inbox), holding=True)
+    job.run_once()
+    assert other.inbox_row().head == 1
+    publisher.commit()
+    wait_until(lambda: inbox.inbox_row().head == 2, "the event to arrive without another pass")
+    job.stop()
