@@ -144,11 +144,11 @@ class LockedEvent(NamedTuple):
     fence_base: int | None
     available_at: datetime
     first_claimed_at: datetime | None
-    expires_at: datetime | None
     due_at: datetime | None
     claim_only: bool
     has_task: bool
     read_at: datetime
+    expires_at: datetime | None
     rank: int
     payload_bytes: int
     attempts: int

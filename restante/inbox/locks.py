@@ -120,15 +120,17 @@ def lock_scheduled(session: Session, event_ids: Collection[bytes]) -> dict[bytes
     return {row.event_id: row for row in locked}
 
 
-def narrow_row(*fields: str) -> type[LockedEvent]:
+def narrow_row(*fields: str, **known: Any) -> type[LockedEvent]:
     """Return a row type with the fields of `LockedEvent` up to `read_at`, and the given ones.
 
     Claims and acks use such rows, because each column costs 5 µs per statement and 1 µs per row.
-    Reading a field that was left out raises AttributeError.
+    The `known` fields have that value in every row, and are not selected. Reading a field that was
+    left out raises AttributeError.
     """
     always = LockedEvent._fields[: LockedEvent._fields.index("read_at") + 1]
-    names = list(dict.fromkeys((*always, *fields)))
-    return cast("type[LockedEvent]", namedtuple("NarrowRow", names))  # noqa: PYI024
+    names = [name for name in dict.fromkeys((*always, *fields)) if name not in known]
+    selected = cast("type", namedtuple("Selected", names))  # noqa: PYI024
+    return type("NarrowRow", (selected,), {"__slots__": (), **known})
 
 
 def columns_of(row_type: type[LockedEvent], **replaced: Any) -> list[ColumnElement[Any]]:

@@ -18,22 +18,22 @@ from tests.support.databases import TestDatabase, create_with_tables
 
 COLUMNS = ("requests", "transactions", "statements", "calls")
 BUDGETS = {
-    ("sqlite", "publish 1"): (1, 1, 9, 1546),
-    ("sqlite", "claim, then ack 1"): (2, 4, 15, 3973),
-    ("sqlite", "ack with claim 1"): (1, 2, 13, 2530),
-    ("sqlite", "publish 100"): (1, 1, 8, 7594),
-    ("sqlite", "claim, then ack 100"): (2, 4, 15, 10032),
-    ("sqlite", "ack with claim 100"): (1, 2, 13, 8589),
-    ("sqlite", "jobs for 1"): (0, 6, 29, 7421),
-    ("sqlite", "jobs for 1000"): (0, 8, 51, 34316),
-    ("mysql", "publish 1"): (1, 1, 11, 3055),
-    ("mysql", "claim, then ack 1"): (2, 4, 23, 8504),
-    ("mysql", "ack with claim 1"): (1, 2, 17, 5744),
-    ("mysql", "publish 100"): (1, 1, 12, 7763),
-    ("mysql", "claim, then ack 100"): (2, 4, 23, 26463),
-    ("mysql", "ack with claim 100"): (1, 2, 17, 23703),
-    ("mysql", "jobs for 1"): (0, 6, 40, 13206),
-    ("mysql", "jobs for 1000"): (0, 8, 66, 76699),
+    ("sqlite", "publish 1"): (1, 1, 9, 1454),
+    ("sqlite", "claim, then ack 1"): (2, 4, 15, 3845),
+    ("sqlite", "ack with claim 1"): (1, 2, 13, 2446),
+    ("sqlite", "publish 100"): (1, 1, 8, 7107),
+    ("sqlite", "claim, then ack 100"): (2, 4, 15, 9898),
+    ("sqlite", "ack with claim 100"): (1, 2, 13, 8499),
+    ("sqlite", "jobs for 1"): (0, 1, 14, 5403),
+    ("sqlite", "jobs for 1000"): (0, 0, 13, 5173),
+    ("mysql", "publish 1"): (1, 1, 11, 2873),
+    ("mysql", "claim, then ack 1"): (2, 4, 23, 7967),
+    ("mysql", "ack with claim 1"): (1, 2, 17, 5331),
+    ("mysql", "publish 100"): (1, 1, 12, 7039),
+    ("mysql", "claim, then ack 100"): (2, 4, 23, 23530),
+    ("mysql", "ack with claim 100"): (1, 2, 17, 20894),
+    ("mysql", "jobs for 1"): (0, 1, 16, 8297),
+    ("mysql", "jobs for 1000"): (0, 0, 13, 7546),
 }
 """The measured `COLUMNS` for the number of events in the name. "mysql" includes MariaDB."""
 CALL_MARGIN = 1.1
@@ -65,7 +65,8 @@ def check_budgets(database: TestDatabase, folder: Path) -> None:
         counts = [work.get(column, Counter()) for column in COLUMNS]
         totals = tuple(count.total() for count in counts)
         print(f'    ("{database.dialect}", "{scenario}"): {totals},')  # noqa: T201 - The same.
-        assert all(totals[1:]), "A counter no longer sees the server's work."
+        seen = totals[2:] if scenario.startswith("jobs") else totals  # Idle passes are subtracted.
+        assert all(seen), "A counter no longer sees the server's work."
         budgets = BUDGETS.get((database.dialect, scenario), (0, 0, 0, 0))
         for column, count, budget in zip(COLUMNS, counts, budgets, strict=True):
             limit = int(budget * CALL_MARGIN) if column == "calls" else budget

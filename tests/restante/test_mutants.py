@@ -127,7 +127,6 @@ GUARDS: dict[Callable[..., Any], tuple[Any, ...]] = {
 EQUIVALENT_MUTANTS: dict[tuple[str, str], str] = {
     ("lock_for_settle", "never `retry_count(session)`"): "how rows are locked: tests/races",
     ("lock_for_settle", "never `found`"): "only changes which clock is read",
-    ("lock_for_settle", "never `only_acks`"): "fewer columns",
     ("_refuse", "without `locked.rows.get(event_id)`"): "saves statements",
     ("withdraw", "without `locked.rows.get(event_id)`"): "saves statements",
     ("_fit_page", "without `0`"): "False is 0",

@@ -169,6 +169,8 @@ _ROW = locks.narrow_row(
     "ordering_sequence",
     "redriven",
     "claimed_at",
+    "expires_at",
+    state=State.CLAIMABLE.value,
 )
 _COLUMNS = locks.columns_of(_ROW)
 _LOCK_RANGE = CompiledStatement(

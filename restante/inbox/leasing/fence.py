@@ -11,13 +11,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from sqlalchemy import bindparam, case, exists
+from sqlalchemy import bindparam, case, exists, or_
 
 from restante.errors import NotFound
 from restante.inbox import locks, ordering, rows
 from restante.inbox.locks import LockedEvents
 from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.lifecycle import LockedEvent
+from restante.lifecycle import ClaimEnd, LockedEvent, State
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
@@ -41,8 +41,10 @@ def lock_for_settle(
     if retry_count(session):
         return locks.lock_events(session, _own(locks.locate_events(session, callers), callers))
     recipient_ids = list({agent.id for agent in callers.values()})
-    statement = _LOCK_FOR_ACKS if only_acks else _LOCK
-    found = statement.rows(session, {"recipients": recipient_ids, "events": sorted(callers)})
+    values = {"recipients": recipient_ids, "events": sorted(callers)}
+    found = _LOCK_FOR_ACKS.rows(session, values) if only_acks else ()
+    if not only_acks or [row for row in found if row.is_unusual]:
+        found = _LOCK.rows(session, values)
     now = found[0].read_at + clock_offset(session) if found else database_now(session)
     own = _own(found, callers)
     keys = ordering.lock_keys(session, ordering.key_ids(own), skip_locked=True)
@@ -76,22 +78,31 @@ def _own(events: Iterable[Any], callers: Mapping[bytes, Principal]) -> list[Any]
     return own
 
 
-def _compile_lock(fields: Iterable[str], **replaced: Any) -> CompiledStatement[Any]:
-    """Compile the locking query. Its column `has_outage` is evaluated once, and takes no lock."""
-    recipients = bindparam("recipients", expanding=True, type_=agent_inbox.c.recipient_id.type)
-    has_outage = exists().where(inbox_outage.c.recipient_id.in_(recipients))
-    row_type = locks.narrow_row(*fields, "has_outage")
-    columns = locks.columns_of(row_type, has_outage=has_outage, **replaced)
+def _compile_lock(row_type: type[LockedEvent], **replaced: Any) -> CompiledStatement[Any]:
+    columns = locks.columns_of(row_type, **replaced)
     query = rows.join_content(rows.select_by_event_id(*columns)).where(
         agent_inbox.c.event_id.in_(bindparam("events", expanding=True)),
-        agent_inbox.c.recipient_id.in_(recipients),
+        agent_inbox.c.recipient_id.in_(_RECIPIENTS),
     )
     return CompiledStatement(query.with_for_update(nowait=True), row_type)
 
 
-_LOCK = _compile_lock(LockedEvent._fields)
+_RECIPIENTS = bindparam("recipients", expanding=True, type_=agent_inbox.c.recipient_id.type)
+# This is evaluated once, and takes no lock.
+_HAS_OUTAGE = exists().where(inbox_outage.c.recipient_id.in_(_RECIPIENTS))
+_LOCK = _compile_lock(locks.narrow_row(*LockedEvent._fields, "has_outage"), has_outage=_HAS_OUTAGE)
+_USUAL = {
+    "state": State.CLAIMED.value,
+    "claim_ended_by": ClaimEnd.NONE.value,
+    "cancel_requested": False,
+    "claim_only": False,
+    "has_task": False,
+}
+"""The values of most acknowledged events. If an event differs, `_LOCK` reads the rows again."""
+_IS_UNUSUAL = or_(_HAS_OUTAGE, *(agent_inbox.c[name] != value for name, value in _USUAL.items()))
 _LOCK_FOR_ACKS = _compile_lock(
-    ("claim_ended_by", "key_hash", "finished_at", "cancel_requested", "options", "envelope"),
+    locks.narrow_row("key_hash", "options", "envelope", "is_unusual", has_outage=False, **_USUAL),
+    is_unusual=case((_IS_UNUSUAL, 1)),  # The driver parses NULL faster than 0.
     # Only a delivery report needs the envelope.
     envelope=case((event_content.c.options.is_not(None), event_content.c.envelope)),
 )

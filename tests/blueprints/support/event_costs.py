@@ -51,8 +51,8 @@ write_costs(*sys.argv[1:])
 """
 _UNCOUNTED_PACKAGES = {*sys.stdlib_module_names, "gevent", "time_machine", "tests", "__main__"}
 """Test code, and code whose calls depend on the Python version or on when a socket is ready."""
-_UNCOUNTED_FUNCTIONS = ("<listcomp>", "<dictcomp>", "<setcomp>", "_PacketReader._fill")
-"""Python 3.12 inlines comprehensions, and a response can arrive in any number of parts."""
+_UNCOUNTED_FUNCTIONS = ("<listcomp>", "<dictcomp>", "<setcomp>")
+"""Python 3.12 inlines comprehensions."""
 
 
 def measure_costs(database_url: str, folder: Path) -> dict[str, Work]:
