@@ -37,6 +37,7 @@ REASONS = {
         "it has no transport of its own, and is given a session that calls restante.egress"
     ),
     ("restante/storage/mysql/tls.py", "ssl"): "builds a context for PyMySQL, and opens no socket",
+    ("restante/storage/mysql/connector.py", "socket"): "connects to the configured database",
     ("restante/notifications/peers.py", "socket"): "datagrams between the processes of a host",
     ("restante_server/streams.py", "socket"): "a duplicate of the caller's own connection",
     (
