@@ -8,10 +8,7 @@ queries.
 from __future__ import annotations
 
 import os
-import threading
 import time
-from bisect import bisect_left
-from collections import Counter as Counts
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
@@ -107,12 +104,6 @@ for _metric, _values in {
 }.items():
     for _value in _values:  # Export each series from zero, so that rate() sees the first increase.
         COUNTERS[_metric].labels(_value)
-BUCKET_BOUNDS: dict[str, tuple[float, ...]] = {
-    EngineMetric.DELIVERED_MS.value: _DELIVERY_BUCKETS_MS,
-    EngineMetric.COMPLETED_SECONDS.value: _COMPLETION_BUCKETS_SECONDS,
-    EngineMetric.SCHEDULE_LAG_SECONDS.value: _LAG_BUCKETS_SECONDS,
-    "request": _REQUEST_BUCKETS_SECONDS,
-}
 HISTOGRAMS = {
     EngineMetric.DELIVERED_MS: Histogram(
         "delivery_latency_ms",
@@ -235,44 +226,13 @@ class _AllProcessesCollector(Collector):
                 yield Metric(family.name, family.documentation, family.type)
 
 
-class _BucketCounts:
-    """Durations that are counted in memory, using the buckets of a histogram."""
-
-    __slots__ = ("_bounds", "counts", "total")
-
-    def __init__(self, bounds: tuple[float, ...]) -> None:
-        self._bounds = bounds
-        self.counts = [0] * (len(bounds) + 1)
-        self.total = 0.0
-
-    def add(self, durations: Sequence[float]) -> None:
-        for duration in durations:
-            self.counts[bisect_left(self._bounds, duration)] += 1
-        self.total += sum(durations)
-
-    def add_to(self, histogram: Histogram) -> None:
-        """Add the counts to a histogram that has the same buckets."""
-        histogram._sum.inc(self.total)  # noqa: SLF001 - There is no public bulk API.
-        for bucket, count in zip(histogram._buckets, self.counts, strict=True):  # noqa: SLF001 - There is no public bulk API.
-            if count:
-                bucket.inc(count)
-
-
 class Metrics:
-    """The metrics of this process.
-
-    Observations are summed in memory and `flush` writes the sums to the shared files, which keeps
-    file access out of requests.
-    """
+    """The metrics of this process."""
 
     def __init__(self) -> None:
         self._sample: SampleValues = {}
         self._read_at = time.monotonic()
         self.expired_leases = 0
-        self._lock = threading.Lock()
-        self._counts: Counts[tuple[EngineMetric, tuple[str, ...]]] = Counts()
-        self._durations: dict[tuple[str, ...], _BucketCounts] = {}
-        self._waited: dict[str, float] = {}
 
     @property
     def sample(self) -> SampleValues:
@@ -285,54 +245,26 @@ class Metrics:
 
     def observe(self, observations: Sequence[Measurement]) -> None:
         """Count observations from committed operations. This is `EngineContext.on_metrics`."""
-        with self._lock:
-            for metric, labels, count, durations, _ in observations:
-                if durations:
-                    self._get_buckets(metric.value).add(durations)
-                else:
-                    self._counts[metric, labels] += count
+        for metric, labels, count, durations, _ in observations:
+            for duration in durations:
+                HISTOGRAMS[metric].observe(duration)
+            if not durations:
+                (COUNTERS[metric].labels(*labels) if labels else COUNTERS[metric]).inc(count)
+            if metric is EngineMetric.LEASE_EXPIRED:
+                self.expired_leases += count
 
     def record_request(self, method: str, route: str, status: int, seconds: float) -> None:
         """Record the duration of a finished request."""
-        with self._lock:
-            self._get_buckets("request", method, route, str(status)).add((seconds,))
+        REQUESTS.labels(method, route, status).observe(seconds)
 
     def record_wait(self, queue: str, seconds: float, granted: bool) -> None:  # noqa: FBT001 - This is `Scheduler.on_wait`.
         """Record a request's wait in one of the scheduler's queues."""
-        with self._lock:
-            self._waited[queue] = self._waited.get(queue, 0.0) + seconds
+        QUEUE_SECONDS.labels(queue).inc(seconds)
         if not granted:
             QUEUE_TIMEOUTS.labels(queue).inc()
 
-    def flush(self) -> None:
-        """Move the sums from memory into the Prometheus metrics."""
-        with self._lock:
-            counts, self._counts = self._counts, Counts()
-            durations, self._durations = self._durations, {}
-            waited, self._waited = self._waited, {}
-        for queue, seconds in waited.items():
-            QUEUE_SECONDS.labels(queue).inc(seconds)
-        for (metric, labels), count in counts.items():
-            (COUNTERS[metric].labels(*labels) if labels else COUNTERS[metric]).inc(count)
-            if metric is EngineMetric.LEASE_EXPIRED:
-                self.expired_leases += count
-        for (name, *request_labels), buckets in durations.items():
-            buckets.add_to(
-                REQUESTS.labels(*request_labels)
-                if request_labels
-                else HISTOGRAMS[EngineMetric(name)]
-            )
-
-    def _get_buckets(self, name: str, *labels: str) -> _BucketCounts:
-        buckets = self._durations.get((name, *labels))
-        if buckets is None:
-            bounds = BUCKET_BOUNDS["request" if labels else name]
-            buckets = self._durations[name, *labels] = _BucketCounts(bounds)
-        return buckets
-
     def render(self) -> bytes:
-        """Return the body of /metrics. It includes other processes as of their last flush."""
-        self.flush()
+        """Return the body of /metrics, for all processes of the host."""
         registry = CollectorRegistry()
         registry.register(_SampleCollector(self._sample, time.monotonic() - self._read_at))
         if folder := os.environ.get(MULTIPROC_DIR_VARIABLE):

@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import random
-import socket
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any
 
 from restante.auth.access_tokens import Claims
 from restante.notifications.hub import Hub, Subscription
 from restante.notifications.notify import OUTCOME
 from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from restante.storage.ids import new_id
+from restante_server.client_socket import ClientSocket
 
 STREAMS_PER_FREE_PLACE = 4
 """A tenant leaves one place free for each four that it holds, so the first can take 80%."""
@@ -52,30 +50,6 @@ class FinalFrame:
 
     reason: EndReason
     retry_after_ms: int
-
-
-class StreamSocket:
-    """A request's gunicorn socket, used to detect a disconnect or to force one."""
-
-    __slots__ = ("_socket",)
-
-    def __init__(self, connection: Any) -> None:
-        # A gevent socket blocks when there is nothing to read, so use the raw socket that it wraps.
-        self._socket: socket.socket = getattr(connection, "_sock", connection)
-
-    def is_gone(self) -> bool:
-        """Return whether the client has closed the connection."""
-        try:
-            return not self._socket.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
-        except BlockingIOError:
-            return False
-        except OSError:
-            return True
-
-    def hang_up(self) -> None:
-        """Shut the socket down, even if another greenlet is writing to it."""
-        with suppress(OSError):
-            self._socket.shutdown(socket.SHUT_RDWR)
 
 
 class Stream(Subscription):
@@ -116,7 +90,7 @@ class Stream(Subscription):
         self.ending: FinalFrame | None = None
         self.sweep_interval_seconds = MIN_SWEEP_SECONDS
         self.sweep_at = now + self.sweep_interval_seconds
-        self.connection: StreamSocket | None = None
+        self.connection: ClientSocket | None = None
 
     @property
     def follows_task(self) -> bool:

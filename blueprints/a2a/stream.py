@@ -25,7 +25,8 @@ from restante.errors import OutcomeUnknown, Overloaded, RateLimited, RestanteErr
 from restante.notifications.notify import OUTCOME
 from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from restante.session import Session
-from restante_server.streams import EndReason, Stream, StreamSocket
+from restante_server.client_socket import ClientSocket
+from restante_server.streams import EndReason, Stream
 
 MAX_WAIT_SECONDS = 600
 """How long a blocking send waits. An agent can be offline for days."""
@@ -101,7 +102,7 @@ def follow_task(
         on_error.pop_all()
     state.streams.limit_to_token(stream, claims.expires_at - state.authenticator.estimate_time())
     if (connection := environ.get("gunicorn.socket")) is not None:
-        stream.connection = StreamSocket(connection)
+        stream.connection = ClientSocket(connection)
     del environ[LATENCY_START_KEY]
     # Without direct_passthrough, Werkzeug would wrap the iterator and keep the request alive.
     return Response(

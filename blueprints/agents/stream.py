@@ -46,8 +46,9 @@ from restante.permissions.scopes import ScopeAction
 from restante.session import Session
 from restante.storage.clock import to_unix_time
 from restante.storage.ids import Prefix, decode_id
+from restante_server.client_socket import ClientSocket
 from restante_server.extensions import app_state
-from restante_server.streams import EndReason, FinalFrame, OpenStreams, Stream, StreamSocket
+from restante_server.streams import EndReason, FinalFrame, OpenStreams, Stream
 
 router = Router(agents, tag="Notifications")
 
@@ -170,7 +171,7 @@ class FrameIterator:
     def move_to(self, connection: Any) -> None:
         """Continue the stream on another socket object. See `restante_server.serving.stream_handoff`."""
         if self._stream is not None:
-            self._stream.connection = StreamSocket(connection)
+            self._stream.connection = ClientSocket(connection)
 
     def _take_due_frames(self, stream: Stream) -> bytes:
         """Return the notification and heartbeat frames that are due, if any."""
@@ -233,7 +234,7 @@ def subscribe(agent_id: str) -> Response:
         if is_behind or initial.claimable():
             stream.deliver(Notification(principal.id, projects[0], initial.head))
         if (connection := request.environ.get("gunicorn.socket")) is not None:
-            stream.connection = StreamSocket(connection)
+            stream.connection = ClientSocket(connection)
     except BaseException:
         state.streams.close(stream)
         raise

@@ -27,7 +27,7 @@ from restante.auth.access_tokens import Claims
 from restante.auth.authenticator import Caller
 from restante.errors import Overloaded
 from restante.permissions.principal import Principal
-from restante_server.streams import StreamSocket
+from restante_server.client_socket import ClientSocket
 
 Model = TypeVar("Model", bound=BaseModel)
 
@@ -106,7 +106,7 @@ class ApiRequest:
     def is_client_gone(self) -> bool:
         """Return whether the client has disconnected, and so cannot get the response."""
         connection = self.http_request.environ.get("gunicorn.socket")
-        return connection is not None and StreamSocket(connection).is_gone()
+        return connection is not None and ClientSocket(connection).is_gone()
 
 
 @dataclass(frozen=True, slots=True)

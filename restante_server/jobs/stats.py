@@ -146,7 +146,6 @@ class MetricsUpdater:
 
     def run(self, job: Job) -> JobResult:
         """Update the metrics, and load the last sample on every third pass."""
-        self.process_metrics.flush()
         if self.streams is not None:
             metrics.STREAMS.set(len(self.streams))
             notifications = self.streams.hub.wake_count

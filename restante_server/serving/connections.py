@@ -10,13 +10,13 @@ import socket
 import time
 from collections import defaultdict
 from collections.abc import Callable
-from contextlib import suppress
 from math import inf
 from typing import Any
 
 from gevent.event import Event
 from gunicorn.http.errors import LimitRequestHeaders
 
+from restante_server.client_socket import ClientSocket
 from restante_server.fairness.semaphore import ANONYMOUS
 
 MAX_HEAD_BYTES = 64 * 1024
@@ -161,9 +161,7 @@ class ClientConnection:
     def hang_up(self, how: int) -> None:
         """Shut the socket down, even if another greenlet is waiting for it."""
         self._hung_up.set()
-        with suppress(OSError):
-            # gevent's shutdown() would raise in the waiting greenlet. The raw socket gives it EOF.
-            getattr(self._socket, "_sock", self._socket).shutdown(how)
+        ClientSocket(self._socket).hang_up(how)
 
     def recv(self, size: int) -> bytes:
         """Receive up to `size` bytes. Raises LimitRequestHeaders, which gunicorn turns into 431."""

@@ -39,7 +39,7 @@ REASONS = {
     ("restante/storage/mysql/tls.py", "ssl"): "builds a context for PyMySQL, and opens no socket",
     ("restante/storage/mysql/connector.py", "socket"): "connects to the configured database",
     ("restante/notifications/peers.py", "socket"): "datagrams between the processes of a host",
-    ("restante_server/streams.py", "socket"): "a duplicate of the caller's own connection",
+    ("restante_server/client_socket.py", "socket"): "the caller's own connection",
     (
         "restante_server/serving/stream_handoff.py",
         "gevent.socket",

@@ -18,7 +18,8 @@ from blueprints.agents.stream import (
 )
 from restante.notifications.hub import Hub
 from restante.notifications.notify import Notification
-from restante_server.streams import EndReason, FinalFrame, OpenStreams, Stream, StreamSocket
+from restante_server.client_socket import ClientSocket
+from restante_server.streams import EndReason, FinalFrame, OpenStreams, Stream
 
 AGENT_ID, PROJECT_ID = b"m" * 16, b"p" * 16
 SUMMARY = Mock(epoch=b"\xab", head=1045, claimable=lambda: 3)
@@ -119,7 +120,7 @@ def test_discarded_iterator_closes_its_stream(streams: OpenStreams, stream: Stre
 def test_socket_detects_a_closed_peer() -> None:
     here, current = socket.socketpair()
     with here, current:
-        line = StreamSocket(here)
+        line = ClientSocket(here)
         assert not line.is_gone()
         current.send(b"x")
         assert not line.is_gone()

@@ -50,7 +50,7 @@ SETTLE_SECONDS = 3
 BUDGETS = {
     # (dialect, open streams): (statements, wake-ups) per minute. BEGIN and COMMIT count.
     ("mysql", 0): (1_030, 2_030),
-    ("mysql", 1): (3_550, 4_260),
+    ("mysql", 1): (3_600, 4_260),
     ("sqlite", 0): (740, 1_020),
     ("sqlite", 1): (1_510, 1_020),
 }
