@@ -52,7 +52,7 @@ SCOPE_DESCRIPTIONS: Mapping[str, str] = {
 }
 """The scopes that producers need come first."""
 SCOPE_GROUPS = {
-    "Events and memory": ("events", "memory"),
+    "Events and memory": ("events", "memory", "data"),
     "Agents and scopes": ("agents", "grants"),
     "Webhooks": ("callbacks", "sources"),
     "Quarantine and audit log": ("quarantine", "audit"),

@@ -14,6 +14,7 @@ from werkzeug.test import TestResponse
 
 from blueprints import oauth
 from blueprints.api import problems
+from blueprints.api.admission import install_admission
 from blueprints.api.auth import confirm_now, identify
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient
@@ -104,6 +105,7 @@ def make_app(database: TestDatabase) -> Flask:
     app = Flask("restante")
     settings = Settings(database_url=database.url, secret_key=SECRET_KEY, public_url=ISSUER)
     extensions.install(app, settings)
+    install_admission(app, is_public=lambda view: view is not whoami)
     problems.install(app)
     oauth.install(app)
 
