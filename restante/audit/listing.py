@@ -12,7 +12,6 @@ from datetime import datetime
 from sqlalchemy import and_, false, select
 
 from restante.audit.chain import PLATFORM_CHAIN_ID, entry_hash
-from restante.audit.entries import Action
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.loading import RowLoader, as_public_id, fetch_one
@@ -64,7 +63,7 @@ def list_entries(
     *,
     limit: int,
     token: str | None = None,
-    action: Action | None = None,
+    action: str | None = None,
     actor: str | None = None,
     target: str | None = None,
     since: datetime | None = None,
@@ -83,7 +82,7 @@ def list_entries(
     list_key = ("audit", chain_id.hex(), action or "", actor or "", target or "", *times)
     query = _ENTRIES.select().where(audit_entry.c.chain_id == chain_id)
     for column, value in (
-        (audit_entry.c.action, action and action.value),
+        (audit_entry.c.action, action and str(action)),
         (audit_entry.c.actor_id, actor),
         (audit_entry.c.target, target),
     ):

@@ -13,6 +13,7 @@
   const isPoll = (event) => event.detail.requestConfig.elt.id === "poll";
   let isStopped = false;
   let isPollResponse = false;
+  let isPaused = false;
   let restoreState;
 
   const hasEdits = (root) =>
@@ -24,7 +25,8 @@
   const IN_USE = [
     ":is(input:not([type=checkbox]), textarea, select):focus",
     "details[open]:is(.confirm, [data-menu]), details[open] :is(form, .popover)",
-    ":active, tbody :is(button, input):hover", // A click must not land on another row.
+    // A click must not land on another row. On a touch screen, :hover stays after a tap.
+    matchMedia("(hover: hover)").matches ? ":active, tbody :is(button, input):hover" : ":active",
   ].join();
   const isInUse = (region) => hasEdits(region) || region.querySelector(IN_USE) !== null ||
     (!getSelection().isCollapsed && getSelection().containsNode(region, true));
@@ -75,6 +77,7 @@
   });
   htmx.on("htmx:beforeOnLoad", (event) => {
     isPollResponse = isPoll(event);
+    isPaused = false;
     if (!isPollResponse) for (const id of lastMarkup.keys()) lastMarkup.set(id, ""); // A form may replace them.
     // A 401 leads to the sign-in page, which would lose unsent input.
     const isSignedOut = isPollResponse && event.detail.xhr.status === 401;
@@ -86,6 +89,7 @@
     const incoming = markup(detail.fragment.firstElementChild);
     const hasChanged = lastMarkup.has(region.id) && lastMarkup.get(region.id) !== incoming;
     detail.shouldSwap = hasChanged && !isInUse(region);
+    isPaused ||= hasChanged && !detail.shouldSwap;
     if (!detail.shouldSwap) return;
     lastMarkup.set(region.id, incoming);
     restoreState = saveState(region);
@@ -99,7 +103,7 @@
     if (!isPoll(event)) return;
     const { status } = event.detail.xhr;
     isStopped = status === 403; // Each denied request is written to the audit log.
-    showStatus({ 200: "live", 204: "unavailable", 401: "signed-out", 403: "unavailable", 404: "unavailable" }[status] ?? "offline");
+    showStatus({ 200: isPaused ? "paused" : "live", 204: "unavailable", 401: "signed-out", 403: "unavailable", 404: "unavailable" }[status] ?? "offline");
   });
   document.addEventListener("DOMContentLoaded", () => showStatus("live"));
 })();

@@ -10,7 +10,7 @@ import pytest
 from restante.storage.mysql.failover import REQUIRED_GRANT
 from restante.storage.url import check_database_url
 from testkit.group import OF_TESTS, RECOVERY, member_options
-from tests.chaos.faults import OF_BACKENDS
+from tests.chaos.faults import FAULTS_BY_BACKEND
 from tests.chaos.run import arguments
 from tests.docs.pages import ROOT, blocks
 
@@ -66,4 +66,4 @@ def test_documented_chaos_commands_parse(command: str) -> None:
     documented = dict(word.split("=", 1) for word in shlex.split(command)[2:])
     backend = documented.get("BACKEND", "mariadb")
     args = arguments([backend, *shlex.split(documented.get("CHAOS_ARGS", ""))])
-    assert set(args.fault) <= OF_BACKENDS[backend].keys()
+    assert set(args.fault) <= FAULTS_BY_BACKEND[backend].keys()

@@ -22,6 +22,8 @@ CHECKSUMS = {
     "0003": {"sqlite": "c4ae9ae72a1705ba", "mysql": "97adc89169c81736"},
     "0004": {"sqlite": "596692dd13187cc8", "mysql": "c9d1c07f7a3fc980"},
     "0005": {"sqlite": "c91ad9155d1f722b", "mysql": "e59a8cbb0e6c7a44"},
+    "0006": {"sqlite": "93327a1e2da4fb0f", "mysql": "eb5317cd08029c03"},
+    "0007": {"sqlite": "018d7ce3aac00a58", "mysql": "137cb3ae23b6139b"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

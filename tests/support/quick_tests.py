@@ -81,6 +81,7 @@ BY_PACKAGE = {
     "restante/webhooks": "challenge circuit_breaker scheduler signing states",
     "restante_server": "config logs metrics streams",
     "restante_server/cli": "command_tree erasure if_missing",
+    "restante_server/fairness": "*",
     "restante_server/jobs": "base cleanup heartbeat notifications turns",
     "restante_server/serving": "shutdown sockets",
     "sdk": "checks reader webhook",

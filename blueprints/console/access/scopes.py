@@ -193,8 +193,8 @@ def apply(session: Session) -> Response:
         errors = exc.members.get("errors") or [{}]
         detail = str(errors[0].get("detail", exc.detail)).rstrip(".")
         return _reject(session, changes, f"{detail[:1].upper()}{detail[1:]}.")
-    if stale:
-        remaining = [change for change in changes if change not in stale]
+    # If all changes are already in effect, as after a double click, there is nothing to review.
+    if stale and (remaining := [change for change in changes if change not in stale]):
         return _render_preview(session, remaining, FormError(GRANTS_CHANGED, status=409))
     return redirect(url_for(".index", applied=len(changes)), 303)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass
 from typing import Any
@@ -173,8 +174,8 @@ def parse_audit_filter(session: Session, args: MultiDict[str, str]) -> AuditFilt
     filters: dict[str, Any] = {}
     errors: dict[str, str] = {}
     if (action := fields.get("action")) is not None:
-        if action in list(Action):
-            filters["action"] = Action(action)
+        if re.fullmatch(r"[a-z0-9_]+\.[a-z_.]+", action):  # Old entries have actions that are gone.
+            filters["action"] = action
         else:
             errors["action"] = "Select an action from the list"
     for name in ("actor", "target"):

@@ -77,6 +77,11 @@ def test_stale_changes_return_409_and_apply_nothing(setup: ScopeSetup) -> None:
     assert setup.held() == ["agent:main:read"]
 
 
+def test_repeated_submission_is_not_a_conflict(setup: ScopeSetup) -> None:
+    change = setup.change("+", "agent:other:read")
+    assert [setup.sends(APPLY, change).status_code for _ in range(2)] == [303, 303]
+
+
 @pytest.mark.parametrize("why", ["", "  ", "x" * 481])
 def test_changes_without_valid_reason_return_422(setup: ScopeSetup, why: str) -> None:
     add_colleague(setup.world)

@@ -203,7 +203,7 @@ def test_wu_034_export_is_per_tenant_bounded_and_ends_with_session(
         ({}, "Format: Use csv or jsonl"),
         ({"format": "xls"}, "Format: Use csv or jsonl"),
         ({"format": "csv", "since": "yesterday"}, "Start date: Enter a date"),
-        ({"format": "csv", "action": "x.y"}, "Action: Select an action from the list"),
+        ({"format": "csv", "action": "x y"}, "Action: Select an action from the list"),
     )
     for wrong, expected in wrongs:
         response = browser.post("/audit/export", {"csrf": browser.token(), **wrong})
