@@ -14,6 +14,7 @@ from restante.accounts.projects import load_projects
 from restante.coordination.rooms import ROOMS, Room
 from restante.permissions.roles import Permission
 from restante.session import Session
+from restante.storage.ids import Prefix, encode_id
 from restante.storage.numbering import Numbering
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.coordination import room, room_member, room_post
@@ -27,6 +28,11 @@ class RoomOverview:
     members: int
     posted_at: datetime | None
     posts: int
+
+    @property
+    def public_id(self) -> str:
+        """Return the room's id for the API."""
+        return encode_id(Prefix.ROOM, self.room.id)
 
 
 def list_rooms(

@@ -38,7 +38,7 @@ EXPIRY_COLUMNS = (
     # A claim lasts at most one day. For another day, a retry learns that the claim has ended.
     (inbox_tables.claim_record.c.created_at, timedelta(days=2)),
     (auth_tables.signature_nonce.c.expires_at, timedelta(0)),
-    # Expired and revoked keys and credentials can no longer be used.
+    # Expired and revoked keys can no longer be used.
     (auth_tables.signing_key.c.expires_at, timedelta(days=1)),
     (auth_tables.signing_key.c.revoked_at, timedelta(days=1)),
     (auth_tables.oauth_client.c.expires_at, timedelta(0)),

@@ -118,17 +118,32 @@ def read_until(process: subprocess.Popen[str], words: str) -> None:
     assert any(words in line for line in process.stdout), f"The command never printed {words!r}."
 
 
+def test_interrupted_first_upgrade_leaves_nothing_on_sqlite(tmp_path: Path) -> None:
+    """A commit after any statement would survive an interruption after the last one."""
+    reference, engine = (make_engine(create_empty("sqlite", name, tmp_path)) for name in "ab")
+    statements: list[str] = []
+    event.listen(reference, "after_cursor_execute", lambda *args: statements.append(args[2]))
+    migrate.upgrade(reference, MIGRATIONS)
+    last = sum(bool(WRITE.match(statement)) for statement in statements)
+    for writes in (1, last // 2, last):
+        assert not upgrade_until(engine, MIGRATIONS, writes)
+        assert inspect(engine).get_table_names() == []
+    assert upgrade_until(engine, MIGRATIONS, last + 1)
+    assert describe(engine) == describe(reference)
+    assert describe(engine)["restante_incarnation"][1] == 1
+    reference.dispose()
+    engine.dispose()
+
+
+@pytest.mark.servers_only
 def test_first_upgrade_completes_after_interruptions(
-    engine: Engine, backend: str, baseline_upgrade: dict[str, Any]
+    engine: Engine, baseline_upgrade: dict[str, Any]
 ) -> None:
-    # SQLite starts over each time, so this stops it after every statement in turn. The servers
-    # continue, and the varying distance stops them before, at and after a DDL statement.
-    points = itertools.count(1) if backend == "sqlite" else itertools.cycle([1, 2, 3, 4, 5, 29, 40])
+    # The varying distance stops the upgrade before, at and after a DDL statement.
+    points = itertools.cycle([1, 2, 3, 4, 5, 29, 40])
     interruptions = 0
     while not upgrade_until(engine, MIGRATIONS, next(points)):
         interruptions += 1
-        if backend == "sqlite":
-            assert inspect(engine).get_table_names() == []
     assert interruptions > 20
     assert describe(engine) == baseline_upgrade
     assert baseline_upgrade["restante_incarnation"][1] == 1

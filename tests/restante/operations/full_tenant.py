@@ -15,7 +15,8 @@ from restante.audit.entries import IN_PROCESS, Action, AuditEntry
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables import metadata
-from restante.storage.tables.accounts import tenant
+from restante.storage.tables.accounts import credential, tenant
+from restante.storage.tables.auth import refresh_family
 from restante.storage.tables.notifications import node, open_stream
 from restante.storage.tables.policies import POLICIES, Owner
 from restante.storage.transaction import Database
@@ -129,6 +130,8 @@ class FullTenant:
             return known[column.name]
         if column is open_stream.c.node_id:
             return self._find_owner(Owner("node_id", node.c.node_id))
+        if column is refresh_family.c.family_id:  # A login's credential has the same id.
+            return self._find_owner(Owner("family_id", credential.c.credential_id))
         if column.name == "url":
             return f"https://{self.marker}.example/hook"
         if kind is bytes:

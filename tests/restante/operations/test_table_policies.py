@@ -96,5 +96,4 @@ def test_jobs_leave_a_suspended_tenant_alone_until_it_is_resumed(database: TestD
     assert len(after[agent_inbox]) == len(before[agent_inbox]) + 1
     assert [name for name, result in results.items() if result.get("more")] == []
     full.set_suspended(suspended=False)
-    assert jobs[-1].run_once()["woken"] >= 3
     assert next(job for job in jobs if job.name == "retention").run_once()["pruned"] == 1

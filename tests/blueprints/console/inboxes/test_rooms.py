@@ -29,7 +29,7 @@ def test_list_counts_members_and_posts(world: World, alice: Caller, bob: Caller)
     browser.get("/rooms")
     actual = [[c.text for c in row.all("td")] for row in browser.page.all("tr")[1:]]
     assert [item.text for item in browser.page.all("th", scope="row")] == ["other", "standup"]
-    assert actual[1][:3] == ["main", "2", "3 messages"]
+    assert actual[1][:4] == [room, "main", "2", "3 messages"]
     check_markup(browser.page)
     check_style_size(browser.page)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from urllib.parse import quote
 
 import pytest
@@ -111,5 +112,6 @@ def test_parameter_is_not_taken_for_part_of_the_database_name(rest: str) -> None
     assert "hunter2" not in str(raised.value)
 
 
-def test_pool_does_not_log_with_the_level_of_restante() -> None:
-    assert make_engine("mysql://u@db/mail").pool.logger.name.startswith("sqlalchemy.pool.")
+def test_pool_does_not_log_with_the_level_of_restante(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO, "restante")
+    assert not make_engine("mysql://u@db/mail").pool.logger.isEnabledFor(logging.INFO)
