@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from sqlalchemy import (
     ColumnElement,
+    FromClause,
     Integer,
     Select,
     Table,
@@ -118,7 +119,8 @@ def select_depths(inboxes: ColumnElement[bool]) -> Select[Any]:
     `inboxes` is a condition on the table `inbox`. The query reads one index entry for each
     unfinished event, and no finished events.
     """
-    parts = union_all(*(part.where(inboxes) for part in _PARTS)).subquery("parts")
+    others = (part.where(inboxes) for part in _PARTS)
+    parts = union_all(_select_queued(inboxes), *others).subquery("parts")
     key = parts.c["recipient_id", "project_id"]
     counts = (cast(func.sum(parts.c[name]), Integer).label(name) for name in _STATUSES)
     return (
@@ -137,18 +139,50 @@ def _load_by_inbox(
     return projects
 
 
-def _select_counts(entries: Table, **values: ColumnElement[Any]) -> Select[Any]:
-    """Select counts from a table that the caller joins to `inbox`. Other statuses count as 0.
+def _select_queued(condition: ColumnElement[bool]) -> Select[Any]:
+    """Count pending and quarantined events, in the range of projects that each inbox uses."""
+    entry = queue_entry.c
+    used = select(entry.project_id).where(entry.recipient_id == inbox.c.recipient_id).limit(1)
+    first = used.order_by(entry.project_id).label("first_id")
+    last = used.order_by(entry.project_id.desc()).label("last_id")
+    ranges = select(inbox.c.recipient_id, inbox.c.tenant_id, first, last).where(condition)
+    inboxes = ranges.distinct().subquery("inboxes")  # DISTINCT makes it find each range only once.
+    return (
+        _select_counts(
+            inboxes,
+            queue_entry,
+            pending=func.count(_PENDING_NUMBER),
+            quarantined=func.count() - func.count(_PENDING_NUMBER),
+            sequence_number=func.min(_PENDING_NUMBER),
+        )
+        .with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
+        .join(project, project.c.tenant_id == inboxes.c.tenant_id)
+        .where(project.c.project_id.between(inboxes.c.first_id, inboxes.c.last_id))
+        .join(_STATES, true())
+        .outerjoin(  # An outer join makes SQLite read the entries last.
+            queue_entry,
+            (entry.recipient_id == inboxes.c.recipient_id)
+            & (entry.project_id == project.c.project_id)
+            & (entry.state == _STATES.c.state),
+        )
+        .having(func.count(entry.state) > 0)
+    )
+
+
+def _select_counts(
+    inboxes: FromClause, entries: Table, **values: ColumnElement[Any]
+) -> Select[Any]:
+    """Select counts from a table that the caller joins to `inboxes`. Other statuses count as 0.
 
     The value `sequence_number` is that of the first pending event.
     """
-    key = (inbox.c.recipient_id, entries.c.project_id)
+    key = (inboxes.c.recipient_id, entries.c.project_id)
     columns = {**dict.fromkeys(_STATUSES, literal(0)), "sequence_number": null(), **values}
     return (
         select(*key, *(value.label(name) for name, value in columns.items()))
         # Otherwise MySQL may start from the entries and read them all.
         .prefix_with("STRAIGHT_JOIN", dialect="mysql")
-        .select_from(inbox)
+        .select_from(inboxes)
         .group_by(*key)
     )
 
@@ -169,26 +203,10 @@ _PENDING_NUMBER = case(
     (queue_entry.c.state != State.QUARANTINED.value, queue_entry.c.sequence_number)
 )
 _PARTS = (
-    _select_counts(
-        queue_entry,
-        pending=func.count(_PENDING_NUMBER),
-        quarantined=func.count() - func.count(_PENDING_NUMBER),
-        sequence_number=func.min(_PENDING_NUMBER),
-    )
-    .with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
-    .join(project, project.c.tenant_id == inbox.c.tenant_id)
-    .join(_STATES, true())
-    .outerjoin(  # An outer join makes SQLite read the entries last.
-        queue_entry,
-        (queue_entry.c.recipient_id == inbox.c.recipient_id)
-        & (queue_entry.c.project_id == project.c.project_id)
-        & (queue_entry.c.state == _STATES.c.state),
-    )
-    .having(func.count(queue_entry.c.state) > 0),
-    _select_counts(lease_entry, claimed=func.count())
+    _select_counts(inbox, lease_entry, claimed=func.count())
     .with_hint(lease_entry, "FORCE INDEX (PRIMARY)", "mysql")
     .join(lease_entry, lease_entry.c.recipient_id == inbox.c.recipient_id),
-    _select_counts(scheduled_event, scheduled=func.count())
+    _select_counts(inbox, scheduled_event, scheduled=func.count())
     .with_hint(scheduled_event, SCHEDULED_INDEX_HINT, "mysql")
     .join(scheduled_event, scheduled_event.c.recipient_id == inbox.c.recipient_id)
     .where(scheduled_event.c.due_at.is_not(None)),
