@@ -21,6 +21,8 @@ FIXED_BY_URL = {
     "progress is none",
     "trace is none",
     "group",
+    "cell in cells",
+    "cell.project == project",
 }
 """Template conditions that cannot change while the page's URL still returns 200."""
 _STEPS = re.compile(

@@ -275,7 +275,7 @@ def test_events_are_grouped_by_failure(inbox: AgentInbox) -> None:
     poison(inbox, 2, message="no column 'a' in row 17")
     poison(inbox, 1, message="something else")
     groups = inbox.run(lambda s: list_groups(s, admin_of(inbox.tenant), EVERYTHING))
-    assert [(g.count, g.type, g.capped) for g in groups] == [(2, "t", False), (1, "t", False)]
+    assert [(g.count, g.type) for g in groups] == [(2, "t"), (1, "t")]
     assert groups[0].first_at <= groups[0].last_at
 
 

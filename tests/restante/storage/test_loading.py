@@ -33,7 +33,6 @@ PASSED_TO_BUILD = {
     "Passkey": {"credential"},
     "Room": {"project"},
     "SignedIn": {"operator", "in_sudo_mode", "is_only_member"},
-    "TenantSummary": {"projects", "agents", "services"},
 }
 """The fields that have neither a column nor a default."""
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 import threading
 from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
 from sqlalchemy import func, insert, select
 
 from restante.inbox.leasing.settle import Ack
+from restante.inbox.timers import run_due
 from restante.lifecycle import State
 from restante.reporting.stats.samples import GLOBAL_SCOPE, SLOT_SECONDS, Measure, latest_samples
 from restante.storage.clock import database_now
@@ -47,17 +49,26 @@ def test_timers_job_runs_all_kinds_of_timer(database: TestDatabase, tenant: Tena
 
 
 @pytest.mark.all_databases
-def test_concurrent_timer_jobs_move_each_event_once(database: TestDatabase, tenant: Tenant) -> None:
+def test_concurrent_timer_jobs_move_each_event_once(
+    database: TestDatabase, tenant: Tenant, monkeypatch: pytest.MonkeyPatch
+) -> None:
     agents = [tenant.agent() for _ in range(10)]
     for agent in agents:
         agent.publish_many([agent.publication(delay_seconds=5.0) for _ in range(10)])
     pass_time(database, 6)
     moved: list[int] = []
 
+    def run_and_count(*args: Any, **kwargs: Any) -> int:
+        moved.append(count := run_due(*args, **kwargs))
+        return count
+
+    # A pass's own count leaves out the inbox whose lock it had to wait for.
+    monkeypatch.setattr("restante_server.jobs.passes.run_due", run_and_count)
+
     def maintain() -> None:
         copy = make_job("timers", database)
-        while (counts := copy.run_once())["inboxes"]:
-            moved.append(counts["moved"])
+        while copy.run_once()["inboxes"]:
+            pass
 
     copies = [threading.Thread(target=maintain) for _ in range(2)]
     for copy in copies:

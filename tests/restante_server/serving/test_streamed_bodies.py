@@ -26,7 +26,9 @@ class Upload:
 
     def __init__(self, connections: OpenConnections) -> None:
         test = getcurrent()
-        self.connection = connections.add(Mock(recv=lambda _: bytes(test.switch())))
+        self.connection = connections.add(
+            Mock(fileno=lambda: -1, recv=lambda _: bytes(test.switch()))
+        )
         self.connection.start_request()
         self.connection.stream_body(MIB - 4 * PIECE)
         self.is_queued = False
@@ -57,7 +59,7 @@ def test_stalled_upload_is_closed_before_an_older_one(clock: Mock, *, trickles: 
 
 def test_rejected_upload_is_closed_first_however_fast_it_is(clock: Mock) -> None:
     connections = OpenConnections(lambda: 100, 3 * MIB, lambda: None)
-    receiving, rejected = Upload(connections), connections.add(Mock(recv=bytes))
+    receiving, rejected = Upload(connections), connections.add(Mock(fileno=lambda: -1, recv=bytes))
     rejected.has_request = rejected.has_response = True
     clock.now += 1
     for _ in range(3):
@@ -67,7 +69,7 @@ def test_rejected_upload_is_closed_first_however_fast_it_is(clock: Mock) -> None
 
 def test_oldest_upload_makes_room_although_its_client_is_fast() -> None:
     connections = OpenConnections(lambda: 100, 3 * MIB, lambda: None)
-    uploads = [connections.add(Mock(recv=bytes)) for _ in range(3)]
+    uploads = [connections.add(Mock(fileno=lambda: -1, recv=bytes)) for _ in range(3)]
     for upload in uploads:
         upload.start_request()
         upload.stream_body(MIB)

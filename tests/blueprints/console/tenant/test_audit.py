@@ -76,7 +76,7 @@ def test_entries_are_filtered_by_action_actor_and_time(world: World) -> None:
     assert "session.begin" in browser.page.text
     browser.get("/audit?action=keys.rotate")
     assert "refused" in browser.page.one("tbody").text
-    for query, field in (("?since=yesterday", "since"), ("?action=x.y", "action")):
+    for query, field in (("?since=yesterday", "since"), ("?action=x+y", "action")):
         assert browser.get(f"/audit{query}").status_code == 200
         assert reasons(browser) == []
         assert browser.page.all("p", role="alert"), field
