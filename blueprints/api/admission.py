@@ -45,6 +45,8 @@ URGENT_PATHS = ("/oauth/token", "/sign-in", "/health/ready", "/metrics")
 REFUSAL_DELAY_SECONDS = 5.0
 """The delay of the response to a request that got no turn, so that retries stay cheap."""
 _CHUNK_BYTES = 256 * 1024
+PIECES_PER_TURN = 3
+"""A turn can be delayed. With one for each piece, large pushes would near GitHub's timeout."""
 _TENANT_KEY = "restante.admitted_tenant"
 _CREDENTIAL_KEY = "restante.credential_hash"
 
@@ -118,11 +120,12 @@ def read_admitted(read: Callable[[], bytes], max_bytes: int) -> bytes:
 
 
 def admit_pieces(pieces: Iterator[bytes], member: bytes) -> Iterator[bytes]:
-    """Yield each piece of an unverified body in an anonymous turn. Members take turns."""
+    """Yield the pieces of an unverified body, waiting for anonymous turns. Members take turns."""
     end_turn()  # A slow sender must not delay other requests.
     ticket = Ticket(app_state().scheduler, Owner(ANONYMOUS, member), Queue.LARGE)
-    for piece in pieces:
-        ticket.take_turn()
+    for number, piece in enumerate(pieces):
+        if number % PIECES_PER_TURN == 0:
+            ticket.take_turn()
         try:
             yield piece
         finally:

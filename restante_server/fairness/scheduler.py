@@ -67,7 +67,7 @@ CONNECTION_WAIT_SECONDS = 1.0
 YIELD_SECONDS = 0.000_001
 """Any sleep above zero makes gevent look at the other sockets."""
 GIVE_WAY_SECONDS = dict.fromkeys(Queue, 0.03) | {Queue.LARGE: 0.002}
-"""The delay of a turn, see `must_give_way`. A large inbound webhook needs hundreds of turns."""
+"""The delay of a turn, see `must_give_way`. A large inbound webhook needs over a hundred turns."""
 ANONYMOUS_DELAY_FACTOR = 5
 MIN_ANONYMOUS_DELAY_SECONDS, MAX_ANONYMOUS_DELAY_SECONDS = 0.02, 0.5
 LARGE_BYTES = 64 * 1024

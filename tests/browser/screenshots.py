@@ -31,7 +31,7 @@ DEVICE = "/device"
 
 
 def main(words: list[str]) -> None:
-    """Capture all pages, or those whose path contains server of `words`."""
+    """Capture all pages, or those whose path contains one of `words`."""
     for full in (True, False):
         with tempfile.TemporaryDirectory(prefix="restante-") as folder:
             url = f"sqlite:///{folder}/mail.db"
