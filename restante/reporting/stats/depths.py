@@ -143,8 +143,10 @@ def _select_queued(condition: ColumnElement[bool]) -> Select[Any]:
     """Count pending and quarantined events, in the range of projects that each inbox uses."""
     entry = queue_entry.c
     used = select(entry.project_id).where(entry.recipient_id == inbox.c.recipient_id).limit(1)
-    first = used.order_by(entry.project_id).label("first_id")
-    last = used.order_by(entry.project_id.desc()).label("last_id")
+    used = used.with_hint(queue_entry, "FORCE INDEX (PRIMARY)", "mysql")
+    # Without the recipient in ORDER BY, MySQL would sort all entries of the inbox.
+    first = used.order_by(entry.recipient_id, entry.project_id).label("first_id")
+    last = used.order_by(entry.recipient_id.desc(), entry.project_id.desc()).label("last_id")
     ranges = select(inbox.c.recipient_id, inbox.c.tenant_id, first, last).where(condition)
     inboxes = ranges.distinct().subquery("inboxes")  # DISTINCT makes it find each range only once.
     return (
