@@ -12,6 +12,7 @@ from sqlalchemy import Column, Table, insert, select, update
 from restante.accounts.suspension import set_suspended
 from restante.audit.chain import record_entry
 from restante.audit.entries import IN_PROCESS, Action, AuditEntry
+from restante.auth.audiences import Audience
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables import metadata
@@ -132,6 +133,8 @@ class FullTenant:
             return self._find_owner(Owner("node_id", node.c.node_id))
         if column is refresh_family.c.family_id:  # A login's credential has the same id.
             return self._find_owner(Owner("family_id", credential.c.credential_id))
+        if column is refresh_family.c.audience:
+            return Audience.API.value
         if column.name == "url":
             return f"https://{self.marker}.example/hook"
         if kind is bytes:
