@@ -118,7 +118,7 @@ def list_audit_entries(session: Session, call: ApiRequest, query: AuditQuery) ->
         caller.tenant_id,
         limit=query.limit,
         token=query.page_token,
-        action=None if query.action is None else Action(query.action),
+        action=query.action,
         actor=_resolve_agent_name(session, caller.tenant_id, query.actor),
         target=_resolve_agent_name(session, caller.tenant_id, query.target),
         since=query.since,

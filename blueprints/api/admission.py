@@ -46,7 +46,10 @@ REFUSAL_DELAY_SECONDS = 5.0
 """The delay of the response to a request that got no turn, so that retries stay cheap."""
 _CHUNK_BYTES = 256 * 1024
 PIECES_PER_TURN = 3
-"""A turn can be delayed. With one for each piece, large pushes would near GitHub's timeout."""
+"""How many pieces of a large webhook are hashed between two waits for a turn.
+
+Waiting before every piece would bring concurrent large pushes close to GitHub's 10-second timeout.
+"""
 _TENANT_KEY = "restante.admitted_tenant"
 _CREDENTIAL_KEY = "restante.credential_hash"
 
