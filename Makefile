@@ -21,6 +21,7 @@ help: ## List the targets
 
 .PHONY: serve
 serve: venv-runtime ## Start a local server on SQLite with a demo tenant (options: PORT=8000)
+	@echo "Starting the server."
 	@exec $(BIN)/restante serve --demo --port $(PORT)
 
 .PHONY: test
@@ -73,8 +74,8 @@ collected: venv
 	@output=$$($(BIN)/python -m pytest --collect-only -qq -n 0 --backends sqlite 2>&1) || { echo "$$output"; exit 1; }
 
 .PHONY: bench
-bench: venv ## Run the benchmarks, in over an hour (20 minutes with BENCH_ARGS=--short)
-	@exec $(BIN)/python -m tests.bench $(BENCH_ARGS)
+bench: venv ## Run the benchmarks, in about 15 minutes
+	@exec $(BIN)/python -m bench $(BENCH_ARGS)
 
 .PHONY: size
 size: venv-runtime ## Count the lines of code, imports and docstrings in each server package

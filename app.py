@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from time import perf_counter
+from typing import Any
 
 from flask import Flask, Response, request
 from jinja2.ext import Extension
@@ -47,6 +49,14 @@ BLUEPRINTS = (
 )
 
 
+class SyncFlask(Flask):
+    """An application without async views or hooks."""
+
+    def ensure_sync(self, func: Callable[..., Any]) -> Callable[..., Any]:
+        """Return the function. Flask would inspect every hook again for each request."""
+        return func
+
+
 class StripIndentation(Extension):
     """Remove indentation from template source, which would add up to 20 KB to a page.
 
@@ -67,7 +77,7 @@ def create_app(settings: Settings | None = None, *, local_demo: bool = False) ->
     no environment variable can turn it on.
     """
     settings = settings or load_settings()
-    app = Flask("restante", root_path=str(APP_ROOT), static_folder=None)
+    app = SyncFlask("restante", root_path=str(APP_ROOT), static_folder=None)
     # Ignore FLASK_DEBUG, because a production server must never expose the debugger.
     app.debug = False
     app.config["LOCAL_DEMO"] = local_demo

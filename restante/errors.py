@@ -207,7 +207,7 @@ class ScheduleExists(RestanteError):
 
 
 class SourceSignatureInvalid(RestanteError):
-    """The signature does not match. Check that the provider and Restante have the same secret."""
+    """The signature or token does not match. Give the provider and Restante the same secret."""
 
 
 class CursorGone(RestanteError):

@@ -7,6 +7,7 @@ contradictory setting prevents startup, with one sentence that names the setting
 from __future__ import annotations
 
 import ipaddress
+import logging
 import os
 import re
 from collections.abc import Callable, Iterator
@@ -51,7 +52,7 @@ from restante.operations.instance_dir import (
 )
 from restante.storage.url import check_database_url, parse_database_url
 from restante_server.app_root import APP_ROOT, IS_CHECKOUT
-from restante_server.environment import PREFIX, SettingsError, read_settings
+from restante_server.environment import PREFIX, SettingsError, find_unknown_variables, read_settings
 
 __all__ = ["PREFIX", "SettingsError"]  # Callers import these together with the settings.
 
@@ -429,7 +430,8 @@ def check_origin(text: str) -> str:
         raise ValueError(f"is not a valid URL. {remedy}")
     if url.scheme == "http" and not is_loopback(host):
         raise ValueError(
-            f"uses http for a remote host, so tokens would be sent unencrypted. {remedy}"
+            f"uses http for a remote host, so tokens would be sent unencrypted. {remedy}. "
+            "For a private network, see docs/how-to/run-a-server-at-home.md"
         )
     name = f"[{host}]" if ":" in host else host
     canonical = f"{url.scheme}://{name}" + (f":{port}" if port is not None else "")
@@ -491,3 +493,9 @@ def is_loopback(host: str) -> bool:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
         return host == "localhost"
+
+
+def warn_about_unknown_variables() -> None:
+    """Log each `RESTANTE_*` variable that is not a setting, because it is probably misspelt."""
+    for _, message in find_unknown_variables(os.environ, Settings.model_fields):
+        logging.getLogger("restante.start").warning(message, extra={"verb": "unknown_setting"})

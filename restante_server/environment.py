@@ -18,7 +18,9 @@ MAX_FILE_BYTES = 64 * 1024
 
 _SERVE_OPTIONS = {"HOST": "--host", "PORT": "--port", "WORKERS": "--workers"}
 # These variables belong to agents, to single commands and to the test suite.
-_OTHER_PROGRAMS = re.compile(r"URL|PROJECT|STATE_DIR|CA_FILE|SOURCE_SECRET|(CLIENT|OUTBOX|TEST)_.*")
+_OTHER_PROGRAMS = re.compile(
+    r"URL|PROJECT|STATE_DIR|CA_FILE|HEADERS|SOURCE_SECRET|(CLIENT|OUTBOX|TEST)_.*"
+)
 # Kubernetes adds these for every Service whose name starts with "restante".
 _SERVICE_LINK = re.compile(r"(.*_)?(SERVICE_(HOST|PORT(_.*)?)|PORT_\d+_(TCP|UDP|SCTP)(_.*)?)")
 _SERVICE_ADDRESS = re.compile(r"(tcp|udp|sctp)://.*")

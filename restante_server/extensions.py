@@ -10,12 +10,14 @@ import os
 from collections.abc import Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from flask import Flask, current_app
+from flask import Flask, Request, current_app
+from flask.sessions import NullSession, SessionInterface
 from flask_htmx import HTMX
-from flask_login import LoginManager
+from flask_login import LoginManager, current_user
 from flask_migrate import Migrate
 from flask_sqlalchemy import SQLAlchemy
 from gevent import Timeout, idle, monkey
@@ -198,7 +200,11 @@ def install(app: Flask, settings: Settings) -> AppState:
     )
     engine_context.audit_repeats = audit_repeats = RepeatSummarizer()
     with app.app_context():
-        database = Database(db.engine, context=engine_context, gate=use_connection)
+        database = Database(
+            db.engine,
+            context=engine_context,
+            gate=partial(use_connection, is_sqlite=settings.embedded),
+        )
     token_keys = TokenKeys(settings.public_url, settings.secret_keys)
     signing_keys = SigningKeys(settings.secret_keys)
     egress = make_egress(settings)
@@ -252,11 +258,23 @@ def _install_database(app: Flask, settings: Settings) -> None:
         configure_engine(db.engine, url)
 
 
+class _NoCookieSession(SessionInterface):
+    """Gives all requests the same empty, read-only Flask session."""
+
+    _session = NullSession()
+
+    def open_session(self, app: Flask, request: Request) -> NullSession:
+        return self._session
+
+
 def _install_console_extensions(app: Flask) -> None:
     # Console sessions are database rows. Without a cookie name, Flask-Login ignores a
     # `remember_token` cookie that another application on the same host may have set.
     app.config.update(REMEMBER_COOKIE_NAME=None, SESSION_PROTECTION=None)
-    login_manager.init_app(app)
+    app.session_interface = _NoCookieSession()
+    # `init_app` would also add a hook for that cookie to every response, including the API's.
+    app.login_manager = login_manager  # type: ignore[attr-defined]  # Flask-Login looks for it here.
+    app.jinja_env.globals["current_user"] = current_user
     htmx.init_app(app)
 
 

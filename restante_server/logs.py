@@ -10,7 +10,6 @@ If `logging` reserves a field's name, add an underscore: `name_` is written as `
 
 from __future__ import annotations
 
-import json
 import logging
 import re
 import sys
@@ -24,6 +23,7 @@ from structlog.stdlib import ExtraAdder, ProcessorFormatter
 from structlog.typing import EventDict, Processor
 
 from restante.errors import RestanteError
+from restante_server.escaping import escape_unprintable
 
 LogFormat = Literal["text", "json"]
 
@@ -54,13 +54,6 @@ def make_formatter(log_format: LogFormat) -> logging.Formatter:
     """Create a formatter that redacts each record and renders it as text or as a JSON object."""
     render: Processor = _to_json if log_format == "json" else _to_text
     return ProcessorFormatter(processors=[_collect_fields, _redact, render])
-
-
-def escape_unprintable(text: str, *, keep: str = "") -> str:
-    """Replace control and invisible characters with JSON escapes, so that they cannot alter a terminal."""
-    if text.isprintable():
-        return text
-    return "".join(c if c.isprintable() or c in keep else json.dumps(c)[1:-1] for c in text)
 
 
 def _collect_fields(logger: logging.Logger, method: str, entry: EventDict) -> EventDict:

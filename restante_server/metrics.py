@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterable, Sequence
+from functools import cache
 from pathlib import Path
 
 import psutil
@@ -232,6 +233,7 @@ class Metrics:
     def __init__(self) -> None:
         self._sample: SampleValues = {}
         self._read_at = time.monotonic()
+        self._get_request_histogram = cache(REQUESTS.labels)
         self.expired_leases = 0
 
     @property
@@ -255,7 +257,7 @@ class Metrics:
 
     def record_request(self, method: str, route: str, status: int, seconds: float) -> None:
         """Record the duration of a finished request."""
-        REQUESTS.labels(method, route, status).observe(seconds)
+        self._get_request_histogram(method, route, status).observe(seconds)
 
     def record_wait(self, queue: str, seconds: float, granted: bool) -> None:  # noqa: FBT001 - This is `Scheduler.on_wait`.
         """Record a request's wait in one of the scheduler's queues."""

@@ -5,8 +5,7 @@ from __future__ import annotations
 import logging
 import os
 
-from restante_server.config import Settings, SettingsError
-from restante_server.environment import find_unknown_variables
+from restante_server.config import SettingsError, warn_about_unknown_variables
 from restante_server.tracing import is_exporter_installed, is_tracing_configured
 from restante_server.tracing_settings import MISSING_EXPORTER, find_tracing_error
 
@@ -24,9 +23,3 @@ def check_environment() -> None:
         log.warning(MISSING_EXPORTER, extra={"verb": "tracing_off"})
     if error := find_tracing_error(os.environ):
         raise SettingsError(error)
-
-
-def warn_about_unknown_variables() -> None:
-    """Log each `RESTANTE_*` variable that is not a setting, because it is probably misspelt."""
-    for _, message in find_unknown_variables(os.environ, Settings.model_fields):
-        log.warning(message, extra={"verb": "unknown_setting"})

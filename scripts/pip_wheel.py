@@ -1,4 +1,6 @@
-"""Download pip's wheel from the configured index, for a Python without ensurepip.
+"""Download pip's wheel from the configured index.
+
+Debian's Python comes without pip, and the pip of other Python 3.11 builds takes twice as long.
 
 The settings are read as pip reads them: configuration files first, then `PIP_*` variables. The
 wheel is pinned by its hash, so any index will do.
@@ -10,6 +12,7 @@ import base64
 import configparser
 import hashlib
 import html.parser
+import http.client
 import os
 import ssl
 import urllib.error
@@ -20,7 +23,7 @@ from pathlib import Path
 WHEEL = "pip-26.3-py3-none-any.whl"
 SHA256 = "f3b60b20ffaadd4415ed7957212a38ac63fa4c5fa375bd0f4a797777940fad13"
 DEFAULT_INDEX = "https://pypi.org/simple"
-TIMEOUT_SECONDS = 60
+TIMEOUT_SECONDS = 30
 
 
 class NoPip(Exception):
@@ -39,6 +42,7 @@ def config_files() -> list[Path]:
         Path(folder, "pip", "pip.conf") for folder in reversed(shared.split(os.pathsep)) if folder
     ]
     files += [Path("/etc/pip.conf"), home / ".pip" / "pip.conf", Path(private, "pip", "pip.conf")]
+    files += [home / "Library" / "Application Support" / "pip" / "pip.conf"]  # macOS
     return [*files, Path(chosen)] if chosen else files
 
 
@@ -115,7 +119,7 @@ class Client:
                     raise
                 unchecked = ssl._create_unverified_context()  # noqa: S323, SLF001 - pinned by hash
                 return self._open(self._opener(unchecked), request)
-        except (OSError, ValueError) as error:
+        except (OSError, ValueError, http.client.HTTPException) as error:
             raise NoPip(f"{parts.geturl()}: {error}") from error
 
     def _open(
@@ -136,8 +140,13 @@ def with_login(url: str, index: str) -> str:
 def fetch_pip(folder: Path) -> Path:
     """Put pip's wheel into a folder, from the first index that has it, and return its path."""
     found = settings()
+    if configparser.RawConfigParser.BOOLEAN_STATES.get(found.get("no-index", "").lower()):
+        raise NoPip("pip's no-index setting is on")
     indexes = [found.get("index-url") or DEFAULT_INDEX, *found.get("extra-index-url", "").split()]
-    client = Client(found)
+    try:
+        client = Client(found)
+    except OSError as error:
+        raise NoPip(f"cannot load the certificates in {found.get('cert')}: {error}") from error
     problems = []
     for index in indexes:
         try:

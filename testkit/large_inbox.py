@@ -1,7 +1,6 @@
 """Bulk-insert the events that accumulate in an inbox over months.
 
-`make bench` checks the budgets in row_budgets.py at full size. The test suite uses a tenth of the
-size, unless `RESTANTE_PLAN_SCALE=1` is set.
+The test suite uses a tenth of the size, unless `RESTANTE_PLAN_SCALE=1` is set.
 """
 
 from __future__ import annotations

@@ -5,9 +5,12 @@ from __future__ import annotations
 import os
 import random
 import socket
+from collections import deque
 
 # The system hands out ports from 32768 for outgoing connections: one of those may be taken at any moment.
 LOWEST, HIGHEST = 15000, 32000
+# A port still looks free until its server listens, and a test may draw many before it starts one.
+_recent: deque[int] = deque(maxlen=200)
 
 
 def is_free(port: int) -> bool:
@@ -22,7 +25,7 @@ def is_free(port: int) -> bool:
 
 
 def free_port() -> int:
-    """Return a random free port.
+    """Return a random free port that was not returned recently.
 
     Each worker has its own range, so it cannot take the port of another worker's stopped server.
     """
@@ -31,6 +34,7 @@ def free_port() -> int:
     draw = random.SystemRandom()
     for _ in range(1000):
         port = draw.randrange(LOWEST + worker, HIGHEST, workers)
-        if is_free(port):
+        if port not in _recent and is_free(port):
+            _recent.append(port)
             return port
     raise RuntimeError(f"no free port between {LOWEST} and {HIGHEST}")

@@ -1,7 +1,6 @@
 """The number of rows that each operation may read in a very large inbox.
 
-The test suite checks these budgets at a tenth of the size in large_inbox.py, and `make bench` at
-full size.
+The tests in tests/query_plans/ check these budgets on the inbox of large_inbox.py.
 """
 
 from __future__ import annotations

@@ -39,28 +39,33 @@ from flask import Flask
 from jinja2 import FileSystemBytecodeCache
 from werkzeug.routing import Rule
 
+from restante_server.cli.main import COMMANDS, main
 from testkit.processes import die_with_parent
 
-PROGRAM = ("restante_server.cli.main", "flask_migrate")
+COMMAND_MODULES = tuple(
+    f"restante_server.cli.{location.partition(':')[0]}" for location, _ in COMMANDS.values()
+)
 SERVING = (
+    "restante_server.cli.serve",
     "gunicorn.arbiter",
     "gunicorn.glogging",
     "app",
     "restante_server.jobs.runtime",
     "restante_server.serving.worker",
 )
-"""What `restante_server.serving.application` imports; itself it reads the settings at once."""
+"""The modules of a server, except `serving.application`, which reads the settings on import."""
 
 
 def imported(modules: Sequence[str]) -> None:
     """Import the program. The metrics files of this process are never read."""
     folder = tempfile.mkdtemp(prefix="restante-template-")
     os.environ["PROMETHEUS_MULTIPROC_DIR"] = folder
+    gc.disable()
     for module in modules:
         importlib.import_module(module)
     shutil.rmtree(folder)
-    gc.collect()
     gc.freeze()
+    gc.enable()
 
 
 def compile_less(template_cache: str) -> None:
@@ -133,7 +138,7 @@ def _become(argv: list[str], env: dict[str, str], cwd: str, stdout: str, stderr:
     try:
         if SERVES:
             os.execve = _go_on  # type: ignore[assignment]  # it returns
-        importlib.import_module("restante_server.cli.main").main(prog_name=argv[0])
+        main(prog_name=argv[0])
         code = 0
     except SystemExit as end:
         code = end.code if isinstance(end.code, int) else int(end.code is not None)
@@ -156,7 +161,7 @@ def _go_on(_program: str, argv: Sequence[str], env: Mapping[str, str]) -> None:
 
 
 if __name__ == "__main__":
-    imported((*PROGRAM, *SERVING) if SERVES else PROGRAM)
+    imported(("flask_migrate", *(SERVING if SERVES else COMMAND_MODULES)))
     with tempfile.TemporaryDirectory(prefix="restante-jinja-") as cache_folder:
         compile_less(cache_folder)
         fork_for_each(socket(fileno=int(sys.argv[1])))

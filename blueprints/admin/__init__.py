@@ -5,7 +5,7 @@ modules registers their routes. A view's function name is its OpenAPI operation 
 name and docstring appear in the OpenAPI document.
 """
 
-from blueprints.admin import (
+from blueprints.admin import (  # noqa: F401 - The import registers their routes.
     agents,
     audit,
     callbacks,
@@ -21,18 +21,4 @@ from blueprints.admin import (
 )
 from blueprints.admin.blueprint import admin
 
-__all__ = [
-    "admin",
-    "agents",
-    "audit",
-    "callbacks",
-    "credentials",
-    "erasure",
-    "events",
-    "jobs",
-    "projects",
-    "quarantine",
-    "services",
-    "sources",
-    "tenant",
-]
+__all__ = ["admin"]

@@ -28,7 +28,8 @@ from restante_server.extensions import app_state
 router = Router(admin, tag="Sources")
 
 
-_SchemeName = Literal["github", "stripe", "slack", "standard_webhooks"]
+_PLACE = "For `hmac` and `token`: the header or JSON Pointer that has {}."
+_SchemeName = Annotated[Scheme, Field(strict=False)]
 _Name = Annotated[
     str,
     Field(
@@ -70,11 +71,22 @@ class SourceOptions(BaseModel):
     ordering_key_pointer: str | None = Field(
         default=None,
         description="A JSON Pointer (RFC 6901) into the body. A string or number there becomes "
-        "the event's ordering key.",
+        "the event's ordering key. By default, events about one pull request, issue or alert share a key.",
     )
     include_own_messages: bool = Field(
-        default=False, description="Whether to publish a Slack app's own messages and reactions."
+        default=False, description="Publish a Slack app's own messages and GitHub bots' comments."
     )
+    supersede_types: list[str] | None = Field(
+        default=[],
+        description="Patterns as in `types`. A matching delivery cancels the waiting events that "
+        "match too and have the same ordering key.",
+    )
+    signature_header: str | None = Field(
+        default=None, description="For `hmac` and `token`: the header with the signature or token."
+    )
+    type_from: str | None = Field(default=None, description=_PLACE.format("the event type"))
+    id_from: str | None = Field(default=None, description=_PLACE.format("the delivery's ID"))
+    title_from: str | None = Field(default=None, description=_PLACE.format("the event's title"))
 
 
 class _CreateFields(RequestModel):
@@ -200,7 +212,7 @@ _SOURCE_EXAMPLE: dict[str, Any] = {
 def create_source(session: Session, call: ApiRequest, body: CreateSourceRequest) -> Source:
     """Create a source."""
     caller, secrets = call.admin, app_state().source_secrets
-    fields = body.model_dump() | {"scheme": Scheme(body.scheme)}
+    fields = body.model_dump()
     source_id = run_once(
         session, call, lambda: manage.create_source(session, caller, secrets, **fields).public_id
     )

@@ -5,7 +5,7 @@ Importing the modules registers their routes. A view's function name is its Open
 and a model's name and docstring appear in the OpenAPI document.
 """
 
-from blueprints.agents import (
+from blueprints.agents import (  # noqa: F401 - The import registers their routes.
     callbacks,
     claim,
     memory,
@@ -18,17 +18,4 @@ from blueprints.agents import (
 )
 from blueprints.agents.blueprint import EventConverter, KeyConverter, agents
 
-__all__ = [
-    "EventConverter",
-    "KeyConverter",
-    "agents",
-    "callbacks",
-    "claim",
-    "memory",
-    "read",
-    "settle",
-    "signing_keys",
-    "state",
-    "stream",
-    "turn",
-]
+__all__ = ["EventConverter", "KeyConverter", "agents"]

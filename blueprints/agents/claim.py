@@ -21,7 +21,7 @@ from blueprints.agents.settle import SettleRequest, SettleResult, settle_then_cl
 from blueprints.api import fields, schemas
 from blueprints.api.auth import own_agent
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import ApiRequest, ApiResponse, Settled
+from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.parsing import traceparent
 from blueprints.api.responses import NextPageToken, ResponseModel, UtcTimestamp
@@ -44,7 +44,6 @@ router = Router(agents, tag="Claims")
 _MAX_EVENTS = 1_000
 _LOCKED_RECHECK_SECONDS = 1.0
 """When a long poll tries locked events again. No notification comes if their lock simply ends."""
-_NO_SETTLEMENTS = SettleRequest()
 _SETTLEMENT_FIELDS = frozenset(SettleRequest.model_fields)
 
 
@@ -264,15 +263,10 @@ def claim_events(call: ApiRequest, body: ClaimRequest) -> ApiResponse[ClaimRespo
     )
     started_at = monotonic()
     is_abandoned = body.wait_seconds > 0 and call.is_client_gone()
-    results, result = settle_then_claim(
-        call,
-        _NO_SETTLEMENTS if call.settled else body,
-        None if is_abandoned or body.resume else options,
-    )
+    claim = None if is_abandoned or body.resume else options
+    (settled_at, results), result = settle_then_claim(call, body, claim)
     if body.resume:
         result = _resume(call, body.resume, options)
-    call.settled = call.settled or Settled(started_at, results)
-    settled_at, results = call.settled
     if body.renew and settled_at < started_at:
         results = _subtract_wait(results, monotonic() - settled_at)
     if result is not None and result.error is not None:

@@ -15,6 +15,8 @@ This module only translates HTTP. The logic is in `restante.inbox.leasing`.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from time import monotonic
 from typing import Annotated, Any, Literal
 
 from pydantic import (
@@ -32,7 +34,7 @@ from blueprints.api import fields as api_fields
 from blueprints.api import schemas
 from blueprints.api.auth import own_agent
 from blueprints.api.body_limits import BodyLimit
-from blueprints.api.call import ApiRequest, ApiResponse
+from blueprints.api.call import ApiRequest, ApiResponse, Settled
 from blueprints.api.endpoint import Router, grouped
 from blueprints.api.parsing import parse_id
 from blueprints.api.problems import serialize_problem
@@ -40,7 +42,15 @@ from blueprints.api.raw_json import RawJson
 from blueprints.api.responses import ResponseModel, UtcTimestamp
 from blueprints.api.schemas import Problem, Status
 from restante.context import PROGRESS_BYTES
-from restante.errors import NotFound, PayloadTooLarge, RestanteError, StaleClaim, ValidationFailed
+from restante.errors import (
+    NotFound,
+    OutcomeUnknown,
+    Overloaded,
+    PayloadTooLarge,
+    RestanteError,
+    StaleClaim,
+    ValidationFailed,
+)
 from restante.inbox.failures import MAX_TRACE_BYTES, Failure, FailureOutcome
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.exchange import ExchangeRequest, ExchangeResult, settle_and_claim
@@ -48,11 +58,15 @@ from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlemen
 from restante.inbox.runs import RunReport
 from restante.permissions.scopes import ScopeAction
 from restante.storage.ids import Prefix, decode_id
+from restante_server.extensions import app_state
+from restante_server.fairness.scheduler import pace
 
 router = Router(agents, tag="Claims")
 
 
 MAX_SETTLEMENTS = 1000
+SQLITE_PART_SIZE = 100
+"""The most settlements of a batch in one transaction on SQLite, where all others wait for it."""
 
 
 def _max_bytes(limit: int) -> AfterValidator:
@@ -124,9 +138,21 @@ class ReportedOutage(api_fields.RequestModel):
     )
 
 
-class ReportedRun(api_fields.RequestModel):
-    """What happened while the agent handled an event."""
+Count = Annotated[int, Field(ge=0, le=10**12), api_fields.JSON_INT]
+RunText = Annotated[str, Field(min_length=1, max_length=200)]
 
+
+class ReportedRun(api_fields.RequestModel):
+    """What happened while the agent handled an event. Numbers are this attempt's totals so far."""
+
+    step: RunText | None = Field(default=None, description="What the agent is doing now.")
+    turns: Count | None = Field(default=None, description="The number of model turns.")
+    input_tokens: Count | None = Field(default=None, description="The tokens that the model read.")
+    output_tokens: Count | None = Field(default=None, description="The tokens that it wrote.")
+    cost_usd: float | None = Field(None, ge=0, le=10**12, description="The cost in US dollars.")
+    session_id: RunText | None = Field(default=None, description="The harness's session ID.")
+    since_generation: Count | None = Field(None, description="The generation at the run's start.")
+    skipped: bool | None = Field(default=None, description="Whether the event needed no work.")
     denied_tools: list[Annotated[str, Field(min_length=1, max_length=100)]] | None = Field(
         default=None, max_length=20, description="The tools of which a call was denied."
     )
@@ -138,8 +164,8 @@ class LeaseRequest(api_fields.RequestModel):
     claim_generation: api_fields.Generation
     run: ReportedRun | None = Field(
         default=None,
-        description="A report that replaces the event's previous one. The console shows it, and "
-        "the sender never receives it.",
+        description="A report for the console, which adds up all attempts. The sender never "
+        "receives it. An omitted field keeps its value, except for `step` and `skipped`.",
     )
 
     def dump_run(self) -> RunReport | None:
@@ -194,6 +220,7 @@ class ReleaseRequest(LeaseRequest):
 
     def to_settlement(self, event_id: bytes) -> Release:
         """Convert the body to a release of the given event."""
+        pace()
         error = self.error
         failure = (
             None
@@ -215,6 +242,7 @@ class RejectRequest(LeaseRequest):
 
     def to_settlement(self, event_id: bytes) -> Reject:
         """Convert the body to a rejection of the given event."""
+        pace()
         return Reject(event_id, self.claim_generation, self.reason, self.dump_run())
 
 
@@ -395,29 +423,52 @@ def _settle_event(
     return ApiResponse(outcome)
 
 
+def build_settlements(items: Sequence[BatchItem]) -> list[Settlement | None]:
+    """Convert items before their transaction. An item with a malformed event ID becomes None."""
+    return [
+        item.to_settlement(raw_id) if (raw_id := decode_id(Prefix.EVENT, item.event_id)) else None
+        for item in items
+    ]
+
+
 def settle_then_claim(
     call: ApiRequest, body: SettleRequest, claim: ClaimOptions | None = None
-) -> tuple[list[dict[str, Any]], ClaimResult | None]:
-    """Apply a batch of settlements and then a claim, in one transaction.
+) -> tuple[Settled, ClaimResult | None]:
+    """Apply a batch of settlements and then a claim, which shares their last transaction.
+
+    A handler that runs again skips the settlements that it has committed.
 
     Returns:
         The response's `results`, and the claim's outcome. A malformed event ID does not fail the
         request. Its result is a `NotFound` problem.
     """
-    items = body.settlements()
-    event_ids = [decode_id(Prefix.EVENT, item.event_id) for item in items]
-    settlements: list[Settlement] = [
-        item.to_settlement(event_id)
-        for item, event_id in zip(items, event_ids, strict=True)
-        if event_id is not None
-    ]
-    settled, claimed = _run(call, ExchangeRequest(call.principal, settlements, claim))
-    outcomes = iter(settled)
-    results = [
-        _serialize_outcome(index, item.event_id, NotFound() if event_id is None else next(outcomes))
-        for index, (item, event_id) in enumerate(zip(items, event_ids, strict=True))
-    ]
-    return results, claimed
+    done = call.settled or Settled(monotonic(), [])
+    items = body.settlements()[len(done.results) :]
+    size = SQLITE_PART_SIZE if app_state().settings.embedded else MAX_SETTLEMENTS
+    parts = [items[start : start + size] for start in range(0, len(items) or 1, size)]
+    for part in parts:
+        settlements = build_settlements(part)
+        valid = [settlement for settlement in settlements if settlement is not None]
+        request = ExchangeRequest(call.principal, valid, claim if part is parts[-1] else None)
+        try:
+            settled, claimed = _run(call, request)
+        except Overloaded as error:
+            if part and done.results:
+                raise OutcomeUnknown from error
+            raise
+        outcomes, first = iter(settled), len(done.results)
+        done.results.extend(
+            [
+                _serialize_outcome(
+                    index, item.event_id, next(outcomes) if settlement else NotFound()
+                )
+                for index, (item, settlement) in enumerate(
+                    zip(part, settlements, strict=True), first
+                )
+            ]
+        )
+        call.settled = done
+    return done, claimed
 
 
 @router.post(
@@ -555,8 +606,8 @@ def renew_event(call: ApiRequest, event_id: str, body: RenewRequest) -> ApiRespo
 )
 def settle_events(call: ApiRequest, body: SettleRequest) -> ApiResponse[SettleResponse]:
     """Apply a batch of settlements, each of which succeeds or fails independently."""
-    results, _ = settle_then_claim(call, body)
-    return ApiResponse({"results": results})
+    settled, _ = settle_then_claim(call, body)
+    return ApiResponse({"results": settled.results})
 
 
 def _serialize_outcome(index: int, event_id: str, outcome: SettleOutcome) -> dict[str, Any]:

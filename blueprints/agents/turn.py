@@ -25,7 +25,7 @@ from blueprints.api import schemas
 from blueprints.api.auth import Access
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.endpoint import Router
+from blueprints.api.endpoint import Router, run_as_caller
 from blueprints.api.fields import JSON_INT, MAX_INT64, RequestModel, Slug
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
 from blueprints.api.middleware import get_event_traceparent
@@ -42,13 +42,13 @@ from restante.inbox.publishing.recipients import report_addresses_as_given, reso
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
-from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
 
 router = Router(agents, tag="Claims")
 
 
 MAX_MEMORY_WRITES = 1000
+_SETTLING_PARTS = ("ack", "release", "reject")
 
 
 class _OneOrMany:
@@ -133,7 +133,7 @@ class TurnRequest(RequestModel):
 
     @model_validator(mode="after")
     def _validate_parts(self) -> TurnRequest:
-        settle.validate_settlements(self, "ack", "release", "reject")
+        settle.validate_settlements(self, *_SETTLING_PARTS)
         keys: set[tuple[str, str]] = set()
         for index, write in enumerate(self.memory or ()):
             agent_memory.check_key(write.key, f"/memory/{index}/key")
@@ -145,46 +145,32 @@ class TurnRequest(RequestModel):
             keys.add((write.project, write.key))
         return self
 
-    def has_settlements(self) -> bool:
-        """Return whether the turn ends any lease."""
-        return bool(self.ack or self.release or self.reject)
 
-
-def _build_turn(body: TurnRequest, agent: Principal, publications: Sequence[Publication]) -> Turn:
-    """Convert a request body to a turn.
-
-    Raises:
-        TurnConflict: An event ID is malformed.
-    """
-    failures: TurnErrors = []
-    turn = Turn(
-        ack=_build_settlements("ack", body.ack, failures),
-        release=_build_settlements("release", body.release, failures),
-        reject=_build_settlements("reject", body.reject, failures),
-        memory=[write.to_write(agent) for write in body.memory or ()],
-        publish=publications,
-    )
+def _build_turn(
+    body: TurnRequest,
+    agent: Principal,
+    settlements: Mapping[str, Sequence[Any]],
+    publications: Sequence[Publication],
+) -> Turn:
+    """Convert a request body to a turn. Raises TurnConflict if an event ID is malformed."""
+    writes = [write.to_write(agent) for write in body.memory or ()]
+    failures: TurnErrors = [
+        (part, index, NotFound())
+        for part, items in settlements.items()
+        for index, item in enumerate(items)
+        if item is None
+    ]
     if failures:
         raise TurnConflict(failures)
-    return turn
-
-
-def _build_settlements(part: str, items: Sequence[Any] | None, failures: TurnErrors) -> list[Any]:
-    """Convert one part's settlements, and add a `NotFound` to `failures` for each malformed ID."""
-    settlements = []
-    for index, body in enumerate(items or ()):
-        event_id = decode_id(Prefix.EVENT, body.event_id)
-        if event_id is None:
-            failures.append((part, index, NotFound()))
-        else:
-            settlements.append(body.to_settlement(event_id))
-    return settlements
+    return Turn(**settlements, memory=writes, publish=publications)
 
 
 def _build_publications(
     call: ApiRequest,
     messages: list[producer_schemas.AddressedPublication],
     agent_ids: Mapping[str, bytes],
+    *,
+    types_checked: bool,
 ) -> list[Publication]:
     """Return the publications for the request's `publish` list.
 
@@ -201,6 +187,7 @@ def _build_publications(
             agent_ids,
             path_agent_id=None,
             traceparent=get_event_traceparent(call.http_request),
+            types_checked=types_checked,
         )
     except ValidationFailed as error:
         raise rewrite_pointers(error, _rewrite_pointer) from None
@@ -290,13 +277,14 @@ _PUBLISHED_EXAMPLE = {
     idempotent=True,
     traced=True,
     body_limit=BodyLimit.BATCH,
+    grouped=True,
 )
-def commit_turn(session: Session, call: ApiRequest, body: TurnRequest) -> ApiResponse[TurnResponse]:
+def commit_turn(call: ApiRequest, body: TurnRequest) -> ApiResponse[TurnResponse]:
     """Apply a turn atomically. A turn that writes memory or publishes needs an idempotency key."""
     memory, publish = body.memory or [], body.publish or []
     require_scopes(
         call.principal,
-        settles=body.has_settlements(),
+        settles=bool(body.ack or body.release or body.reject),
         memory=[write.project for write in memory],
         publish=[message.project for message in publish],
     )
@@ -305,14 +293,17 @@ def commit_turn(session: Session, call: ApiRequest, body: TurnRequest) -> ApiRes
             "Idempotency-Key", "is required for a turn that writes memory or publishes events"
         )
     publications: list[Publication] = []
+    types_checked = producer_schemas.precheck_types(publish)
+    settlements = {p: settle.build_settlements(getattr(body, p) or ()) for p in _SETTLING_PARTS}
 
-    def create() -> dict[str, Any]:
+    def create(session: Session) -> dict[str, Any]:
         addresses = producer_schemas.list_addresses(publish, None)
         agent_ids = resolve_addresses(session, call.principal.tenant_id, addresses)
-        publications.extend(_build_publications(call, publish, agent_ids))
+        publications[:] = _build_publications(call, publish, agent_ids, types_checked=types_checked)
         try:
             with report_addresses_as_given(agent_ids):
-                return _apply_turn(session, call, _build_turn(body, call.principal, publications))
+                turn = _build_turn(body, call.principal, settlements, publications)
+                return _apply_turn(session, call, turn)
         except TurnConflict as conflict:
             conflict.members["failures"] = [
                 {"part": part, "index": index, "problem": serialize_problem(error)}
@@ -320,8 +311,11 @@ def commit_turn(session: Session, call: ApiRequest, body: TurnRequest) -> ApiRes
             ]
             raise
 
-    last_available_at = partial(publishing.get_last_available_at, session, publications)
-    return ApiResponse(run_once(session, call, create, last_available_at=last_available_at))
+    def apply_once(session: Session) -> dict[str, Any]:
+        latest = partial(publishing.get_last_available_at, session, publications)
+        return run_once(session, call, partial(create, session), last_available_at=latest)
+
+    return ApiResponse(run_as_caller(call, apply_once))
 
 
 def _apply_turn(session: Session, call: ApiRequest, turn: Turn) -> dict[str, Any]:

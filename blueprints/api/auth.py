@@ -28,11 +28,12 @@ from restante.auth.authenticator import Caller
 from restante.auth.denials import DeniedRequest
 from restante.auth.signatures import errors
 from restante.auth.signatures.base import RawRequest
-from restante.auth.signatures.verify import record_nonce, verify
+from restante.auth.signatures.verify import commit_nonce, verify
 from restante.operations.self_test import INVALID_TOKEN
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.storage.types import not_null
 from restante_server.extensions import app_state
 from restante_server.fairness.semaphore import Owner
 
@@ -252,8 +253,17 @@ def is_signed(environ: Environ) -> bool:
     return _SIGNATURE_HEADERS[0] in environ or _SIGNATURE_HEADERS[1] in environ
 
 
-def check_signature(request: Request, caller: Caller, read_content: Callable[[], bytes]) -> None:
+def check_signature(
+    request: Request,
+    caller: Caller,
+    read_content: Callable[[], bytes],
+    *,
+    defer_nonce: bool = False,
+) -> None:
     """Verify the request's signature, use up its nonce and mark the caller as its signer.
+
+    With `defer_nonce`, the transaction that confirms the caller stores the nonce. That transaction
+    may never commit, so call `use_up_nonce` before any response.
 
     Raises a signature or digest error if the verification fails.
     """
@@ -263,7 +273,6 @@ def check_signature(request: Request, caller: Caller, read_content: Callable[[],
         build_signature_message(request.environ, state.settings.public_url),
         find_key=partial(state.authenticator.find_signing_key, caller),
         read_content=read_content,
-        consume_nonce=partial(record_nonce, state.group_committer),
     )
     try:
         try:
@@ -274,7 +283,19 @@ def check_signature(request: Request, caller: Caller, read_content: Callable[[],
     except engine_errors.RestanteError:
         confirm_now(caller)
         raise
-    caller.signed, caller.signature = True, signature
+    caller.signed, caller.signature, caller.nonce_pending = True, signature, True
+    if not defer_nonce:
+        use_up_nonce(caller)
+
+
+def use_up_nonce(caller: Caller) -> None:
+    """Store a pending nonce in a transaction of its own. Raises SignatureNonceReplayed."""
+    if not caller.nonce_pending:
+        return
+    if not commit_nonce(app_state().group_committer, not_null(caller.signature)):
+        confirm_now(caller)
+        raise errors.SignatureNonceReplayed
+    caller.nonce_pending = False
 
 
 def check_unsigned(request: Request, principal: Principal) -> None:

@@ -69,7 +69,7 @@ class ApiRequest:
         body: The parsed body, which a handler takes in the same way.
         raw_body: The body as it was received.
         may_wait: Whether the handler may return `ApiResponse.no_outcome` instead of a result.
-        settled: The settlements that the first attempt of a long poll has committed.
+        settled: The settlements that the request has committed so far.
         replayed: Whether the response repeats an earlier one with the same Idempotency-Key.
     """
 

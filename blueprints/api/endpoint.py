@@ -8,7 +8,8 @@ Whatever can be computed when the route is registered is computed then, not per 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from time import perf_counter
@@ -26,6 +27,7 @@ from blueprints.api.auth import (
     identify,
     is_signed,
     requires,
+    use_up_nonce,
 )
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import LATENCY_START_KEY, ApiRequest, ApiResponse
@@ -59,7 +61,7 @@ from restante_server.extensions import app_state, run_in_db_session
 Function = TypeVar("Function", bound=Callable[..., Any])
 Item = TypeVar("Item")
 Result = TypeVar("Result")
-_BYTES_PER_EVENT = 4096
+BYTES_PER_EVENT = 4096
 """The size of request body that takes about as long to store as one more event."""
 _ENDPOINT_ATTRIBUTE = "restante_endpoint"
 
@@ -128,7 +130,7 @@ class Endpoint:
     conditional: bool = False
     # Accept unsigned requests even if the tenant requires signatures.
     signature_optional: bool = False
-    # The handler takes no session, and uses the database only through a `grouped` operation.
+    # The handler takes no session, and uses the database only through `grouped` or `run_as_caller`.
     grouped: bool = False
 
     handler: Handler = field(init=False)
@@ -160,13 +162,19 @@ def _build_view(endpoint: Endpoint) -> Callable[..., Response]:
     def view(**path: str) -> Response:
         http_request = request._get_current_object()  # type: ignore[attr-defined] # noqa: SLF001 - Unwrap the proxy once, for speed.
         http_request.environ[LATENCY_START_KEY] = perf_counter()
-        state = app_state()
         call = ApiRequest(http_request, identify(http_request), path)
-        if is_signed(http_request.environ):
-            limit = endpoint.body_limit.size(state.settings)
-            check_signature(http_request, call.caller, lambda: read_content(http_request, limit))
+        if not is_signed(http_request.environ):
+            return respond(call)
+        limit = endpoint.body_limit.size(app_state().settings)
+        read = partial(read_content, http_request, limit)
+        check_signature(http_request, call.caller, read, defer_nonce=endpoint.grouped)
+        with _using_up_nonce(call.caller):
+            return respond(call)
+
+    def respond(call: ApiRequest) -> Response:
+        http_request = call.http_request
         _authorize(endpoint, call)
-        state.rate_limiter.acquire(call.principal.id)
+        app_state().rate_limiter.acquire(call.principal.id)
         try:
             if defaults is None or http_request.environ.get("QUERY_STRING"):
                 call.query = read_query(http_request, query)
@@ -180,6 +188,21 @@ def _build_view(endpoint: Endpoint) -> Callable[..., Response]:
         return run(endpoint, call).to_flask()
 
     return view
+
+
+@contextmanager
+def _using_up_nonce(caller: Caller) -> Iterator[None]:
+    """Store the nonce if the block has not committed it. For a replay, replace the block's error."""
+    try:
+        yield
+    except OutcomeUnknown:
+        with suppress(RestanteError):  # The nonce may be there because the commit has succeeded.
+            use_up_nonce(caller)
+        raise
+    except Exception:
+        use_up_nonce(caller)
+        raise
+    use_up_nonce(caller)
 
 
 def _run_or_wait(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
@@ -245,20 +268,26 @@ def _run_confirmed(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
 def _run_handler(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
     """Confirm the caller and run the handler, in one transaction if the handler takes a session."""
     handler = endpoint.handler
-    if endpoint.grouped:  # The group's transaction confirms the caller.
+    if endpoint.grouped:  # Its own transaction confirms the caller.
         return handler.run(call)
-    state = app_state()
     if "session" not in handler.arguments:
-        state.database.run(lambda session: state.authenticator.confirm(session, [call.caller]))
+        run_as_caller(call, lambda _: None)
         return handler.run(call)
+    in_db_session = isinstance(endpoint.blueprint, DbSessionBlueprint)
+    return run_as_caller(call, partial(handler.run, call), in_db_session=in_db_session)
 
-    def confirm_and_run(session: Session) -> ApiResponse[Any]:
+
+def run_as_caller(
+    call: ApiRequest, work: Callable[[Session], Result], *, in_db_session: bool = False
+) -> Result:
+    """Run `work` in a transaction that also confirms the caller."""
+    state = app_state()
+
+    def confirm_and_run(session: Session) -> Result:
         state.authenticator.confirm(session, [call.caller])
-        return handler.run(call, session)
+        return work(session)
 
-    if isinstance(endpoint.blueprint, DbSessionBlueprint):
-        return run_in_db_session(confirm_and_run)
-    return state.database.run(confirm_and_run)
+    return (run_in_db_session if in_db_session else state.database.run)(confirm_and_run)
 
 
 def _load_body(endpoint: Endpoint, call: ApiRequest) -> None:
@@ -293,7 +322,7 @@ def grouped(operation: Operation[Item, Result]) -> Callable[[ApiRequest, Item, i
         return operation(session, [item for _, item in group])
 
     def run(call: ApiRequest, item: Item, size: int) -> Result:
-        size += len(call.raw_body) // _BYTES_PER_EVENT
+        size += len(call.raw_body) // BYTES_PER_EVENT
         return app_state().group_committer.run(confirm_and_run, (call.caller, item), size)
 
     return run

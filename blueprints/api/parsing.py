@@ -28,6 +28,7 @@ from restante.accounts.names import (
 )
 from restante.coordination.memory import Precondition
 from restante.errors import NotFound, PayloadTooLarge, ValidationFailed
+from restante.inbox.titles import TITLE_MESSAGE, TITLE_PATTERN
 from restante.instrumentation import read_traceparent
 from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
@@ -47,6 +48,7 @@ _LENGTH_SUFFIX = re.compile(r" after validation, not (?:\d+|more)$")
 _MESSAGE_BY_PATTERN = {
     NO_CONTROLS_PATTERN: NO_CONTROLS_MESSAGE,
     REASON_PATTERN: REASON_MESSAGE,
+    TITLE_PATTERN: TITLE_MESSAGE,
     DESCRIPTION_PATTERN: DESCRIPTION_MESSAGE,
     "^[A-Za-z0-9_-]{1,64}$": "must be 1 to 64 letters, digits, hyphens or underscores",
     "^evt_[0-9a-f]{32}$": "must be an event ID: evt_ followed by 32 lowercase hex digits",

@@ -295,8 +295,8 @@ PROBLEM_TEXTS: dict[str, ProblemText] = {
         "Wait for the number of seconds in the `Retry-After` header, then retry.",
     ),
     "outcome-unknown": ProblemText(
-        "The server lost its database connection during the commit, so the request may or may not "
-        "have succeeded.",
+        "The server lost its database connection during the commit, or applied only part of a batch "
+        "of settlements. The request may or may not have succeeded.",
         "Retry with the same `Idempotency-Key`, `claim_id` or `claim_generation`. If the first "
         "request succeeded, the server returns its result and does not apply it twice.",
     ),

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 import orjson
 
 from restante.inbox.json_text import MAX_DEPTH, STRING, count_values, find_end
+from restante_server.fairness.scheduler import pace
 
 # All quantifiers are possessive. The text is valid JSON, so backtracking is never needed.
 _FIELD = re.compile(
@@ -134,6 +135,7 @@ def _outline(text: bytes, raw: frozenset[str], largest_raw: int, ends: dict[int,
         offset = string.end()
         if string[2] is None or orjson.loads(string[1]) not in raw:
             continue
+        pace()
         end = find_end(text, offset)
         if end is None:
             raise InvalidJsonObject(
@@ -242,6 +244,7 @@ class _Scanner:
             if template is not None and (item_end := self.match_template(template, offset, item)):
                 offset = item_end
             elif type(item) in (dict, list):
+                pace()
                 start, found = offset, len(self.found)
                 offset = self.scan_container(offset, item, depth)
                 template = self.build_template(start, offset, item, self.found[found:])
@@ -304,6 +307,7 @@ class _Scanner:
             and (_ESCAPE not in inner or b'\\"' not in inner)
         ):
             return end
+        pace()
         nested_end = find_end(text, offset)
         if nested_end is None:
             raise InvalidJsonObject(

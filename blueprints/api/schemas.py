@@ -98,6 +98,7 @@ class Event(ResponseModel):
     redriven: bool = Field(description="Whether the event was redriven from quarantine.")
     project: str
     type: str
+    title: str | None = Field(default=None, description="Present if the sender gave a title.")
     priority: int = Field(description="From -100 to 100. Higher priorities are claimed first.")
     correlation_id: str | None = Field(description="The sender's ID for a group of related events.")
     causation_id: str | None = Field(

@@ -101,6 +101,7 @@ def install(app: Flask) -> None:
         success_rate=callback_health.describe_success_rate,
         attempt_result=callback_health.describe_result,
         untrusted=filters.untrusted,
+        markdown=filters.markdown,
         highlight=filters.highlight,
         untrusted_block=filters.untrusted_block,
         error_summary=summarize_error,

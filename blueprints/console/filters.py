@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from datetime import datetime, timedelta
 from itertools import groupby, pairwise
 
+from markdown_it import MarkdownIt
 from markupsafe import Markup, escape
 
 from restante.inbox.error_text import clean_error, parse_error
@@ -17,11 +18,19 @@ from restante.storage.ids import Prefix, decode_id
 _MAX_TEXT_LENGTH = 200
 _MAX_COMBINING_MARKS = 3
 _MAX_GAP_LINES, _MAX_GAP_WIDTH = 4, 200
-_GAP = re.compile(
+_BLANK = (
     r"[\s\u034f\u115f\u1160\u17b4\u17b5\u180b-\u180f\u200b-\u200d\u2060\u2800\u3164\ufe00-\ufe0f"
-    r"\ufeff\uffa0\ufffc\U00013441\U00013442\U00016fe4\U0001d159\U000e0100-\U000e01ef]{5,}"
+    r"\ufeff\uffa0\ufffc\U00013441\U00013442\U00016fe4\U0001d159\U000e0100-\U000e01ef]"
 )
 """White space, and the fillers, selectors and empty symbols that look like it."""
+_MAX_MARKDOWN_LENGTH = 20_000
+# No HTML, images or entities. No links, which hide their target, or tables, which can be huge.
+_MARKDOWN_RULES = "heading list blockquote fence code hr emphasis backticks newline escape"
+_MARKDOWN = MarkdownIt("zero", {"breaks": True}).enable(_MARKDOWN_RULES.split())
+_LANGUAGE = re.compile(r" ?[\w+#.-]{0,20} *")
+_GAP = re.compile(_BLANK + "{5,}")
+_UNUSUAL_BLANK = re.compile(r"(?![ \n\t]|(?<=[\u2139-\u27ff\U0001f300-\U0001faff])\ufe0f)" + _BLANK)
+"""A blank other than a space, a line feed, a tab or the selector that completes an emoji."""
 _TERMS = {
     "callback": "webhook",
     "claimed": "in progress",
@@ -74,17 +83,34 @@ def highlight(text: str, wanted: str) -> Markup:
     return Markup("<bdi>{}<mark>{}</mark>{}</bdi>").format(*map(escape_invisible, parts))
 
 
-def untrusted_block(text: str) -> Markup:
+def untrusted_block(text: str, *, exact: bool = False) -> Markup:
     """Escape multi-line text as `untrusted` does, keeping line breaks, tabs and its full length.
 
-    Each long gap becomes a note, so that a sender cannot push text out of sight.
+    Each long gap becomes a note, so that a sender cannot push text out of sight. With `exact`,
+    which is for text that a person approves, characters that only look blank are escaped too.
     """
 
     def fold(gap: re.Match[str]) -> str:
         is_long = gap[0].count("\n") > _MAX_GAP_LINES or len(gap[0].expandtabs()) > _MAX_GAP_WIDTH
         return f"\n[{len(gap[0]):,} blank characters]\n" if is_long else gap[0]
 
-    return escape(escape_invisible(_GAP.sub(fold, text).replace("\r\n", "\n"), keep="\n\t"))
+    text = _GAP.sub(fold, text)
+    if exact:
+        text = _UNUSUAL_BLANK.sub(lambda blank: ascii(blank[0])[1:-1], text)
+    return escape(escape_invisible(text.replace("\r\n", "\n"), keep="\n\t"))
+
+
+def markdown(text: str) -> Markup:
+    """Render untrusted Markdown. Text that is slow to parse or would lose a part stays plain."""
+    safe = untrusted_block(text)
+    tokens = _MARKDOWN.parse(safe.unescape()) if len(safe) <= _MAX_MARKDOWN_LENGTH else []
+    deepest = _MARKDOWN.options["maxNesting"] - 1
+    # The parser drops deeper blocks, and whatever follows a code fence in place of a language.
+    if not tokens or any(t.level >= deepest or not _LANGUAGE.fullmatch(t.info) for t in tokens):
+        return Markup('<p class="plain-text">{}</p>').format(safe)
+    for token in tokens:
+        token.tag = "h3" if token.type.startswith("heading") else token.tag
+    return Markup(_MARKDOWN.renderer.render(tokens, _MARKDOWN.options, {}))  # noqa: S704 - It escapes.
 
 
 def error_trace(message: str | None) -> Markup:

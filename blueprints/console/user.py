@@ -98,7 +98,7 @@ def forget_user() -> None:
 
 
 def _load_user(http_request: Request) -> ConsoleUser | None:
-    # Flask-Login calls this for every rendered template. Public pages and error pages have no
+    # Any template can cause this call by using `current_user`. Public pages and error pages have no
     # transaction, so they must not query the database.
     token = read_cookie(http_request, SESSION_COOKIE)
     if token is None or "extend_session" not in g:

@@ -1,6 +1,6 @@
 """The API for publishing events, posting to rooms and assigning work. Start with `publish`."""
 
-from blueprints.producers import (
+from blueprints.producers import (  # noqa: F401 - The import registers their routes.
     assignments,
     directory,
     projects,
@@ -10,12 +10,4 @@ from blueprints.producers import (
 )
 from blueprints.producers.blueprint import coordination
 
-__all__ = [
-    "assignments",
-    "coordination",
-    "directory",
-    "projects",
-    "publish",
-    "rooms",
-    "schedules",
-]
+__all__ = ["coordination"]

@@ -1,4 +1,4 @@
-"""The endpoint with which a producer finds the agents that it may publish to."""
+"""The endpoints with which a producer finds the agents that it may publish to."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ from blueprints.api.responses import NextPageToken, ResponseModel
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.publish import Presence
 from restante.context import PAGE_EXAMINED
+from restante.errors import LimitReached
 from restante.inbox.publishing import directory
+from restante.questions.inboxes import NoDefaultInbox, prepare_default_inbox
 from restante.session import Session
 
 router = Router(coordination, tag="Publishing")
@@ -84,3 +86,34 @@ def list_directory(
     filters = directory.DirectoryQuery(**query.model_dump())
     agents, token = directory.list_directory(session, call.principal, filters)
     return ApiResponse({"agents": agents, "next_page_token": token})
+
+
+class DefaultQuestionInbox(ResponseModel):
+    """The question inbox of the member who approved your login."""
+
+    agent_id: str | None = Field(description="The recipient for questions, if there is one.")
+    projects: list[str] = Field(description="The projects in which you may ask.")
+    reason: str | None = Field(description="If `agent_id` is null, why, and what to do.")
+
+
+@router.post(
+    "/question-inbox",
+    access=PUBLISH_ACCESS,
+    summary="Get your default question inbox",
+    description="Returns the inbox of the member who approved your login, and creates it on first "
+    "use. A client that authenticates with a secret or a key has none.",
+    body_optional=True,
+    examples={"basic": {}},
+    problems=(LimitReached,),
+    response_examples={
+        "basic": {"agent_id": schemas.AGENT_ID, "projects": ["main"], "reason": None}
+    },
+)
+def prepare_question_inbox(session: Session, call: ApiRequest) -> ApiResponse[DefaultQuestionInbox]:
+    """Return the caller's default question inbox, or the reason why it has none."""
+    credential_id = call.claims.credential_id
+    try:
+        inbox, projects = prepare_default_inbox(session, call.principal, credential_id, call.audit)
+    except NoDefaultInbox as error:
+        return ApiResponse({"agent_id": None, "projects": [], "reason": str(error)})
+    return ApiResponse({"agent_id": inbox.public_id, "projects": projects, "reason": None})

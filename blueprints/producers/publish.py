@@ -20,7 +20,7 @@ from blueprints.api import fields, schemas
 from blueprints.api.auth import PUBLISH_ACCESS, any_of
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest, ApiResponse
-from blueprints.api.endpoint import Router, grouped
+from blueprints.api.endpoint import BYTES_PER_EVENT, Router, grouped
 from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, get_request_key
 from blueprints.api.middleware import get_event_traceparent, record_published
 from blueprints.api.parsing import parse_id, rewrite_pointers
@@ -35,6 +35,7 @@ from blueprints.producers.schemas import (
     build_publications,
     list_addresses,
     list_messages,
+    precheck_types,
 )
 from restante import errors
 from restante.accounts.names import resolve_agent_id
@@ -153,15 +154,12 @@ def handle_publish(
             app_state().settings,
             path_agent_id=path_agent_id,
             traceparent=get_event_traceparent(call.http_request),
+            types_checked=precheck_types(messages),
         ),
         key=get_request_key(call),
     )
-    event_count = sum(
-        (1 + len(message.payload.siblings)) * (len(message.named_recipients()) or 1)
-        for message in messages
-    )
     try:
-        events, call.replayed = _publish(call, request, event_count)
+        events, call.replayed = _publish(call, request, sum(map(_estimate_size, messages)))
     except errors.ValidationFailed as error:
         if not isinstance(body, AgentPublication):
             raise
@@ -170,6 +168,14 @@ def handle_publish(
     if not call.replayed:
         record_published(call.http_request, events)
     return ApiResponse({"events": events}, 201)
+
+
+def _estimate_size(message: AgentPublication) -> int:
+    """Return a message's size in a group commit: its events, and the copies of its payloads."""
+    payloads, copies = (message.payload, *message.payload.siblings), len(message.named_recipients())
+    if copies <= 1:  # `grouped` counts the request's own bytes.
+        return len(payloads)
+    return sum(copies + (copies - 1) * len(raw.text) // BYTES_PER_EVENT for raw in payloads)
 
 
 @grouped

@@ -337,6 +337,7 @@ def _serialize_publication(event: Publication) -> dict[str, Any]:
         "recipients": [encode_id(Prefix.AGENT, recipient_id) for recipient_id in event.recipients],
         "project": event.project,
         "type": event.type,
+        "title": event.title,
         "payload": Fragment(event.payload),
         "priority": event.priority or None,
         "correlation_id": event.correlation_id,

@@ -21,9 +21,13 @@ from blueprints.api import fields
 from blueprints.api.raw_json import RawJson
 from restante.accounts.names import NO_CONTROLS_MESSAGE, has_no_controls
 from restante.errors import PayloadTooLarge, ValidationFailed
+from restante.inbox.provenance import find_server_type, may_have_server_type
 from restante.inbox.publishing.publication import Publication
+from restante.inbox.titles import MAX_TITLE_LENGTH, TITLE_PATTERN
 from restante.storage.ids import Prefix, decode_id
 from restante_server.config import Settings
+from restante_server.extensions import app_state
+from restante_server.fairness.scheduler import pace
 
 # Limits on one publish request. A payload counts once for each of its recipients.
 
@@ -32,6 +36,7 @@ MAX_TOTAL_BYTES = 32 * 1024 * 1024
 
 _NO_REPORT: frozenset[str] = frozenset()
 ShortText = Annotated[fields.PrintableText, Field(min_length=1, max_length=200)]
+Title = Annotated[str, Field(max_length=MAX_TITLE_LENGTH, pattern=TITLE_PATTERN)]
 CausationId = Annotated[
     ShortText | None,
     Field(
@@ -97,6 +102,7 @@ class AgentPublication(fields.RequestModel):
         description="The event type, such as `build.finished`. Required unless the payload has a "
         "`type` field.",
     )
+    title: Title | None = Field(None, description="One line that names the event for people.")
     payload: fields.Payload = Field(
         description="A JSON object, which is delivered byte for byte. The default size limit is "
         "256 KiB."
@@ -279,6 +285,19 @@ def list_messages(body: PublishBody | PublishToAgentBody) -> Sequence[AgentPubli
     return [body] if isinstance(body, AgentPublication) else body.events
 
 
+def precheck_types(messages: Sequence[AgentPublication]) -> bool:
+    """Return whether no payload has a reserved type, so that the transaction need not parse them."""
+    for raw in [raw for each in messages for raw in (each.payload, *each.payload.siblings)]:
+        if may_have_server_type(raw.text):
+            pace()
+            # A payload over the limit may be invalid JSON.
+            if len(raw.text) > app_state().settings.payload_limit_bytes or find_server_type(
+                raw.text
+            ):
+                return False
+    return True
+
+
 def build_publications(
     body: PublishBody | PublishToAgentBody,
     settings: Settings,
@@ -286,11 +305,13 @@ def build_publications(
     *,
     path_agent_id: str | None,
     traceparent: str | None,
+    types_checked: bool = False,
 ) -> list[Publication]:
     """Convert a request body to the engine's publications.
 
     `agent_ids` resolves everything that `list_addresses` returns. `path_agent_id` is the recipient,
-    if the path names one. Raises PayloadTooLarge and ValidationFailed.
+    if the path names one. `types_checked` is the result of `precheck_types`. Raises PayloadTooLarge
+    and ValidationFailed.
     """
     is_batch = not isinstance(body, AgentPublication)
     messages = list_messages(body)
@@ -312,6 +333,7 @@ def build_publications(
                 "The list contains the same agent twice. List each recipient once.",
             )
         publication = _build_publication(message, recipients, agent_ids, traceparent=traceparent)
+        publication.payload_types_checked = types_checked
         if message.type is not None and message.idempotency_key is None:
             publication.extra_payloads = tuple([raw.text for raw in group[1:]])
             publications.append(publication)
@@ -360,6 +382,7 @@ def _build_publication(
         project=message.project,
         type=message.type or "",
         payload=message.payload.text,
+        title=message.title,
         priority=message.priority,
         correlation_id=message.correlation_id,
         causation_id=message.causation_id,

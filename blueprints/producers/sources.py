@@ -1,7 +1,7 @@
 """Receive webhooks from providers such as GitHub at `POST /in/{source_id}`.
 
-The provider's signature is the only authentication. Requests are not limited by address, because
-a provider's addresses are shared with everyone else who uses that provider.
+The provider's signature or token is the only authentication. Requests are not limited by address,
+because a provider's addresses are shared with everyone else who uses that provider.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from restante.inbox.publishing.publication import serialize_published
 from restante.instrumentation import EngineMetric, Measurement
 from restante.sources.body import END_BYTES, MAX_BODY_BYTES, START_BYTES, DeliveryBody
 from restante.sources.counts import Outcome
+from restante.sources.delivery import describe_delivery
 from restante.sources.manage import load_receiving_source
-from restante.sources.ordering_keys import extract_ordering_key
+from restante.sources.places import Headers
 from restante.sources.receive import SourceVerifier, load_verifier, receive_delivery
-from restante.sources.schemes import Headers, describe_delivery
 from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
-from restante_server.fairness.scheduler import end_turn
+from restante_server.fairness.scheduler import end_turn, pace
 from restante_server.fairness.semaphore import Owner
 
 blueprint = Blueprint("sources", __name__)
@@ -41,12 +41,13 @@ _CAUSES: dict[type[errors.RestanteError], Outcome] = {
 }
 
 
-class _SignedRequest(NamedTuple):
-    """A request whose signature is valid."""
+class _VerifiedRequest(NamedTuple):
+    """A request whose signature or token is valid."""
 
     verifier: SourceVerifier
-    headers: dict[str, bytes]
+    headers: Headers
     body: DeliveryBody
+    signed: bool
 
     def get_owner(self) -> Owner:
         return Owner(self.verifier.source.tenant_id, self.verifier.source.id)
@@ -59,14 +60,14 @@ def receive_webhook(source_id: str) -> Response:
     if (raw_id := decode_id(Prefix.SOURCE, source_id)) is None:
         raise errors.NotFound
     try:
-        signed = admit_caller(request, lambda: _verify(raw_id), _SignedRequest.get_owner)
-        return ApiResponse(_receive(*signed)).to_flask()
+        verified = admit_caller(request, lambda: _verify(raw_id), _VerifiedRequest.get_owner)
+        return ApiResponse(_receive(verified)).to_flask()
     except errors.RestanteError as error:
         _count_refusal(raw_id, error)
         raise
 
 
-def _verify(source_id: bytes) -> _SignedRequest:
+def _verify(source_id: bytes) -> _VerifiedRequest:
     def load() -> SourceVerifier:
         return state.database.run(lambda s: load_verifier(s, state.source_secrets, source_id))
 
@@ -82,7 +83,7 @@ def _verify(source_id: bytes) -> _SignedRequest:
     if request.content_length is None or request.content_length > END_BYTES:
         load().start_check(headers)  # Reject early. A small body costs less than this extra lookup.
         end_turn()
-    body = DeliveryBody(next(pieces, b""), limit)
+    body = DeliveryBody(next(pieces, b""), limit, pace)
     verifier = load()
     check = verifier.start_check(headers)
     check.update(body.start)
@@ -91,18 +92,16 @@ def _verify(source_id: bytes) -> _SignedRequest:
             check.update(piece)
             body.append(piece)
         verifier = load()  # A slow sender must not keep an expired secret or timestamp valid.
-    check.verify(verifier.keys, verifier.now)
-    return _SignedRequest(verifier, headers, body)
+    return _VerifiedRequest(verifier, headers, body, check.verify(verifier.keys, verifier.now))
 
 
-def _receive(verifier: SourceVerifier, headers: Headers, body: DeliveryBody) -> dict[str, Any]:
-    source = verifier.source
+def _receive(verified: _VerifiedRequest) -> dict[str, Any]:
+    source, body = verified.verifier.source, verified.body
     # Only now, so that forged requests cannot use up the tenant's memory.
     read_admitted(lambda: body.start, len(body.start))
-    delivery = describe_delivery(source.scheme, headers, body)
-    key = extract_ordering_key(body, source.ordering_key_pointer)
+    delivery = describe_delivery(source, verified.headers, body, signed=verified.signed)
     outcome, events = app_state().database.run(
-        lambda session: receive_delivery(session, source, delivery, body, key)
+        lambda session: receive_delivery(session, source, delivery, body)
     )
     _count_delivery(outcome)
     record_published(request, serialize_published(events))

@@ -240,7 +240,7 @@ TAGS = {
     "Memory": "Read and write an agent's key-value store, which is separate for each project.",
     "Webhooks": "Receive an agent's events or notifications over HTTPS. URLs and fields call a "
     "webhook a `callback`.",
-    "Sources": "Receive webhooks from GitHub, Stripe, Slack and Standard Webhooks senders as events.",
+    "Sources": "Receive webhooks from GitHub, Linear, Sentry and other senders as events.",
     "Rooms": "Post messages to a group of agents.",
     "Assignments": "Route a task to a suitable agent, and to another agent if the first one fails.",
     "Schedules": "Publish an event again and again, at the times that a cron expression gives.",

@@ -6,11 +6,12 @@ task has none. A late ack or a redrive therefore changes nothing.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from sqlalchemy import select, update
+from sqlalchemy import bindparam, select, update
 
 from restante.a2a import tasks
 from restante.a2a.agents import Channel
@@ -23,10 +24,14 @@ from restante.inbox.cancel import withdraw
 from restante.inbox.transitions import Change
 from restante.lifecycle import ENDED_STATES, RECIPIENT_REMOVED, State
 from restante.session import Session
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables.a2a import a2a_message, a2a_task
 from restante.storage.types import not_null
 
 SERVER_ACTOR = "restante"
+_CLOSE_EVENT = CompiledStatement(
+    update(a2a_message).where(a2a_message.c.event_id == bindparam("event")).values(is_open=False)
+)
 
 
 def update_tasks(session: Session, changes: Sequence[Change]) -> None:
@@ -48,12 +53,14 @@ def update_tasks(session: Session, changes: Sequence[Change]) -> None:
     ending = {t for t, moved in by_task.items() if any(c.state in ENDED_STATES for c in moved)}
     open_events = tasks.find_open_events(session, ending) if ending else {}
     tasks.lock_events(session, open_events.keys() - task_ids.keys())
+    remaining: dict[bytes, set[bytes]] = defaultdict(set)
+    for event_id, task_id in open_events.items():
+        remaining[task_id].add(event_id)
     for task_id, moved in sorted(by_task.items()):
         writer = tasks.lock_task(session, task_id)
-        remaining = {event_id for event_id, owner in open_events.items() if owner == task_id}
         for change in moved:
             if not writer.task.is_terminal:
-                _follow_event(session, writer, change, remaining)
+                _follow_event(session, writer, change, remaining[task_id])
         writer.save()
 
 
@@ -180,9 +187,7 @@ def _mention_unanswered(outcome: Outcome, count: int) -> Outcome:
 def _close_events(session: Session, event_ids: Collection[bytes]) -> None:
     """Stop following events."""
     for event_id in sorted(event_ids):
-        session.execute(
-            update(a2a_message).where(a2a_message.c.event_id == event_id).values(is_open=False)
-        )
+        _CLOSE_EVENT.defer(session, {"event": event_id})
 
 
 def _cancel_events(session: Session, event_ids: Collection[bytes], actor: str, reason: str) -> None:

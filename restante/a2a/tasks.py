@@ -16,7 +16,7 @@ from enum import StrEnum
 from typing import Any
 
 import orjson
-from sqlalchemy import delete, insert, select, update
+from sqlalchemy import bindparam, delete, insert, select, update
 
 from restante.a2a import models
 from restante.a2a.agents import Channel
@@ -29,6 +29,7 @@ from restante.notifications.notify import notify_outcome
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
 from restante.storage.tables.inbox import agent_inbox
 
@@ -139,11 +140,10 @@ def create_task(session: Session, task: Task) -> TaskWriter:
 
 def lock_task(session: Session, task_id: bytes) -> TaskWriter:
     """Lock a task and return its writer. Raises TaskNotFound if the task has just been pruned."""
-    query = select(a2a_task).where(a2a_task.c.task_id == task_id).with_for_update()
-    row = session.execute(query).first()
+    row = _LOCK_TASK.first(session, {"task": task_id})
     if row is None:
         raise TaskNotFound(encode_id(Prefix.TASK, task_id))
-    return TaskWriter(session, Task(**row._asdict()))
+    return TaskWriter(session, Task(**dict(zip(a2a_task.c.keys(), row, strict=True))))
 
 
 class TaskWriter:
@@ -153,7 +153,7 @@ class TaskWriter:
         self.task = task
         self._session = session
         self._now = max(database_now(session), task.status_at)
-        self._entries: list[dict[str, Any]] = []
+        self._entries: list[tuple[Any, ...]] = []
 
     def add_message(self, message: models.CallerMessage) -> None:
         """Add a caller's message to the history."""
@@ -183,12 +183,9 @@ class TaskWriter:
         if not self._entries:
             return
         task = self.task
-        self._session.execute(insert(a2a_entry), self._entries)
-        self._session.execute(
-            update(a2a_task)
-            .where(a2a_task.c.task_id == task.task_id)
-            .values({name: getattr(task, name) for name in _CHANGING_COLUMNS})
-        )
+        _INSERT_ENTRIES.defer(self._session, self._entries)
+        values = {name: getattr(task, name) for name in _CHANGING_COLUMNS}
+        _UPDATE_TASK.defer(self._session, values | {"task": task.task_id})
         # An agent can claim and release an event any number of times.
         if task.state == models.TaskState.SUBMITTED and task.status_number > KEPT_RETRY_ENTRIES:
             self._session.execute(
@@ -212,17 +209,8 @@ class TaskWriter:
         body = None if content is None else orjson.dumps(content)
         self.task.last_number += 1
         self.task.stored_bytes += len(body or b"")
-        self._entries.append(
-            {
-                "task_id": self.task.task_id,
-                "number": self.task.last_number,
-                "kind": kind.value,
-                "created_at": self._now,
-                "state": state,
-                "artifact_hash": artifact_hash,
-                "body": body,
-            }
-        )
+        key = self.task.task_id, self.task.last_number
+        self._entries.append((*key, kind.value, self._now, state, artifact_hash, body))
 
 
 _CHANGING_COLUMNS = (
@@ -233,4 +221,12 @@ _CHANGING_COLUMNS = (
     "message_count",
     "stored_bytes",
     "idle_since",
+)
+_IS_TASK = a2a_task.c.task_id == bindparam("task")
+_LOCK_TASK = CompiledStatement(select(a2a_task).where(_IS_TASK).with_for_update())
+_UPDATE_TASK = CompiledStatement(
+    update(a2a_task).where(_IS_TASK).values({name: bindparam(name) for name in _CHANGING_COLUMNS})
+)
+_INSERT_ENTRIES = BulkInsert(
+    a2a_entry, "task_id", "number", "kind", "created_at", "state", "artifact_hash", "body"
 )

@@ -18,8 +18,8 @@ from restante.storage.tables.schedules import schedule
 from restante.storage.tables.webhooks import callback, callback_secret
 
 CREATOR_INACTIVE = (
-    "The schedule's creator was disabled or removed. If the schedule is still wanted, enable the "
-    "creator and resume the schedule. Otherwise, delete it."
+    "The schedule's creator was disabled or removed, or is a member who is no longer an admin. To "
+    "keep the schedule, restore the creator's access and resume it. Otherwise, delete it."
 )
 
 

@@ -268,8 +268,18 @@ def update_operator(session: Session, account: Operator, **values: Any) -> None:
     session.execute(statement.values(values))
 
 
+def delete_device_links(session: Session, operator_id: bytes) -> None:
+    """Delete the unused links that an operator created for another device.
+
+    Call this before ending a session, so that its holder cannot return with such a link.
+    """
+    unused = delete(sign_in_link).filter_by(operator_id=operator_id, used_at=None)
+    session.execute(unused.filter_by(purpose="sign_in", issuer_id=operator_id))
+
+
 def delete_sessions(session: Session, account: Operator) -> int:
     """Delete an operator's sessions without auditing each one, and return their number."""
+    delete_device_links(session, account.id)
     statement = delete(operator_session).where(operator_session.c.operator_id == account.id)
     return session.execute(statement).rowcount
 

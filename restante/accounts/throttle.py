@@ -17,7 +17,7 @@ from restante.accounts.projects import load_projects
 from restante.notifications.tailer import notify_if_claimable
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables.accounts import principal
 from restante.storage.tenant_status import not_suspended
 

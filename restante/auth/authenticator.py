@@ -37,7 +37,7 @@ from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import project
-from restante.storage.transaction import Database
+from restante.storage.transaction import Database, after_commit
 from restante.storage.types import not_null
 from restante.tokens import hash_secret
 
@@ -79,7 +79,9 @@ class Caller:
         confirmed: Whether the assumption was checked against the database during this request.
         signed: Whether the request's signature has been verified.
         signing_key_id: The key that the request's signature names.
-        signature: A verified signature whose times were checked only against the estimated clock.
+        signature: A verified signature whose times must still be checked against the database's
+            clock. Old nonces are pruned, so only a check after the nonce was stored is final.
+        nonce_pending: Whether no transaction has committed the signature's nonce yet.
     """
 
     token: _KnownToken
@@ -88,6 +90,7 @@ class Caller:
     signed: bool = False
     signing_key_id: bytes | None = None
     signature: verify.SignatureParameters | None = None
+    nonce_pending: bool = False
 
     @property
     def claims(self) -> access_tokens.Claims:
@@ -164,14 +167,20 @@ class Authenticator:
 
         Call this at the start of every transaction. If a caller has changed, that statement (or the
         commit) raises `CallerChanged`. A session that cannot defer statements raises it at once.
+        The transaction also stores the pending nonces, and fails with IntegrityError for a replay.
         """
+        if signers := [caller for caller in callers if caller.nonce_pending]:
+            verify.store_nonces(session, [not_null(caller.signature) for caller in signers])
+            after_commit(session, partial(_accept_signatures, signers))
 
         def compare(snapshot: token_state.Snapshot) -> None:
             self._set_clock(snapshot)
             if not all(_is_unchanged(caller, snapshot) for caller in callers):
                 raise CallerChanged
             for caller in callers:
-                caller.confirmed, caller.signature = True, None
+                caller.confirmed = True
+                if not caller.nonce_pending:
+                    caller.signature = None
 
         tokens = {caller.token.lookup for caller in callers}
         key_ids = {caller.signing_key_id for caller in callers if caller.signing_key_id}
@@ -194,7 +203,8 @@ class Authenticator:
         except SignatureError:
             self._verifying_keys.discard((before.id, not_null(key_id)))
             raise
-        caller.signature = None
+        if not caller.nonce_pending:
+            caller.signature = None
         return caller.principal != before
 
     def find_signing_key(self, caller: Caller, key_id: str) -> VerifyingKey | None:
@@ -321,6 +331,11 @@ class Authenticator:
             cached = revision, load_projects(session, tenant_id)
             self._projects.put(tenant_id, cached)
         return cached[1]
+
+
+def _accept_signatures(callers: Sequence[Caller]) -> None:
+    for caller in callers:
+        caller.nonce_pending, caller.signature = False, None
 
 
 def _is_unchanged(caller: Caller, snapshot: token_state.Snapshot) -> bool:

@@ -18,7 +18,7 @@ from restante.auth.access_tokens import Claims
 from restante.permissions.scopes import ProjectScope, Scope
 from restante.session import Session
 from restante.storage.clock import clock_offset, to_unix_time, utc_now, utc_now_plus
-from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables.accounts import (
     credential,
     granted_scope,

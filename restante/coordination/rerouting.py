@@ -11,7 +11,7 @@ from datetime import timedelta
 from typing import Any
 
 import orjson
-from sqlalchemy import select, update
+from sqlalchemy import bindparam, select, update
 
 from restante.coordination import routing
 from restante.coordination.assignments import (
@@ -39,6 +39,9 @@ from restante.storage.types import not_null
 
 SERVER_ACTOR = "restante"
 UNREAD_REASON = "unread_timeout"
+_HAS_ID = assignment.c.assignment_id == bindparam("assignment")
+_LOCK = ASSIGNMENTS.select().where(_HAS_ID).with_for_update()
+_UPDATE = update(assignment).where(_HAS_ID)
 
 
 def update_assignments(session: Session, changes: Sequence[transitions.Change]) -> None:
@@ -200,8 +203,8 @@ def _send_to_candidate(session: Session, row: Assignment, chosen: routing.Candid
 
 def lock_assignment(session: Session, assignment_id: bytes) -> Assignment | None:
     """Lock and return the assignment row, or None if it does not exist."""
-    query = ASSIGNMENTS.select().where(assignment.c.assignment_id == assignment_id)
-    return ASSIGNMENTS.first(session, query.with_for_update())
+    row = session.execute(_LOCK, {"assignment": assignment_id}).first()
+    return None if row is None else ASSIGNMENTS.build(row)
 
 
 def end_assignment(
@@ -215,6 +218,4 @@ def end_assignment(
 
 
 def _update_assignment(session: Session, row: Assignment, **values: Any) -> None:
-    session.execute(
-        update(assignment).where(assignment.c.assignment_id == row.assignment_id).values(values)
-    )
+    session.execute(_UPDATE, values | {"assignment": row.assignment_id})

@@ -288,8 +288,7 @@ def get_sticky_agent(session: Session, project_id: bytes, sticky_hash: bytes) ->
         assignment_sticky.c.project_id == project_id,
         assignment_sticky.c.sticky_hash == sticky_hash,
     )
-    found: bytes | None = session.execute(query).scalar()
-    return found
+    return session.scalar(query)
 
 
 def set_sticky_agent(

@@ -15,17 +15,22 @@ from restante.errors import NotFound
 from restante.inbox import ordering, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.publishing.publication import hash_key
 from restante.inbox.reports import SERVER_PRODUCER, read_recipient
 from restante.session import Session
+from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.a2a import a2a_message, a2a_task
 from restante.storage.tables.coordination import assignment, assignment_event
 from restante.storage.tables.inbox import (
     archived_event,
     event_copy,
+    event_correlation,
     kept_payload,
     scheduled_event,
 )
 from restante.storage.transaction import RetryTransaction
+
+_QUESTION_TYPES = ("tool.approval", "result.confirmation")
 
 
 @dataclass(slots=True)
@@ -49,6 +54,7 @@ class Copies:
 
 def lock_copies(
     session: Session,
+    tenant_id: bytes,
     event_ids: Collection[bytes],
     assignment_ids: Collection[bytes],
     task_ids: Collection[bytes],
@@ -58,9 +64,9 @@ def lock_copies(
     Raises:
         RetryTransaction: An event was copied or moved before it was locked.
     """
-    found = _find_copies(session, event_ids, assignment_ids, task_ids)
+    found = _find_copies(session, tenant_id, event_ids, assignment_ids, task_ids)
     _lock(session, found)
-    current = _find_copies(session, event_ids, assignment_ids, task_ids)
+    current = _find_copies(session, tenant_id, event_ids, assignment_ids, task_ids)
     if current.locations() != found.locations():
         raise RetryTransaction
     return current
@@ -93,6 +99,7 @@ def find_orphaned_notices(
 
 def _find_copies(
     session: Session,
+    tenant_id: bytes,
     event_ids: Collection[bytes],
     assignment_ids: Collection[bytes],
     task_ids: Collection[bytes],
@@ -120,6 +127,24 @@ def _find_copies(
         corrections = [event_id for event_id, event in added.items() if not _is_notice(event)]
         wanted = _follow(session, event_copy.c.event_id, corrections, event_copy.c.original_id)
         wanted |= _add_notices(session, copies, new_ids)
+        wanted |= _find_questions(session, tenant_id, added.values())
+
+
+def _find_questions(
+    session: Session, tenant_id: bytes, events: Collection[rows.LocatedEvent]
+) -> set[bytes]:
+    """Return the questions in which the listener of these events quotes a result or a tool call."""
+    askers = {encode_id(Prefix.EVENT, e.event_id): e.recipient_id for e in events}
+    query = select(event_correlation.c.event_id).filter_by(tenant_id=tenant_id)
+    query = query.where(event_correlation.c.correlation_hash.in_(sorted(map(hash_key, askers))))
+    correlated_ids = session.scalars(query).all()
+    return {
+        row.event_id
+        for row in (rows.iter_envelopes(session, correlated_ids) if correlated_ids else ())
+        if (envelope := orjson.loads(row.envelope))["type"] in _QUESTION_TYPES
+        and (asker := askers.get(envelope["correlation_id"]))
+        and envelope["producer"]["id"] == encode_id(Prefix.AGENT, asker)
+    }
 
 
 def _add_notices(session: Session, copies: Copies, original_ids: Collection[bytes]) -> set[bytes]:

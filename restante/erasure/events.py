@@ -1,4 +1,4 @@
-"""Erase events, with their copies in corrections, reports, assignments and A2A tasks.
+"""Erase events, with their copies in corrections, questions, reports, assignments and A2A tasks.
 
 Content is deleted before an event is cancelled, so the reports about that cancellation have nothing
 to copy. An erased event keeps its row, which lets a repeated publish or ack find it.
@@ -105,7 +105,7 @@ def erase(
 
     An event that has left the archive can be named too. Its remaining copies are then erased.
     """
-    copies = lock_copies(session, event_ids, assignment_ids, task_ids)
+    copies = lock_copies(session, tenant_id, event_ids, assignment_ids, task_ids)
     for assignment_id in sorted(copies.assignment_ids):
         _erase_assignment(session, assignment_id)
     for task_id in sorted(copies.task_ids):
@@ -203,6 +203,7 @@ def _erase_content(session: Session, event: rows.LocatedEvent, *, payload: bytes
 def _erase_envelope(stored: bytes) -> bytes:
     """Return an envelope without the values that its producer chose, except for names and ids."""
     envelope = orjson.loads(stored)
+    envelope.pop("title", None)
     if decode_id(Prefix.EVENT, envelope["causation_id"] or "") is None:
         envelope["causation_id"] = None
     return orjson.dumps(envelope | dict.fromkeys(("correlation_id", "ordering_key", "traceparent")))

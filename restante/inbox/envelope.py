@@ -1,8 +1,8 @@
 """Serialise events as JSON.
 
 The envelope is stored as finished JSON text: project, type, priority, correlation_id, causation_id,
-hops, reply_to, ordering_key, producer, created_at, corrects and traceparent, and schedule if a
-schedule published the event. It never changes, except that a redrive resets hops. The event's row
+hops, reply_to, ordering_key, producer, created_at, corrects and traceparent, and title and schedule
+if the event has them. It never changes, except that a redrive resets hops. The event's row
 supplies the other fields. The payload is inserted byte for byte.
 """
 

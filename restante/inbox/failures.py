@@ -38,17 +38,30 @@ class FailureOutcome(StrEnum):
     FAILED = "failed"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Failure:
-    """Why an attempt failed. The event's sender can read everything except `trace`."""
+    """Why an attempt failed. The event's sender can read everything except `trace`.
+
+    Creating a failure parses its text, which can take milliseconds. Do that before the transaction.
+
+    Attributes:
+        short_message: The message as it is stored.
+        cause: The code, the normalized message and the place that raised the error.
+    """
 
     code: str
     message: str
     outcome: FailureOutcome = FailureOutcome.UNKNOWN
     trace: str | None = field(default=None, repr=False)
+    short_message: str = field(init=False, repr=False)
+    cause: str = field(init=False, repr=False)
 
+    def __post_init__(self) -> None:
+        self.short_message = shorten_error(self.message, MAX_MESSAGE_LENGTH)
+        self.cause = f"{self.code}\0{normalize_message(self.message)}"
+        if self.trace and (origin := parse_error(self.trace).origin):
+            self.cause += "\0" + _VARIABLE.sub("#", origin)
 
-LEASE_EXPIRED = Failure("lease_expired", "The lease expired before the event was settled.")
 
 _QUOTED = re.compile(r"(?<!\w)'[^']*'(?!\w)|\"[^\"]*\"")  # An apostrophe is not a quote.
 _VARIABLE = re.compile(r"\b(?:0x)?[0-9a-fA-F]{8,}\b|\b[0-9a-fA-F-]{32,}\b|\d+(?:\.\d+)*")
@@ -88,11 +101,11 @@ def _normalize(text: str) -> str:
 
 
 def compute_signature(event_type: str, failure: Failure) -> str:
-    """Hash the event type, error code, normalized message and place in the code to 32 hex digits."""
-    kind = "\0".join((event_type, failure.code, normalize_message(failure.message)))
-    if failure.trace and (origin := parse_error(failure.trace).origin):
-        kind += "\0" + _VARIABLE.sub("#", origin)
-    return hashlib.sha256(kind.encode()).hexdigest()[:32]
+    """Hash the event type and the failure's cause to 32 hex digits."""
+    return hashlib.sha256(f"{event_type}\0{failure.cause}".encode()).hexdigest()[:32]
+
+
+LEASE_EXPIRED = Failure("lease_expired", "The lease expired before the event was settled.")
 
 
 class FailedEvent(NamedTuple):
@@ -127,7 +140,7 @@ def save_failures(session: Session, failed: Sequence[FailedEvent], now: datetime
             "recipient_id": event.recipient_id,
             "project_id": event.project_id,
             "code": failure.code[:MAX_CODE_LENGTH],
-            "message": shorten_error(failure.message, MAX_MESSAGE_LENGTH),
+            "message": failure.short_message,
             "outcome": failure.outcome,
             "trace": failure.trace or None,
             "failed_at": now,
@@ -190,8 +203,7 @@ def mark_superseded(session: Session, event_id: bytes, replacement_id: bytes) ->
 def get_superseded_by(session: Session, event_id: bytes) -> bytes | None:
     """Return the id of the event that replaced this one, or None."""
     query = select(event_failure.c.superseded_by).where(event_failure.c.event_id == event_id)
-    replacement_id: bytes | None = session.execute(query).scalar()
-    return replacement_id
+    return session.scalar(query)
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,7 +27,7 @@ from sqlalchemy import ColumnElement, FromClause, Select, select
 
 from restante.lifecycle import State
 from restante.session import Session
-from restante.storage.mysql.statements import BulkDelete, BulkInsert
+from restante.storage.statements import BulkDelete, BulkInsert
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import agent_inbox, inbox, lease_entry, queue_entry, timer_entry
 

@@ -72,7 +72,7 @@ def check_depth(payload: bytes, pointer: str, *, added_levels: int = 0) -> None:
 
 def count_values(text: bytes) -> int:
     """Return an upper bound for the number of nested values, which decides the cost of parsing."""
-    return sum(map(text.count, b",[{"))
+    return len(text) - len(text.translate(None, b",[{"))
 
 
 def parse_exactly(text: bytes) -> Any:

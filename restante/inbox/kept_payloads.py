@@ -18,7 +18,8 @@ from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.mysql.statements import CompiledStatement, as_range
+from restante.storage.mysql.rendering import as_range
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, kept_payload
 from restante.storage.types import Instant
 
@@ -42,8 +43,7 @@ def load_kept_payload(session: Session, event_id: bytes) -> bytes | None:
     query = select(kept_payload.c.payload).where(
         kept_payload.c.event_id == event_id, kept_payload.c.expires_at > database_now(session)
     )
-    payload: bytes | None = session.scalar(query)
-    return payload
+    return session.scalar(query)
 
 
 _KEEP = CompiledStatement(

@@ -18,7 +18,7 @@ from restante.inbox import ordering, rows
 from restante.lifecycle import LockedEvent, State
 from restante.session import Session
 from restante.storage.clock import database_now, utc_now
-from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
 
 _MAX_LISTED = 500  # MariaDB turns an IN list of 1,000 values into a join.

@@ -30,8 +30,8 @@ from restante.inbox import indexes
 from restante.lifecycle import LockedEvent, State
 from restante.session import Session
 from restante.storage.application import JoinedTransaction
-from restante.storage.mysql.statements import BulkDelete, BulkInsert, CompiledStatement
 from restante.storage.numbering import Numbering
+from restante.storage.statements import BulkDelete, BulkInsert, CompiledStatement
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import (
     agent_inbox,
@@ -112,6 +112,17 @@ def key_ids(events: Iterable[Any]) -> set[OrderingKeyId]:
     return {key_id(event) for event in events if event.key_hash is not None}
 
 
+def group_by_key(ids: Collection[OrderingKeyId]) -> list[dict[str, Any]]:
+    """Return the parameters `project`, `key` and `recipients` for each key hash, in lock order."""
+    recipients: dict[tuple[bytes, bytes], list[bytes]] = defaultdict(list)
+    for recipient_id, project_id, key_hash in sorted(ids):
+        recipients[project_id, key_hash].append(recipient_id)
+    return [
+        {"recipients": recipient_ids, "project": project_id, "key": key_hash}
+        for (project_id, key_hash), recipient_ids in sorted(recipients.items())
+    ]
+
+
 def lock_keys(
     session: Session,
     ids: Collection[OrderingKeyId],
@@ -119,18 +130,9 @@ def lock_keys(
     skip_locked: bool = False,
 ) -> dict[OrderingKeyId, OrderingKey]:
     """Lock the keys that exist, in ascending order. `skip_locked` leaves out locked ones."""
-    recipients: dict[tuple[bytes, bytes], list[bytes]] = defaultdict(list)
-    for recipient_id, project_id, key_hash in sorted(ids):
-        recipients[project_id, key_hash].append(recipient_id)
     # One statement per key, in one round trip. With several keys in one statement, the database
     # may scan a small table and wait for other rows.
-    results = _lock_statement(skip_locked=skip_locked).rows_for_each(
-        session,
-        [
-            {"recipients": recipient_ids, "project": project_id, "key": key_hash}
-            for (project_id, key_hash), recipient_ids in sorted(recipients.items())
-        ],
-    )
+    results = _lock_statement(skip_locked=skip_locked).rows_for_each(session, group_by_key(ids))
     keys = [OrderingKey(*row) for rows in results for row in rows]
     return {key.id: key for key in keys}
 

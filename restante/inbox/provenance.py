@@ -46,32 +46,41 @@ def is_server_type(name: str) -> bool:
     return name in SERVER_TYPES or name.startswith(SERVER_TYPE_PREFIX)
 
 
-def _check_type(name: object, pointer: str, *, server_type: str | None) -> None:
-    """Raise ValidationFailed at `pointer` if `name` is a reserved type other than `server_type`."""
-    if not isinstance(name, str) or name == server_type:
-        return
-    if is_server_type(name):
-        raise ValidationFailed.at(
-            pointer,
-            f"is {name[:128]!r}, which is reserved for events that the server creates. "
-            "Use a type of your own.",
-        )
+def _build_type_error(name: str, pointer: str) -> ValidationFailed:
+    return ValidationFailed.at(
+        pointer,
+        f"is {name[:128]!r}, which is reserved for events that the server creates. "
+        "Use a type of your own.",
+    )
+
+
+def may_have_server_type(payload: bytes) -> bool:
+    """Return False if a search of the text shows that `find_server_type` would find nothing."""
+    return bool(_RESERVED_TYPE.search(payload) or _ESCAPED_CHARACTER.search(payload))
+
+
+def find_server_type(payload: bytes, *, allowed: str | None = None) -> str | None:
+    """Parse a payload, and return its `type` if that is reserved and not `allowed`."""
+    for name, value, _ in iter_members(payload):  # Parsers disagree about repeated names.
+        if name == "type" and isinstance(value, str) and value != allowed and is_server_type(value):
+            return value
+    return None
 
 
 def check_payload_type(payload: bytes, pointer: str, *, server_type: str | None) -> None:
-    """Apply `_check_type` to a payload's `type`. `pointer` leads to the publication."""
-    if _RESERVED_TYPE.search(payload) or _ESCAPED_CHARACTER.search(payload):
-        for member in iter_members(payload):  # all of them: parsers disagree about repeated names
-            if member.name == "type":
-                _check_type(member.value, f"{pointer}/payload/type", server_type=server_type)
+    """Raise ValidationFailed if a payload's `type` is reserved. `pointer` leads to the publication."""
+    if may_have_server_type(payload) and (name := find_server_type(payload, allowed=server_type)):
+        raise _build_type_error(name, f"{pointer}/payload/type")
 
 
 def check_types(publications: Sequence[Publication], *, server_type: str | None) -> None:
     """Raise ValidationFailed if a publication has a reserved `type` or `payload.type`."""
     for first, publication in enumerate_publications(publications):
-        _check_type(publication.type, f"/events/{first}/type", server_type=server_type)
-        for index, payload in enumerate((publication.payload, *publication.extra_payloads), first):
-            check_payload_type(payload, f"/events/{index}", server_type=server_type)
+        if publication.type != server_type and is_server_type(publication.type):
+            raise _build_type_error(publication.type, f"/events/{first}/type")
+        if not publication.payload_types_checked:
+            for index, payload in enumerate(publication.payloads, first):
+                check_payload_type(payload, f"/events/{index}", server_type=server_type)
 
 
 def check_corrections(

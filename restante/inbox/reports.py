@@ -149,6 +149,7 @@ def queue_report(
             **({"result": orjson.Fragment(result or b"null")} if is_completed else {}),
         }
     )
+    envelope.pop("title", None)
     # The report keeps the original's project, correlation id, trace and hops.
     envelope |= {
         "type": EVENT_TYPE,

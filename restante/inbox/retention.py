@@ -32,7 +32,7 @@ from restante.storage.tables.inbox import (
 )
 from restante.storage.tenant_status import not_suspended
 
-BATCH_SIZE = 500
+BATCH_SIZE = 200
 REASON = "retention"
 RESUME_GRACE = timedelta(days=1)
 """How long the agents of a resumed tenant have to claim the events that grew old meanwhile."""

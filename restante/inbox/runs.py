@@ -1,4 +1,4 @@
-"""Keep what an agent reports about its latest run of an event. The sender never sees it."""
+"""Keep what an agent reports about its runs of an event. The sender never sees it."""
 
 from __future__ import annotations
 
@@ -8,11 +8,14 @@ from typing import Any, NamedTuple
 import orjson
 from sqlalchemy import bindparam, insert, select, update
 
+from restante.inbox.rows import select_by_event_id
 from restante.session import Session
-from restante.storage.tables.inbox import event_run
+from restante.storage.tables.inbox import agent_inbox, event_run
 
 RunReport = Mapping[str, Any]
 """The `run` object of a settlement. The HTTP API defines its fields."""
+
+_TOTALS = ("turns", "input_tokens", "output_tokens", "cost_usd")
 
 
 class EventRun(NamedTuple):
@@ -24,23 +27,53 @@ class EventRun(NamedTuple):
 
 
 def save_runs(session: Session, runs: Sequence[EventRun]) -> None:
-    """Replace the reports of locked events."""
-    key = event_run.c.event_id
-    known = set(session.scalars(select(key).where(key.in_([run.event_id for run in runs]))))
+    """Update the reports of locked events that are still claimed.
+
+    Each run reports its own running totals, which are added to those of earlier runs. A field
+    that a report leaves out keeps its value, except for `step` and `skipped`.
+    """
+    key, reporter = event_run.c.event_id, event_run.c.claim_ref.label("reporter")
+    query = (
+        select_by_event_id(*agent_inbox.c["event_id", "recipient_id", "claim_ref"])
+        .add_columns(*event_run.c["report", "earlier", "claim_generation"], reporter)
+        .outerjoin(event_run, key == agent_inbox.c.event_id)
+        .where(agent_inbox.c.event_id.in_([run.event_id for run in runs]))
+    )
+    stored = {row.event_id: row for row in session.execute(query)}
     inserted, updated = [], []
     for event_id, generation, report in runs:
-        values = {"claim_generation": generation, "report": orjson.dumps(report).decode()}
-        if event_id in known:
-            updated.append(values | {"event": event_id})
-        else:
+        row, since = stored[event_id], report.get("since_generation") or generation
+        is_same_run = row.reporter == row.claim_ref or (row.claim_generation or 0) >= since
+        old = orjson.loads(row.report or "{}")
+        base = orjson.loads(row.earlier or "{}") if is_same_run else old
+        earlier = {name: base.get(name, 0) for name in _TOTALS}
+        kept = {name: old[name] for name in old.keys() - {"step", "skipped"}}
+        totals = {name: earlier[name] + report[name] for name in _TOTALS if name in report}
+        values = {
+            "recipient_id": row.recipient_id,
+            "claim_ref": row.claim_ref,
+            "claim_generation": generation,
+            "report": orjson.dumps({**kept, **report, **totals}).decode(),
+            "earlier": orjson.dumps(earlier).decode(),
+        }
+        if row.report is None:
             inserted.append(values | {"event_id": event_id})
+        else:
+            updated.append(values | {"event": event_id})
     if inserted:
         session.execute(insert(event_run), inserted)
     if updated:
         session.execute(update(event_run).where(key == bindparam("event")), updated)
 
 
-def load_run(session: Session, event_id: bytes) -> EventRun | None:
-    """Return an event's latest report, if it has one."""
-    row = session.execute(select(event_run).filter_by(event_id=event_id)).first()
-    return EventRun(event_id, row.claim_generation, orjson.loads(row.report)) if row else None
+def load_runs(session: Session, event_ids: Sequence[bytes]) -> list[EventRun]:
+    """Return the reports of these events, with the totals of all attempts."""
+    found = session.execute(select(event_run).where(event_run.c.event_id.in_(event_ids)))
+    return [EventRun(row.event_id, row.claim_generation, orjson.loads(row.report)) for row in found]
+
+
+def list_costs(session: Session, agent_id: bytes, limit: int = 500) -> list[float]:
+    """Return the costs, in US dollars, that the reports of an agent's newest events state."""
+    query = select(event_run.c.report).filter_by(recipient_id=agent_id)
+    reports = session.scalars(query.order_by(event_run.c.event_id.desc()).limit(limit))
+    return [report["cost_usd"] for report in map(orjson.loads, reports) if "cost_usd" in report]

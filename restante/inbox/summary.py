@@ -26,8 +26,8 @@ from restante.permissions.scopes import ScopeAction
 from restante.session import Session
 from restante.storage.clock import clock_offset, utc_now, utc_now_plus
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.numbering import load_numbering
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables import inbox as inbox_tables
 from restante.storage.tables.accounts import principal
 from restante.storage.types import Number

@@ -12,7 +12,7 @@ from sqlalchemy import bindparam, delete, func, select
 from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import new_id
-from restante.storage.mysql.statements import BulkInsert, CompiledStatement
+from restante.storage.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.quarantine import event_history
 
 MAX_TIMELINE_ENTRIES = 50

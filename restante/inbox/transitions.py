@@ -40,9 +40,10 @@ from restante.inbox.retries import choose_delay
 from restante.inbox.timeline import TimelineEntry, TimelineKind
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.lifecycle import ENDED_STATES, FINAL_STATES, ClaimEnd, LockedEvent, State, Trigger
-from restante.notifications.notify import notify
+from restante.notifications.notify import notify, record_change
 from restante.session import Session
-from restante.storage.mysql.statements import CompiledStatement, as_range
+from restante.storage.mysql.rendering import as_range
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
 from restante.storage.transaction import TransactionLocal, before_commit
 from restante.storage.types import not_null
@@ -185,7 +186,7 @@ def change_states(
     _update_lapses(session, changes, now)
     _write_timelines(session, changes, now)
     _tell_producers(session, changes, now)
-    _wake_recipients(session, changes)
+    _write_notifications(session, changes)
     _update_counts(session, changes, now)
     _queue_for_followers(session, changes)
 
@@ -438,9 +439,12 @@ def _tell_producers(session: Session, changes: Sequence[Change], now: datetime) 
             )
 
 
-def _wake_recipients(session: Session, changes: Sequence[Change]) -> None:
-    for change in _in_state(changes, State.CLAIMABLE):
-        notify(session, change.row.recipient_id, change.row.project_id)
+def _write_notifications(session: Session, changes: Sequence[Change]) -> None:
+    for change in changes:
+        if change.state is State.CLAIMABLE:
+            notify(session, change.row.recipient_id, change.row.project_id)
+        elif change.state not in (State.CLAIMED, State.COMPLETED):  # See `stats.snapshot`.
+            record_change(session, change.row.recipient_id)
 
 
 def _update_counts(session: Session, changes: Sequence[Change], now: datetime) -> None:

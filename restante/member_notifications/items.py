@@ -11,6 +11,7 @@ from restante.audit.entries import SERVER
 from restante.questions import listing
 from restante.reporting.alerts import load_alerts
 from restante.reporting.attention import list_problems
+from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.reporting.urgency import Urgency
 from restante.session import Session
 
@@ -54,10 +55,13 @@ def list_question_items(session: Session, member: Operator, now: datetime) -> li
     return items
 
 
-def list_alert_items(session: Session, member: Operator) -> list[Item]:
+def list_alert_items(
+    session: Session, member: Operator, snapshot: DepthSnapshot | None = None
+) -> list[Item]:
     """Return the problems under "Needs attention". They depend only on the tenant and the role."""
     admin = Administrator.from_operator(member, SERVER, sudo=False)
-    problems = dict.fromkeys(list_problems(load_alerts(session, admin), Urgency(session, admin)))
+    alerts = load_alerts(session, admin, snapshot=snapshot)
+    problems = dict.fromkeys(list_problems(alerts, Urgency(session, admin)))
     names = display_names(session, admin.tenant_id, (named for _, (_, named), _ in problems))
     return [
         Item(label, id_, names.get(named or ""), is_due) for label, (id_, named), is_due in problems

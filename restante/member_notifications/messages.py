@@ -61,7 +61,10 @@ def build_message(
     lines = [_describe_group(label, group) for label, group in groups.items()]
     if len(lines) > MAX_LINES:
         lines[MAX_LINES:] = ["The console lists more."]
-    path = "/overview?needs=all" if len(alerts) == len(new) else "/questions"
+    question_ids = {item.id for label in (OPEN, EXPIRING) for item in groups.get(label, ())}
+    path = "/questions" if question_ids else "/overview?needs=all"
+    if len(question_ids) == 1:
+        path += f"/{encode_id(Prefix.EVENT, bytes.fromhex(question_ids.pop()))}"
     return Message(", ".join(headlines), [*lines, _name_tenant(member)], public_url + path)
 
 

@@ -24,6 +24,7 @@ from restante.member_notifications import channels, messages
 from restante.member_notifications.history import ItemHistory
 from restante.member_notifications.items import Item, list_alert_items, list_question_items
 from restante.permissions.roles import Role
+from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
 from restante.storage.tables.accounts import member_channel, operator
@@ -57,6 +58,8 @@ class MemberNotifier:
         self, database: Database, egress: Egress, secret_keys: Sequence[str], public_url: str
     ) -> None:
         self.database = database
+        self.depths = DepthSnapshot()
+        """The sampler keeps this up to date, so that alerts need not count every inbox."""
         self._post = partial(messages.post_message, egress, secret_keys=secret_keys)
         self._public_url = public_url
         self._alerts: dict[tuple[bytes | None, Role], tuple[datetime, list[Item]]] = {}
@@ -82,7 +85,7 @@ class MemberNotifier:
         key = (member.tenant_id, member.role)
         if key not in self._alerts:
             self._alerts[key] = self.database.run(
-                lambda session: (database_now(session), list_alert_items(session, member))
+                lambda s: (database_now(s), list_alert_items(s, member, self.depths))
             )
         return self.database.run(lambda session: self._check(session, member, self._alerts[key][1]))
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from restante.context import context
 from restante.session import Session
-from restante.storage.mysql.statements import BulkInsert
+from restante.storage.statements import BulkInsert
 from restante.storage.tables.notifications import notification
 from restante.storage.transaction import TransactionLocal, after_commit, before_commit
 
@@ -56,14 +56,20 @@ def notify_outcome(session: Session, subject_id: bytes) -> None:
     notify(session, subject_id, OUTCOME)
 
 
+def record_change(session: Session, recipient_id: bytes) -> None:
+    """Have the sampler count an inbox again, without waking its subscribers."""
+    notify(session, recipient_id, NO_PROJECT)
+
+
 def _write_pending(session: Session) -> None:
     notifications = list((_PENDING.pop(session) or {}).values())
     _INSERT.defer(
         session, sorted((item.recipient_id, item.project_id, item.head) for item in notifications)
     )
     listener = context(session).on_notify
-    if listener is not None:
-        after_commit(session, lambda: listener(notifications))
+    for_subscribers = [item for item in notifications if item.head or item.project_id != NO_PROJECT]
+    if listener is not None and for_subscribers:
+        after_commit(session, lambda: listener(for_subscribers))
 
 
 _INSERT = BulkInsert(notification, "recipient_id", "project_id", "head")

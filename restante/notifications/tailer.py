@@ -50,7 +50,7 @@ class Tailer:
         position, as after a restore.
         """
         # On an idle server, this is the only statement. It costs a third less than a range query.
-        highest = session.scalar(_MAX_ID) or 0
+        highest = find_last_id(session)
         if self._last_id is None or highest < self._last_id:
             self._gaps.clear()
             self._skip_to(session, highest, after=0)
@@ -95,6 +95,11 @@ class Tailer:
         oldest = self._clock() - GAP_TIMEOUT_SECONDS
         for notification_id in [i for i, since in self._gaps.items() if since < oldest]:
             del self._gaps[notification_id]
+
+
+def find_last_id(session: Session) -> int:
+    """Return the id of the newest notification, or 0 if there is none."""
+    return session.scalar(_MAX_ID) or 0
 
 
 _MAX_ID = select(func.max(notification.c.notification_id))

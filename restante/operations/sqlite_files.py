@@ -37,7 +37,7 @@ def back_up(database_file: Path, target: Path, public_url: str | None) -> list[s
         raise DatabaseFileError(f"The folder {target.parent} does not exist. Create it first.")
     with _create_temporary_file(target) as copy:
         with _connect(database_file) as source, closing(sqlite3.connect(copy)) as snapshot:
-            source.backup(snapshot)
+            source.execute("VACUUM INTO ?", (str(copy),))  # This leaves out free pages.
             snapshot.execute("DROP TABLE IF EXISTS backup_info")  # Left by a manual restore.
             if public_url:
                 snapshot.execute("CREATE TABLE backup_info AS SELECT ? AS url", (public_url,))

@@ -89,5 +89,4 @@ def database_report(session: Session, operator: Operator) -> tuple[ServerReport,
 
 def _oldest_due_at(session: Session, table: Table, now: datetime) -> datetime | None:
     query = select(table.c.due_at).where(table.c.due_at <= now).order_by(table.c.due_at).limit(1)
-    due_at: datetime | None = session.execute(query).scalar()
-    return due_at
+    return session.scalar(query)

@@ -121,7 +121,7 @@ RULES: Mapping[Permission, PermissionRule] = {
     ),
     Permission.EVENTS_SEND: PermissionRule("send test events from the console", _ADMIN),
     Permission.SCHEDULES_READ: PermissionRule("view schedules", _TENANT_ROLES),
-    Permission.SCHEDULES_MANAGE: PermissionRule("edit, pause, resume and delete schedules", _ADMIN),
+    Permission.SCHEDULES_MANAGE: PermissionRule("create, change and delete schedules", _ADMIN),
     Permission.DEVICES_APPROVE: PermissionRule(
         "approve or deny device logins for agents",
         _ADMIN,

@@ -131,12 +131,17 @@ def scopes_for_token(
                     "administrator to grant it."
                 )
             scopes.append(scope)
+    check_scope_count(scopes)
+    return scopes
+
+
+def check_scope_count(scopes: Collection[object]) -> None:
+    """Raise InvalidScope if one token cannot have this many scopes."""
     if len(scopes) > MAX_SCOPES:
         raise InvalidScope(
             f"The token would have {len(scopes)} scopes, but the maximum is {MAX_SCOPES}. List "
             "fewer scopes in the scope parameter."
         )
-    return scopes
 
 
 def expand_grants(grants: Iterable[Scope], slugs: Collection[str]) -> dict[Scope, None]:

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Protocol
+from typing import Any, NamedTuple
 
 from sqlalchemy import ColumnElement, Select, false, select
 
@@ -26,11 +26,13 @@ from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox, inbox, ordering_key
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.text import contains_text
+from restante.storage.types import not_null
 
 MAX_JOB_EVENTS = 50_000
 """The maximum number of events in one job. A larger selection is marked as `capped`."""
 
-CHUNK_SIZE = 1_000
+CHUNK_SIZE = 10_000
+"""The ids or keys in one query, which may scan the quarantine. SQLite allows 32,766 parameters."""
 _ABSENT = "is not in quarantine. It may already have been redriven or discarded."
 _SUPERSEDED = (
     "was replaced by the event in `superseded_by` and cannot be redriven. Discard the replaced "
@@ -49,11 +51,15 @@ EVENT_TYPE, EVENT_SENDER = (
     for column in _EVENT.c["type", "sender"]
 )
 """The type and the sender of the event, in a query on `event_failure`."""
-_OrderingKeyId = tuple[bytes, bytes, bytes]
+_LAST_POSITION = (
+    select(ordering_key.c.ordering_sequence)
+    .where(*(column == agent_inbox.c[column.name] for column in ordering_key.primary_key))
+    .scalar_subquery()
+)
 
 
-class SelectedEventRow(Protocol):
-    """A quarantined event, with its inbox's head and its agent's status."""
+class SelectedEventRow(NamedTuple):
+    """A quarantined event, with its inbox's head, its agent's status and its key's last position."""
 
     event_id: bytes
     recipient_id: bytes
@@ -67,6 +73,7 @@ class SelectedEventRow(Protocol):
     head: int
     skips: str | None
     agent_status: str
+    last_position: int | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -177,7 +184,7 @@ def select_by_filter(
     query = _select_quarantined(tenant_id).where(*filters.conditions())
     if to_run:
         query = query.where(event_failure.c.superseded_by.is_(None))
-    rows = session.execute(query.limit(MAX_JOB_EVENTS + 1)).all()
+    rows = _load_rows(session, query.limit(MAX_JOB_EVENTS + 1))
     return _build_selection(
         session, rows[:MAX_JOB_EVENTS], to_run=to_run, capped=len(rows) > MAX_JOB_EVENTS
     )
@@ -196,7 +203,7 @@ def select_by_ids(
     rows: list[SelectedEventRow] = []
     for start in range(0, len(unique_ids), CHUNK_SIZE):
         in_chunk = event_failure.c.event_id.in_(unique_ids[start : start + CHUNK_SIZE])
-        rows += session.execute(_select_quarantined(tenant_id).where(in_chunk))
+        rows += _load_rows(session, _select_quarantined(tenant_id).where(in_chunk))
     problems: dict[bytes | None, str | None] = dict.fromkeys(ids, _ABSENT)
     for row in rows:
         problems[row.event_id] = _SUPERSEDED if to_run and row.superseded_by is not None else None
@@ -211,21 +218,21 @@ def select_by_ids(
     return _build_selection(session, rows, to_run=to_run)
 
 
+def _load_rows(session: Session, query: Select[Any]) -> list[SelectedEventRow]:
+    # The fields of a named tuple are many times faster to read than those of SQLAlchemy's rows.
+    return list(map(SelectedEventRow._make, session.execute(query).all()))
+
+
 def _select_quarantined(tenant_id: bytes) -> Select[Any]:
     return (
         select(
             event_failure.c.event_id,
-            event_failure.c.superseded_by,
-            event_failure.c.outcome,
-            agent_inbox.c.recipient_id,
-            agent_inbox.c.project_id,
-            agent_inbox.c.sequence_number,
-            agent_inbox.c.key_hash,
-            agent_inbox.c.ordering_sequence,
-            agent_inbox.c.claim_only,
-            inbox.c.head,
-            inbox.c.skips,
+            *agent_inbox.c["recipient_id", "project_id", "sequence_number"],
+            *agent_inbox.c["key_hash", "ordering_sequence", "claim_only"],
+            *event_failure.c["superseded_by", "outcome"],
+            *inbox.c["head", "skips"],
             principal.c.status.label("agent_status"),
+            _LAST_POSITION,
         )
         .join(agent_inbox, agent_inbox.c.event_id == event_failure.c.event_id)
         .join(inbox, inbox.c.recipient_id == agent_inbox.c.recipient_id)
@@ -243,21 +250,15 @@ def _build_selection(
     session: Session, rows: Sequence[SelectedEventRow], *, to_run: bool, capped: bool = False
 ) -> TriageSelection:
     removed = frozenset(r.event_id for r in rows if to_run and r.agent_status == "removed")
-    forgotten = {
-        r.event_id
-        for r in rows
-        if Numbering(r.head, r.skips).count(after=r.sequence_number) > DEDUP_HORIZON
-    }
-    by_key: defaultdict[_OrderingKeyId, list[SelectedEventRow]] = defaultdict(list)
+    by_project: dict[tuple[bytes, bytes], list[SelectedEventRow]] = defaultdict(list)
     for row in rows:
-        if row.key_hash is not None:
-            by_key[row.recipient_id, row.project_id, row.key_hash].append(row)
+        by_project[row.recipient_id, row.project_id].append(row)
     late: set[bytes] = set()
-    for recipient_id, project_id in sorted({name[:2] for name in by_key}):
-        hashes = sorted(n[2] for n in by_key if n[:2] == (recipient_id, project_id))
-        for start in range(0, len(hashes), CHUNK_SIZE):
-            chunk = hashes[start : start + CHUNK_SIZE]
-            late |= _find_late_events(session, recipient_id, project_id, chunk, by_key)
+    forgotten: set[bytes] = set()
+    for events in by_project.values():
+        horizon = Numbering(events[0].head, events[0].skips).rewind(DEDUP_HORIZON)
+        forgotten.update([row.event_id for row in events if row.sequence_number < horizon])
+        late |= _find_late_events(session, events)
     return TriageSelection(
         [r.event_id for r in rows],
         frozenset(late) - removed,
@@ -270,31 +271,24 @@ def _build_selection(
     )
 
 
-def _find_late_events(
-    session: Session,
-    recipient_id: bytes,
-    project_id: bytes,
-    hashes: Collection[bytes],
-    by_key: dict[_OrderingKeyId, list[Any]],
-) -> set[bytes]:
-    """Return the events that have later settled events."""
-    unsettled: defaultdict[bytes, list[int]] = defaultdict(list)
-    for row in session.execute(select(select_open_positions(recipient_id, project_id, hashes))):
-        unsettled[row.key_hash].append(row.ordering_sequence)
-    keys = session.execute(
-        select(ordering_key.c.key_hash, ordering_key.c.ordering_sequence).where(
-            ordering_key.c.recipient_id == recipient_id,
-            ordering_key.c.project_id == project_id,
-            ordering_key.c.key_hash.in_(hashes),
-        )
-    )
+def _find_late_events(session: Session, events: Sequence[SelectedEventRow]) -> set[bytes]:
+    """Return those events of one inbox and project that have later settled events."""
+    followed = [row for row in events if row.last_position not in (None, row.ordering_sequence)]
+    hashes = sorted({not_null(row.key_hash) for row in followed})
+    unsettled: dict[bytes | None, list[int]] = defaultdict(list)
+    for start in range(0, len(hashes), CHUNK_SIZE):
+        chunk = hashes[start : start + CHUNK_SIZE]
+        query = select(select_open_positions(events[0].recipient_id, events[0].project_id, chunk))
+        for key_hash, position in sorted(map(tuple, session.execute(query))):
+            unsettled[key_hash].append(position)
     late: set[bytes] = set()
-    for key in keys:
-        positions = sorted(unsettled[key.key_hash])
-        for row in by_key[recipient_id, project_id, key.key_hash]:
-            after = len(positions) - bisect_right(positions, row.ordering_sequence)
-            if count_positions(row.ordering_sequence, key.ordering_sequence) > after:
-                late.add(row.event_id)
+    for row in followed:
+        own, positions = not_null(row.ordering_sequence), unsettled[row.key_hash]
+        last = not_null(row.last_position)
+        if count_positions(own, last) > bisect_right(positions, last) - bisect_right(
+            positions, own
+        ):
+            late.add(row.event_id)
     return late
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import astuple, dataclass, replace
 from datetime import datetime
+from operator import itemgetter
 from typing import Any
 
 from sqlalchemy import ColumnElement, Select, func, select
@@ -110,7 +111,7 @@ def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -
             "/filter", "must have at least one of recipient, producer, project and type"
         )
     scheduled = (
-        select(scheduled_event.c.event_id, scheduled_event.c.recipient_id, scheduled_event.c.due_at)
+        select(*scheduled_event.c["due_at", "event_id", "recipient_id"])
         .join(inbox, inbox.c.recipient_id == scheduled_event.c.recipient_id)
         .where(scheduled_event.c.due_at.is_not(None))
     )
@@ -125,14 +126,14 @@ def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -
             conditions.append(table.c.available_at >= filters.since)
         if filters.until is not None:
             conditions.append(table.c.available_at < filters.until)
-        return list(session.execute(query.where(*conditions).limit(limit)))
+        return list(session.execute(query.where(*conditions).limit(limit)).all())
 
     # In this order, an event that becomes due meanwhile is found twice instead of being missed.
     limit, found = MAX_JOB_EVENTS + 1, []
     if filters.status is not Status.PENDING:
         columns = scheduled_event.c
         found = find(scheduled, scheduled_event, columns.project_id, columns.envelope, limit)
-        found.sort(key=lambda row: row.due_at)
+        found.sort(key=itemgetter(0))
     if filters.status is not Status.SCHEDULED:
         envelope, now, rest = event_content.c.envelope, database_now(session), []
         for pending, project_id in _select_pending(now, by_id=bool(filters.event_ids)):
@@ -141,8 +142,8 @@ def select_waiting(session: Session, tenant_id: bytes, filters: WaitingFilter) -
             )
             query = query.prefix_with("STRAIGHT_JOIN", dialect="mysql")
             rest += find(query, agent_inbox, project_id, envelope, limit - len(found))
-        found += sorted(rest, key=lambda row: -row.sequence_number)
-    recipients = {row.event_id: row.recipient_id for row in found[:MAX_JOB_EVENTS]}
+        found += sorted(rest, key=itemgetter(0), reverse=True)
+    recipients = {event_id: recipient_id for _, event_id, recipient_id in found[:MAX_JOB_EVENTS]}
     capped = len(found) > MAX_JOB_EVENTS
     return TriageSelection(list(recipients), frozenset(), frozenset(), capped, recipients)
 

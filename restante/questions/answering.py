@@ -186,7 +186,7 @@ def read_question(session: Session, person: Operator, event_id: bytes | None) ->
         available_at=getattr(row, "not_before", None) or row.available_at,
         expires_at=row.expires_at,
         # An erased scheduled event has the payload `null`.
-        content=None if payload in (None, b"null") else parse_question(payload),
+        content=None if payload in (None, b"null") else parse_question(payload, envelope),
         answer=recorded,
         answer_value=row.result.partition(b',"value":')[2][:-1] if recorded else None,
     )
@@ -225,7 +225,8 @@ def answer_question(
         if session.execute(repeated).first() is None:
             raise QuestionClosed
         return
-    content = parse_question(rows.find_event(session, row.event_id).row.payload)
+    stored = rows.find_event(session, row.event_id).row
+    content = parse_question(stored.payload, orjson.loads(stored.envelope))
     value = _build_value(session, content, reply)
     result = b'{"decision":"%b","value":%b}' % (reply.decision.encode(), value)
     tenant_id = not_null(person.tenant_id)

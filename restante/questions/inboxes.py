@@ -3,18 +3,31 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import count
 
-from sqlalchemy import delete
+from sqlalchemy import select
 
 from restante.accounts.agents import add_agent
-from restante.accounts.clients import Client
-from restante.accounts.operators import Administrator
+from restante.accounts.caps import lock_tenant_row
+from restante.accounts.clients import Client, ClientStatus, lookup_client
+from restante.accounts.grants import get_grants, replace_grants
+from restante.accounts.operators import Administrator, Operator, get_operator
 from restante.accounts.projects import load_projects
+from restante.audit.entries import AuditContext
 from restante.errors import ValidationFailed
-from restante.permissions.roles import Permission
-from restante.questions.answerers import check_emails, set_answerers
+from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.roles import Permission, role_allows
+from restante.permissions.scopes import ScopeAction
+from restante.questions.answerers import check_emails, is_answerer, set_answerers
 from restante.session import Session
-from restante.storage.tables.accounts import credential
+from restante.storage.tables.auth import refresh_family
+
+_DESCRIPTION = "Questions for a member, from the agents whose logins that member approved."
+_REMEDY = "Run `restante-agent login` to ask the member who approves that login."
+
+
+class NoDefaultInbox(Exception):
+    """A credential has no default question inbox. The message gives the reason and the remedy."""
 
 
 def create_question_inbox(
@@ -42,6 +55,58 @@ def create_question_inbox(
         raise ValidationFailed.at("/project", "Select one of the tenant's projects")
     # An agent receives events only in the projects in which it may read or claim.
     grants = [f"agent:{project or '*'}:claim"]
-    agent = add_agent(session, admin, name=name, description=description, grants=grants)
-    session.execute(delete(credential).filter_by(principal_id=agent.id))
+    agent = add_agent(
+        session, admin, name=name, description=description, grants=grants, with_secret=False
+    )
     return set_answerers(session, admin, agent.public_id, emails)
+
+
+def prepare_default_inbox(
+    session: Session, asker: Principal, credential_id: bytes, audit: AuditContext
+) -> tuple[Client, list[str]]:
+    """Return the inbox of the member who approved a login, and the projects in which to ask.
+
+    Each member has one such inbox, which is created on first use. The caller chooses nothing about
+    it, and it receives events only in projects in which that member's logins may publish.
+
+    Raises:
+        NoDefaultInbox: The credential is not a login, or its approver cannot answer.
+        LimitReached: The tenant has no room for another agent.
+    """
+    lock_tenant_row(session, asker.tenant_id)
+    member = _find_approver(session, credential_id)
+    admin = Administrator.from_operator(member, audit, sudo=True)  # Approving the login needed it.
+    slugs = [project.slug for project in asker.allowed_projects(ScopeAction.PUBLISH)]
+    for number in count(1):  # A removed agent keeps its name.
+        # Other agents can list the name, so it is not the member's address.
+        name = f"questions-{member.public_id[-8:]}-{number}".removesuffix("-1")
+        inbox = lookup_client(session, asker.tenant_id, PrincipalKind.AGENT, name, locked=True)
+        if inbox is None or inbox.status is not ClientStatus.REMOVED:
+            break
+    inbox = inbox or create_question_inbox(
+        session, admin, name=name, description=_DESCRIPTION, project=slugs[0], emails=[member.email]
+    )
+    if inbox.status is ClientStatus.DISABLED:
+        raise NoDefaultInbox(f"The inbox {name} is disabled. Ask a tenant admin to enable it.")
+    if not is_answerer(session, member.id, inbox.id):
+        raise NoDefaultInbox(
+            f"The member who approved this login does not answer the inbox {name}. Add the member "
+            'to "Answered by" in its settings.'
+        )
+    grants = {*map(str, get_grants(session, inbox.id)), *(f"agent:{slug}:claim" for slug in slugs)}
+    replace_grants(session, admin, inbox.public_id, sorted(grants))
+    return inbox, slugs
+
+
+def _find_approver(session: Session, credential_id: bytes) -> Operator:
+    query = select(refresh_family.c.approved_by).filter_by(family_id=credential_id)
+    if (member_id := session.execute(query).scalar()) is None:
+        raise NoDefaultInbox(
+            f"This client uses a secret or a key, not a login that a member approved. {_REMEDY}"
+        )
+    member = get_operator(session, member_id)
+    if member.is_locked_out or not role_allows(member.role, Permission.ANSWERERS_WRITE):
+        raise NoDefaultInbox(
+            f"The member who approved this login is disabled or no longer a tenant admin. {_REMEDY}"
+        )
+    return member

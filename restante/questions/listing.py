@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, NamedTuple
@@ -11,18 +12,21 @@ import orjson
 from sqlalchemy import Select, and_, func, or_, select
 
 from restante.accounts.clients import CLIENTS, Client, ClientStatus, select_clients
-from restante.accounts.operators import Operator
+from restante.accounts.operators import Administrator, Operator
+from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
+from restante.errors import NotFound
 from restante.inbox import indexes, rows
+from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.summary import SummaryQuery, refresh_summaries
-from restante.lifecycle import State
+from restante.lifecycle import State, effective_state
 from restante.questions.answering import RecordedAnswer
-from restante.questions.payload import parse_question
+from restante.questions.payload import QuestionContent, parse_question
 from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.loading import count_rows
 from restante.storage.pagination import Page
 from restante.storage.tables.accounts import principal, project
@@ -60,19 +64,56 @@ class QuestionDeadline(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenQuestion:
-    """A row in the list of open questions. `asker` is the event's `producer`."""
+    """A row in the list of open questions."""
 
     public_id: str
     recipient_id: bytes
-    asker: dict[str, Any]
+    envelope: dict[str, Any]
     payload: bytes
     available_at: datetime
     expires_at: datetime | None
 
     @property
-    def summary(self) -> str:
-        """The start of the question. A large payload takes time to parse, so this is lazy."""
-        return parse_question(self.payload).summary
+    def content(self) -> QuestionContent:
+        """The question. A large payload takes time to parse, so this is lazy."""
+        return parse_question(self.payload, self.envelope)
+
+
+class CausingEvent(NamedTuple):
+    """The event that an agent asks about. `label` is its title, or else its type."""
+
+    public_id: str
+    label: str
+    is_outdated: bool  # It has expired, or was cancelled or superseded, perhaps under a lease.
+
+
+def load_causes(
+    session: Session, admin: Administrator, question_ids: Collection[str]
+) -> dict[str, CausingEvent]:
+    """Return the events that caused questions, by the question's public id.
+
+    A sender can put any id in `causation_id`, so only an event in the asker's own inbox counts.
+    """
+    is_redacted, causes = bool(load_redacted_paths(session, admin)), {}
+    now = database_now(session)
+    ids = [not_null(decode_id(Prefix.EVENT, text)) for text in question_ids]
+    for row in list(rows.iter_envelopes(session, ids)) if ids else ():
+        question = orjson.loads(row.envelope)
+        if (cause_id := decode_id(Prefix.EVENT, question["causation_id"] or "")) is None:
+            continue
+        with suppress(NotFound):
+            event = rows.find_event(session, cause_id, without=CONTENT_COLUMNS)
+            if encode_id(Prefix.AGENT, event.recipient_id) == question["producer"]["id"]:
+                envelope = orjson.loads(event.row.envelope)
+                title = None if is_redacted else envelope.get("title")
+                state = effective_state(event.row, now)
+                is_outdated = state in (State.CANCELLED, State.EXPIRED) or (
+                    state is State.CLAIMED and (event.row.superseded or event.row.cancel_requested)
+                )
+                causes[encode_id(Prefix.EVENT, row.event_id)] = CausingEvent(
+                    question["causation_id"], title or envelope["type"], is_outdated
+                )
+    return causes
 
 
 def list_inboxes(session: Session, person: Operator) -> list[Client]:
@@ -237,7 +278,7 @@ def _build_open(event: rows.LocatedEvent) -> OpenQuestion:
     return OpenQuestion(
         public_id=encode_id(Prefix.EVENT, event.event_id),
         recipient_id=event.recipient_id,
-        asker=orjson.loads(event.row.envelope)["producer"],
+        envelope=orjson.loads(event.row.envelope),
         payload=event.row.payload,
         available_at=event.row.available_at,
         expires_at=event.row.expires_at,

@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
+from typing import Any
 
 from restante.errors import ValidationFailed
 from restante.inbox.json_text import Member, iter_members
+from restante.questions.tool_calls import MAX_TARGET_LENGTH, ToolCall
 
 MAX_SUMMARY_LENGTH = 200
 MAX_CHOICES = 1_000
@@ -29,12 +31,14 @@ class QuestionContent:
         text: The question, or None if the whole payload is the proposal.
         proposal: The JSON text of the proposal, or None if there is none.
         other_fields: A JSON object with the payload's remaining fields, or None if there are none.
+        call: The tool call whose arguments are the proposal, if the question is about one.
     """
 
     text: str | None
     proposal: bytes | None
     choices: tuple[str, ...] = ()
     other_fields: bytes | None = None
+    call: ToolCall | None = None
 
     @property
     def proposed_text(self) -> str | None:
@@ -64,8 +68,10 @@ class QuestionContent:
 
     @property
     def summary(self) -> str:
-        """The start of the text, or else of the proposal, on one line."""
+        """The sentence of a call, or the start of the text or else of the proposal, on one line."""
         source = (self.text or "").strip() or (self.proposal or b"").decode(errors="replace")
+        if call := self.call:
+            source = f"{call.asker} wants to {call.sentence.action} {call.sentence.target}"
         line = " ".join(source[: 10 * MAX_SUMMARY_LENGTH].split())
         line = line.encode(errors="backslashreplace").decode()
         return line if len(line) <= MAX_SUMMARY_LENGTH else f"{line[: MAX_SUMMARY_LENGTH - 1]}…"
@@ -76,11 +82,12 @@ def decode_string(value: bytes | None) -> str | None:
     return str(json.loads(value)) if value is not None and value.startswith(b'"') else None
 
 
-def parse_question(payload: bytes) -> QuestionContent:
+def parse_question(payload: bytes, envelope: Mapping[str, Any] | None = None) -> QuestionContent:
     """Parse `{"text", "proposal"?, "choices"?}`. Any other payload becomes the proposal as a whole.
 
     That includes a payload with a repeated field name, whose meaning depends on the JSON parser,
-    and one with more than `MAX_CHOICES` choices or `MAX_FIELDS` fields.
+    and one with more than `MAX_CHOICES` choices or `MAX_FIELDS` fields. The event's `envelope`
+    decides whether the question can be a tool call.
     """
     whole = QuestionContent(None, payload)
     try:
@@ -98,12 +105,29 @@ def parse_question(payload: bytes) -> QuestionContent:
         return whole
     if not all(isinstance(option, str) for option in options):
         return whole
+    if call := _parse_call(envelope, proposal, members):
+        del members["tool"], members["folder"]
     return QuestionContent(
         text.value,
         None if proposal is None else proposal.text,
         tuple(options),
         b"{%b}" % b",".join(map(_serialize_member, members.values())) if members else None,
+        call,
     )
+
+
+def _parse_call(
+    envelope: Mapping[str, Any] | None, proposal: Member | None, others: Mapping[str, Member]
+) -> ToolCall | None:
+    match envelope, proposal, others:
+        case (
+            {"type": "tool.approval", "producer": {"kind": "agent", "name": asker}},
+            Member(value=dict(arguments), text=text),
+            {"tool": Member(value=str(tool)), "folder": Member(value=str(folder))},
+        ) if folder and len(tool) <= MAX_TARGET_LENGTH and len(arguments) <= MAX_FIELDS:
+            has_repeated_name = any(islice(iter_members(text), len(arguments), None))
+            return None if has_repeated_name else ToolCall(asker, tool, folder, arguments)
+    return None
 
 
 def encode_string(text: str) -> bytes:

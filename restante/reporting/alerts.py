@@ -34,6 +34,7 @@ from restante.quarantine.selection import FailureFilter
 from restante.reporting import inboxes as inbox_reports
 from restante.reporting.stats.depths import InboxDepth, measure_tenant
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
+from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.schedules.manage import Schedule, list_self_paused
 from restante.session import Session
 from restante.sources.counts import RefusingSource, list_refusing_sources
@@ -238,9 +239,13 @@ class Alerts:
 
 
 def load_alerts(
-    session: Session, administrator: Administrator, *, unroutable: int | None = None
+    session: Session,
+    administrator: Administrator,
+    *,
+    unroutable: int | None = None,
+    snapshot: DepthSnapshot | None = None,
 ) -> Alerts:
-    """Load the tenant's current alerts. This counts all of its unfinished events.
+    """Load the tenant's current alerts. Without a `snapshot`, this counts all its unfinished events.
 
     A caller that has already counted the unroutable assignments passes the count in `unroutable`.
     """
@@ -250,7 +255,8 @@ def load_alerts(
     if len(groups) == len(causes) + 1:  # Merging a single cause would save no row.
         causes = groups
     now = database_now(session)
-    depths = measure_tenant(session, administrator.tenant_id)
+    measure = measure_tenant if snapshot is None else snapshot.measure_tenant
+    depths = measure(session, administrator.tenant_id)
     depths.sort(key=lambda depth: (-depth.total.pending, -depth.total.claimed, depth.recipient_id))
     ids = [depth.recipient_id for depth in depths]
     overviews = list(_iter_overviews(session, administrator.tenant_id, ids[:MAX_INBOXES], now))

@@ -111,7 +111,7 @@ def read_conversation(
     administrator's call to `open_conversation`, which audits the read.
     """
     administrator.require(Permission.EVENTS_READ)
-    all_ids = _EventIds(session, administrator, correlation_id)
+    all_ids = ConversationIds(session, administrator, correlation_id)
     last_ids = all_ids.last(limit)
     if not last_ids:
         return None
@@ -148,7 +148,7 @@ def open_conversation(session: Session, administrator: Administrator, correlatio
         NotFound: No event of the tenant has this correlation id.
     """
     administrator.require(Permission.EVENTS_READ)
-    first_ids = _EventIds(session, administrator, correlation_id).first(1)
+    first_ids = ConversationIds(session, administrator, correlation_id).first(1)
     if not first_ids:
         raise NotFound
     target = encode_id(Prefix.EVENT, first_ids[0])
@@ -179,7 +179,7 @@ def load_thread(
     """Return the first events of a conversation with each below its cause, and whether there are more."""
     administrator.require(Permission.EVENTS_READ)
     ids, now = (
-        _EventIds(session, administrator, correlation_id).first(limit + 1),
+        ConversationIds(session, administrator, correlation_id).first(limit + 1),
         database_now(session),
     )
     events = [
@@ -203,7 +203,7 @@ def load_thread(
     return ordered, len(ids) > limit
 
 
-class _EventIds:
+class ConversationIds:
     """The ids of a conversation's events. The event that a conversation is named after has no row."""
 
     def __init__(self, session: Session, administrator: Administrator, correlation_id: str) -> None:

@@ -21,7 +21,6 @@ from restante.inbox import failures, reports, retention, rows, timeline
 from restante.inbox.answers import AnsweredBy, load_answered_by
 from restante.inbox.kept_payloads import load_kept_payload
 from restante.inbox.publishing.follow_ups import find_conversation_id
-from restante.inbox.runs import EventRun, load_run
 from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.permissions.roles import Permission
 from restante.session import Session
@@ -39,6 +38,8 @@ class EventSummary:
     sequence_number: int | None
     status: Status
     type: str
+    attempts: int
+    generation: int
     created_at: datetime
     causation_id: str | None = None
 
@@ -56,9 +57,7 @@ class EventDetail(EventSummary):
     """
 
     envelope: Mapping[str, Any]
-    attempts: int
     max_attempts: int
-    generation: int
     consumer: str | None
     available_at: datetime
     not_before: datetime | None
@@ -77,7 +76,6 @@ class EventDetail(EventSummary):
     progress_bytes: int | None
     last_error: Mapping[str, Any] | None
     has_trace: bool
-    run: EventRun | None
     failure_signature: str | None
     superseded_by: str | None
     assigned: bool
@@ -102,9 +100,7 @@ def inspect_event(
         **asdict(summary),
         envelope=envelope,
         conversation_id=find_conversation_id(session, found.event_id, envelope),
-        attempts=getattr(row, "attempts", 0),
         max_attempts=row.max_attempts,
-        generation=getattr(row, "claim_generation", 0),
         consumer=getattr(row, "consumer", None) if is_claimed else None,
         available_at=row.available_at,
         not_before=getattr(row, "not_before", None),
@@ -123,7 +119,6 @@ def inspect_event(
         progress_bytes=None if progress is None else len(progress),
         last_error=failure.error,
         has_trace=bool(failure.error and _load_trace(session, found)),
-        run=load_run(session, found.event_id),
         failure_signature=failure.signature,
         superseded_by=failure.superseded_by,
         assigned=bool(getattr(row, "claim_only", False)),
@@ -197,6 +192,14 @@ def read_payload(
     return payload
 
 
+def load_result(
+    session: Session, administrator: Administrator, event_id: bytes | None
+) -> bytes | None:
+    """Return an event's result without redaction. The caller checks the rules and audits the read."""
+    found = rows.find_tenant_event(session, administrator.tenant_id, event_id, without=("payload",))
+    return getattr(found.row, "result", None)
+
+
 def _load_payload(session: Session, found: rows.LocatedEvent) -> bytes | None:
     """Return an event's payload, which for a completed event exists only if its project keeps it."""
     if found.state is State.COMPLETED:
@@ -208,8 +211,7 @@ def _load_payload(session: Session, found: rows.LocatedEvent) -> bytes | None:
 
 def _load_trace(session: Session, found: rows.LocatedEvent) -> str | None:
     query = select(event_failure.c.trace).filter_by(event_id=found.event_id)
-    trace: str | None = session.execute(query).scalar()
-    return trace
+    return session.scalar(query)
 
 
 def redact_payload(payload: bytes, envelope: bytes, rules: tuple[str, ...]) -> RedactedJson:
@@ -235,6 +237,8 @@ def summarize_event(found: rows.LocatedEvent, now: datetime) -> EventSummary:
         sequence_number=found.sequence_number,
         status=STATUS_BY_STATE[effective_state(found.row, now)],
         type=envelope["type"],
+        attempts=getattr(found.row, "attempts", 0),
+        generation=getattr(found.row, "claim_generation", 0),
         created_at=datetime.fromisoformat(envelope["created_at"].removesuffix("Z")),
         causation_id=envelope["causation_id"],
     )

@@ -1,6 +1,6 @@
 """Create, list, update, pause, resume and delete schedules.
 
-An operator sees all of the tenant's schedules, and a tenant admin can change them.
+An operator sees all of the tenant's schedules, and a tenant admin can create and change them.
 
 An agent or service sees those that it created, if its token may read or publish in the schedule's
 project. If it has lost the grant to publish there, any of its tokens will do, so that it can find
@@ -19,22 +19,24 @@ from sqlalchemy import Select, delete, insert, select, update
 from restante.accounts import caps
 from restante.accounts.clients import ClientStatus, find_client
 from restante.accounts.grants import list_publishable_projects
-from restante.accounts.operators import Administrator
+from restante.accounts.operators import Administrator, get_operator
 from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.errors import NotFound, ScheduleExists, Unauthenticated
+from restante.inbox.publishing.library import producer_of
+from restante.inbox.publishing.operators import build_producer
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import prepare_batch
-from restante.permissions.principal import Principal
-from restante.permissions.roles import Permission
+from restante.permissions.principal import Principal, PrincipalKind
+from restante.permissions.roles import Permission, role_allows
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.schedules.cron import Recurrence, parse_recurrence
 from restante.schedules.template import dump_template, load_template
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader, fetch_one
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import project
@@ -55,7 +57,7 @@ class Schedule:
 
     Attributes:
         project: The project's slug.
-        created_by: The public id of the agent or service that is the producer of the events.
+        created_by: The public id of the agent, service or operator that sends the events.
         next_at: The earliest occurrence that is not published yet, or None while paused.
         due_at: When the server next tries to publish that occurrence.
         paused_reason: Why the schedule paused itself. It is None if a caller paused it.
@@ -131,7 +133,8 @@ def create_schedule(
             schedule_id=public_id,
         )
     caps.SCHEDULES.reserve(session, creator.tenant_id, schedule)
-    _lock_active_creator(session, creator)
+    if creator.kind is not PrincipalKind.OPERATOR:
+        _lock_active_creator(session, creator)
     schedule_id = new_id()
     row = {
         "schedule_id": schedule_id,
@@ -152,6 +155,21 @@ def create_schedule(
     reason = f"{name}: {recurrence.cron} ({recurrence.timezone})"
     record_change(session, creator.tenant_id, audit, Action.SCHEDULE_CREATE, schedule_id, reason)
     return schedule_id
+
+
+def load_creator(session: Session, public_id: str) -> Principal:
+    """Return the sender of a schedule's events.
+
+    Raises:
+        NotFound: The creator is disabled or removed, or is an operator whose role is too low.
+    """
+    if (operator_id := decode_id(Prefix.OPERATOR, public_id)) is None:
+        return producer_of(session, public_id)
+    member = get_operator(session, operator_id)
+    is_allowed = role_allows(member.role, Permission.SCHEDULES_MANAGE)
+    if member.tenant_id is None or member.is_locked_out or not is_allowed:
+        raise NotFound
+    return build_producer(session, member.tenant_id, public_id)
 
 
 def get_schedule(session: Session, caller: Caller, schedule_id: bytes | None) -> Schedule:

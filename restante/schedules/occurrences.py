@@ -24,12 +24,12 @@ from restante import errors
 from restante.accounts.offboarding import CREATOR_INACTIVE
 from restante.audit.entries import MAX_REASON_CHARACTERS, SERVER, Action
 from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.publishing.library import producer_of
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
+from restante.inbox.titles import make_title
 from restante.instrumentation import EngineMetric, record_metric
 from restante.schedules.cron import Recurrence
-from restante.schedules.manage import record_change
+from restante.schedules.manage import load_creator, record_change
 from restante.schedules.template import load_template
 from restante.session import Session
 from restante.storage.clock import CLOCK_TOLERANCE, database_now
@@ -132,9 +132,9 @@ def publish_occurrences(
     skipped = [o for o, p in publications.items() if not locked.keys() >= set(p.recipients)]
     ready = {occurrence: row for occurrence, row in rows.items() if occurrence not in skipped}
     if ready:
-        load_creator = cache(partial(producer_of, session))
+        load_sender = cache(partial(load_creator, session))
         for occurrence, row in ready.items():
-            publish(session, load_creator(row.created_by), [publications[occurrence]])
+            publish(session, load_sender(row.created_by), [publications[occurrence]])
         write_events(session)
         _advance(session, ready)
     return BatchResult(len(ready), skipped)
@@ -212,7 +212,9 @@ def _build_publication(row: Row[Any]) -> Publication:
     # A producer's own keys cannot contain control characters, so they never equal this one.
     key = f"\0schedule {row.schedule_id.hex()}" if row.coalesces else None
     occurrence = (row.schedule_id, row.next_at)
-    return replace(load_template(row), supersedes_key=key, occurrence=occurrence)
+    template = load_template(row)
+    title = template.title or make_title(row.name)
+    return replace(template, title=title, supersedes_key=key, occurrence=occurrence)
 
 
 def _advance(session: Session, rows: Mapping[Occurrence, Row[Any]]) -> None:

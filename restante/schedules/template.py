@@ -30,6 +30,7 @@ def dump_template(publication: Publication) -> dict[str, Any]:
         "recipients": [recipient_id.hex() for recipient_id in publication.recipients],
         "reply_to": publication.reply_to and publication.reply_to.hex(),
         "corrects": publication.corrects and publication.corrects.hex(),
+        "title": publication.title,
         "backoff": publication.backoff,
         "report": sorted(publication.report),
     }
@@ -47,6 +48,7 @@ def load_template(row: Row[Any]) -> Publication:
     fields = orjson.loads(row.event_fields)
     return Publication(
         type=row.event_type,
+        title=fields.get("title"),
         payload=row.payload,
         recipients=tuple(map(bytes.fromhex, fields["recipients"])),
         reply_to=fields["reply_to"] and bytes.fromhex(fields["reply_to"]),

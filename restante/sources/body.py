@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 import re
+from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property
 from typing import Any
@@ -27,6 +28,7 @@ END_BYTES = 64 * 1024
 HEAD_BYTES = 16 * 1024
 """How much of the body a truncated payload quotes."""
 
+_TOKENS_PER_PACE = 1_000
 _REVERSED_TOKEN = re.compile(rb'"(?>[^"]++|"\\)*+"?|[\[\]{},]')
 """Matches a string, bracket or comma in JSON text that is read backwards."""
 
@@ -37,9 +39,13 @@ class DeliveryBody:
     Args:
         start: The whole body if it has at most `payload_limit` bytes. Otherwise, its start.
         payload_limit: The size of the largest payload, in bytes.
+        pace: Called often during a search, so that a server can run other requests.
     """
 
-    def __init__(self, start: bytes, payload_limit: int) -> None:
+    def __init__(
+        self, start: bytes, payload_limit: int, pace: Callable[[], None] = lambda: None
+    ) -> None:
+        self._pace = pace
         self.start, self._end, self._limit = start, start[-END_BYTES:], payload_limit
         self.size, self.sha256 = len(start), hashlib.sha256(start)
 
@@ -50,11 +56,18 @@ class DeliveryBody:
         self._end = (self._end + piece)[-END_BYTES:]
 
     @cached_property
+    def _json(self) -> bytes:
+        """The start of the body, without the form in which GitHub and Slack can wrap their JSON."""
+        if not self.start.startswith(b"payload="):
+            return self.start
+        return unquote_to_bytes(self.start.removeprefix(b"payload=").replace(b"+", b" "))
+
+    @cached_property
     def _content(self) -> dict[str, Any] | None:
         """The parsed body, or None if it cannot be a payload."""
         with suppress(orjson.JSONDecodeError):
-            content = orjson.loads(self.start) if self.size <= self._limit else None
-            if isinstance(content, dict) and find_end(self.start.lstrip()):
+            content = orjson.loads(self._json) if self.size <= self._limit else None
+            if isinstance(content, dict) and find_end(self._json.lstrip()):
                 return content
         return None
 
@@ -72,9 +85,9 @@ class DeliveryBody:
         return f" (truncated: send application/json, as an object of up to {MAX_DEPTH} levels)"
 
     def build_payload(self) -> bytes:
-        """Return the body itself, or a description of it if it cannot be a payload."""
+        """Return the body's JSON, or a description of it if it cannot be a payload."""
         if self._content is not None:
-            return self.start
+            return self._json
         # Escaping makes up to six bytes of one, and the other fields take less than 150.
         head = self.start[: min(HEAD_BYTES, (self._limit - 150) // 6)].decode(errors="replace")
         digest = self.sha256.hexdigest()
@@ -93,30 +106,42 @@ class DeliveryBody:
             if value is None:
                 scalar = orjson.loads(token := self._find_token(path.parts))
                 return token if numbers_as_text and type(scalar) in (int, float) else scalar
-            if numbers_as_text:
-                value = json.loads(self.start, parse_int=str, parse_float=str)
-            # The library would index into a string, and format a whole object that lacks a member.
-            for part in path.parts:
-                if isinstance(value, dict):
-                    value = value.get(part)
-                else:
-                    value = path.walk(value, part) if isinstance(value, list) else None
+            value = _walk(value, path)
+            if numbers_as_text and type(value) in (int, float):
+                return _walk(json.loads(self._json, parse_int=str, parse_float=str), path)
             return value
         return None
 
+    @cached_property
+    def _edges(self) -> tuple[bytes, bytes]:
+        # A number at the cut may be incomplete.
+        return self._json[:START_BYTES].rstrip(b"0123456789.eE+-"), _extract_last_members(self._end)
+
     def _find_token(self, parts: list[str]) -> str:
         """Search the start and the end of a body that may be cut or invalid."""
-        start = self.start[:START_BYTES]
-        if start.startswith(b"payload="):  # GitHub and Slack can wrap their JSON in a form.
-            start = unquote_to_bytes(start.replace(b"+", b" "))
-        # A number at the cut may be incomplete.
-        for text in (start.rstrip(b"0123456789.eE+-"), _extract_last_members(self._end)):
-            for token, path in iter_token_paths(text.decode(errors="surrogateescape")):
+        names = [f'"{part}"'.encode() for part in parts if part.isascii() and part.isidentifier()]
+        for text in self._edges:
+            if not all(name in text for name in names):  # Most places are absent, so skip the scan.
+                continue
+            tokens = iter_token_paths(text.decode(errors="surrogateescape"))
+            for number, (token, path) in enumerate(tokens):
+                if number % _TOKENS_PER_PACE == 0:
+                    self._pace()
                 if len(path) > 2 * MAX_DEPTH:  # The cost of a token grows with its depth.
                     break
                 if len(path) == len(parts) and list(map(str, path)) == parts:
                     return token
         return "null"
+
+
+def _walk(value: Any, path: JsonPointer) -> object:
+    # The library would index into a string, and format a whole object that lacks a member.
+    for part in path.parts:
+        if isinstance(value, dict):
+            value = value.get(part)
+        else:
+            value = path.walk(value, part) if isinstance(value, list) else None
+    return value
 
 
 def _extract_last_members(end: bytes) -> bytes:

@@ -27,9 +27,9 @@ from restante.session import Session
 from restante.sources import counts
 from restante.sources import secrets as source_secrets
 from restante.sources.counts import REFUSALS, Outcome, OutcomeCount
-from restante.sources.ordering_keys import check_pointer
+from restante.sources.places import check_header, check_place, check_pointer
 from restante.sources.schemes import Scheme
-from restante.sources.type_filter import check_patterns
+from restante.sources.type_filter import encode_patterns
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader, fetch_one
@@ -41,7 +41,9 @@ from restante.storage.transaction import retry_on_duplicate
 
 MAX_RECIPIENTS = 100
 OWN_MESSAGE_DETAIL = "the Slack app's own message"
-_ROUTINE = ("github.ping", "slack.url_verification", OWN_MESSAGE_DETAIL)
+BOT_DETAIL = "a comment or review by a bot"
+STALE_DETAIL = "a late delivery that a newer one supersedes"
+_ROUTINE = ("github.ping", "slack.url_verification", OWN_MESSAGE_DETAIL, BOT_DETAIL, STALE_DETAIL)
 """The details of ignored deliveries that are no sign of a wrong filter."""
 
 
@@ -53,7 +55,10 @@ class Source:
         project: The slug of the project in which the source publishes.
         recipients: Public agent ids, including agents that have since lost the project.
         types: The patterns of the types to publish (see `type_filter`), or None for every type.
-        include_own_messages: Whether a Slack app's own messages are published.
+        include_own_messages: Whether to publish a Slack app's own messages or GitHub bots' comments.
+        supersede_types: The patterns of the types that supersede each other within an ordering key.
+        signature_header: The header with the signature or token, for a general scheme.
+        type_from: A header's name or a JSON Pointer, like `id_from` and `title_from`.
     """
 
     id: bytes
@@ -65,6 +70,11 @@ class Source:
     types: tuple[str, ...] | None
     ordering_key_pointer: str | None
     include_own_messages: bool
+    supersede_types: tuple[str, ...]
+    signature_header: str | None
+    type_from: str | None
+    id_from: str | None
+    title_from: str | None
     created_at: datetime
     updated_at: datetime
 
@@ -81,12 +91,16 @@ class Source:
 _SOURCES = RowLoader(Source, source, project=project_table.c.slug)
 _SELECT = _SOURCES.select().join(project_table, project_table.c.project_id == source.c.project_id)
 
-_OPTIONAL_SETTINGS: Mapping[str, Callable[[Any], Any]] = {
-    "types": lambda patterns: orjson.dumps(check_patterns(patterns)).decode(),
+_PLACES = ("type_from", "id_from", "title_from")
+_OPTIONAL_SETTINGS: Mapping[str, Callable[[str, Any], Any]] = {
+    "types": encode_patterns,
+    "supersede_types": lambda name, patterns: encode_patterns(name, patterns) if patterns else None,
     "ordering_key_pointer": check_pointer,
-    "include_own_messages": bool,
+    "include_own_messages": lambda _, value: bool(value),
+    "signature_header": check_header,
+    **dict.fromkeys(_PLACES, check_place),
 }
-"""The rule of each optional setting. It returns the column's value or raises ValidationFailed."""
+"""The rule of each optional setting. Given its name and value, it returns the value to store."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +161,7 @@ def create_source(
 ) -> SourceDetails:
     """Create a source. `recipients` are agent names or public ids.
 
-    `secret` can be None, because Stripe issues its secret only after it has been given the URL.
+    `secret` can be None, because some providers issue it only after they have been given the URL.
     `settings` are any of `_OPTIONAL_SETTINGS`.
 
     Raises:
@@ -162,6 +176,7 @@ def create_source(
     settings |= {"name": name, "project": project, "recipients": recipients}
     caps.lock_tenant_row(session, admin.tenant_id)
     values = _build_values(session, admin.tenant_id, source_id, settings)
+    _check_places(scheme, values)
     caps.SOURCES.reserve(session, admin.tenant_id, source)
     values |= {"source_id": source_id, "tenant_id": admin.tenant_id, "scheme": scheme.value}
     with retry_on_duplicate():  # The next attempt finds that the name is taken.
@@ -209,6 +224,7 @@ def update_source(
         changes.setdefault("project", current.project)
         changes.setdefault("recipients", current.recipients)
     values = _build_values(session, admin.tenant_id, current.id, changes)
+    _check_places(current.scheme, asdict(current) | values)
     if secret is not None:
         source_secrets.check_secret(current.scheme, secret)
         secrets.add(session, current.id, secret, now=now)
@@ -307,7 +323,7 @@ def _build_values(
         values["name"] = _check_unique_name(session, tenant_id, source_id, settings["name"])
     for name, check in _OPTIONAL_SETTINGS.items():
         if name in settings:
-            values[name] = None if settings[name] is None else check(settings[name])
+            values[name] = None if settings[name] is None else check(name, settings[name])
     if "project" in settings:
         slug = settings["project"]
         if (project := load_projects(session, tenant_id).get(slug)) is None:
@@ -319,6 +335,22 @@ def _build_values(
         agent_ids = _resolve_recipients(session, tenant_id, slug, settings["recipients"])
         values |= {"project_id": project.id, "recipients": orjson.dumps(agent_ids).decode()}
     return values
+
+
+def _check_places(scheme: Scheme, values: Mapping[str, Any]) -> None:
+    """Check that the places suit the scheme, and that none copies a secret into events."""
+    header = (values.get("signature_header") or "").lower()
+    private = (header, "authorization", "proxy-authorization", "cookie")
+    if scheme is Scheme.HMAC and not header:
+        problem = "is required for an HMAC. Name the header in which the sender puts its signature"
+        raise errors.ValidationFailed.at("/signature_header", problem)
+    for name in filter(values.get, ("signature_header", *_PLACES)):
+        if not scheme.is_general:
+            problem = f"cannot be set for {scheme}. Leave it out, or use the scheme hmac or token"
+            raise errors.ValidationFailed.at(f"/{name}", problem)
+        if name in _PLACES and values[name].lower() in private:
+            problem = f"cannot be {values[name]}, which carries a secret. Name another header"
+            raise errors.ValidationFailed.at(f"/{name}", problem)
 
 
 def _check_unique_name(session: Session, tenant_id: bytes, source_id: bytes, name: str) -> str:

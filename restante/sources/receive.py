@@ -3,18 +3,18 @@
 `load_verifier` only reads, and the signature is checked after its transaction has ended. Only a
 signed request reaches `receive_delivery`, which takes locks and writes.
 
-Lock order: the delivery's key, the rows that `publish` locks, then the source's count.
+Lock order: the delivery's keys, the rows that `publish` locks, then the source's count.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound, RecipientRefused, SourceSignatureInvalid
-from restante.inbox.publishing.idempotency import reserve_if_unused
+from restante.inbox.publishing.idempotency import reserve_if_later, reserve_if_unused
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import load_recipients
@@ -23,12 +23,17 @@ from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.session import Session
 from restante.sources.body import DeliveryBody
 from restante.sources.counts import Outcome, add_count
-from restante.sources.manage import OWN_MESSAGE_DETAIL, Source, load_receiving_source
-from restante.sources.schemes import UNKNOWN_TYPE, Delivery, Headers, SignatureCheck
+from restante.sources.delivery import UNKNOWN_TYPE, Delivery
+from restante.sources.manage import STALE_DETAIL, Source, load_receiving_source
+from restante.sources.places import Headers
+from restante.sources.schemes import SignatureCheck
 from restante.sources.secrets import SourceSecrets, derive_hmac_keys
-from restante.sources.type_filter import is_wanted
+from restante.sources.type_filter import matches
 from restante.storage.clock import database_now
 from restante.storage.transaction import RetryTransaction
+
+REPEAT_WINDOW = timedelta(minutes=5)
+"""How long equal bodies without an ID are duplicates, if their sender repeats alerts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +51,7 @@ class SourceVerifier:
                 "The inbound webhook has no signing secret yet, so it refuses every delivery. Set the "
                 "secret in the console or with `restante source set-secret`, then redeliver."
             )
-        return SignatureCheck(self.source.scheme, self.keys, headers)
+        return SignatureCheck(self.source.scheme, self.source.signature_header, self.keys, headers)
 
 
 def load_verifier(session: Session, secrets: SourceSecrets, source_id: bytes) -> SourceVerifier:
@@ -58,7 +63,7 @@ def load_verifier(session: Session, secrets: SourceSecrets, source_id: bytes) ->
 
 
 def receive_delivery(
-    session: Session, source: Source, delivery: Delivery, body: DeliveryBody, key: str | None
+    session: Session, source: Source, delivery: Delivery, body: DeliveryBody
 ) -> tuple[Outcome, list[Published]]:
     """Publish a verified delivery, unless it is a repeat or the source does not want its type.
 
@@ -69,7 +74,6 @@ def receive_delivery(
         source: The source whose secret signed the request.
         delivery: The result of `describe_delivery`.
         body: The request's body.
-        key: The ordering key.
 
     Returns:
         The outcome, and the new events.
@@ -80,19 +84,25 @@ def receive_delivery(
         InboxFull: One of the recipients has no room.
     """
     events: list[Published] = []
-    detail = delivery.type
+    detail, at = delivery.type, delivery.changed_at
+    supersedes = matches(source.supersede_types, source.scheme, delivery.type, delivery.actions)
+    key = delivery.ordering_key if supersedes else None
     if delivery.challenge is not None:
         outcome = Outcome.IGNORED
-    elif not reserve_if_unused(session, source, _derive_key(delivery, body)):
+    elif not _reserve_delivery(session, source, delivery, body):
         outcome = Outcome.DUPLICATE
-    elif delivery.is_own_message and not source.include_own_messages:
-        outcome, detail = Outcome.IGNORED, OWN_MESSAGE_DETAIL
+    elif delivery.own_message and not source.include_own_messages:
+        outcome, detail = Outcome.IGNORED, delivery.own_message
     elif not _passes_filter(source, delivery, body):
         # The key is kept, or a replay with another X-GitHub-Event header would be published.
         outcome = Outcome.IGNORED
+    elif key and at and not reserve_if_later(session, source, f"newest:{key}", at):
+        outcome, detail = Outcome.IGNORED, STALE_DETAIL
     else:
         outcome, events = Outcome.ACCEPTED, _publish(session, source, delivery, body, key)
         detail += body.explain_truncation()
+        if supersedes and not key:
+            detail += " (supersedes nothing, because it has no ordering key)"
     if not add_count(session, source.id, outcome, detail):
         raise NotFound
     return outcome, events
@@ -101,25 +111,35 @@ def receive_delivery(
 def _passes_filter(source: Source, delivery: Delivery, body: DeliveryBody) -> bool:
     if body.is_partly_read and delivery.type == source.scheme.type_prefix + UNKNOWN_TYPE:
         return True  # The real type may be a wanted one, and an ignored delivery is lost.
-    return source.types is None or is_wanted(source.types, source.scheme, delivery)
+    return matches(source.types or ["*"], source.scheme, delivery.type, delivery.actions)
 
 
-def _derive_key(delivery: Delivery, body: DeliveryBody) -> str:
-    """Return what identifies a delivery. Only signed material is used, so a replay cannot vary it."""
-    if delivery.signed_id is not None:
-        return f"id:{delivery.signed_id}"
-    return f"body:{body.sha256.hexdigest()}"
+def _reserve_delivery(
+    session: Session, source: Source, delivery: Delivery, body: DeliveryBody
+) -> bool:
+    """Remember a delivery. Returns False if it is a duplicate."""
+    provider, body_key = source.scheme.provider, f"body:{body.sha256.hexdigest()}"
+    keys = [f"id:{delivery.id}"] if delivery.id else []
+    if provider.repeats_bodies:
+        if not keys:
+            return reserve_if_later(session, source, body_key, database_now(session), REPEAT_WINDOW)
+    elif provider.hmac_header or not keys:
+        # An HMAC covers only the body, so a replay could change an ID in a header.
+        keys.insert(0, body_key)
+    return all(reserve_if_unused(session, source, key) for key in keys)
 
 
 def _publish(
-    session: Session, source: Source, delivery: Delivery, body: DeliveryBody, key: str | None
+    session: Session, source: Source, delivery: Delivery, body: DeliveryBody, supersedes: str | None
 ) -> list[Published]:
     publication = Publication(
         recipients=_find_recipients(session, source),
         project=source.project,
         type=delivery.type,
         payload=body.build_payload(),
-        ordering_key=key,
+        title=delivery.title,
+        ordering_key=delivery.ordering_key,
+        supersedes_key=supersedes,
     )
     producer = Principal(
         tenant_id=source.tenant_id,
@@ -128,7 +148,7 @@ def _publish(
         name=source.name,
         scopes=frozenset({ProjectScope(source.project, ScopeAction.PUBLISH)}),
         projects=load_projects(session, source.tenant_id),
-        signed=True,
+        signed=delivery.signed,
     )
     try:
         events = publish(session, producer, [publication])

@@ -1,6 +1,4 @@
-"""The rules of each supported provider: what it signs, and how it names and identifies an event.
-
-To add a provider, add a member to `Scheme` and two functions to `_PROVIDERS`.
+"""Verify a request by its signature or token.
 
 Sources:
     https://docs.github.com/en/webhooks/using-webhooks/validating-webhook-deliveries
@@ -13,66 +11,63 @@ from __future__ import annotations
 
 import hmac
 import re
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from binascii import hexlify
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import datetime
 from enum import StrEnum
 from hashlib import sha256
 from typing import NamedTuple
 
 from restante.errors import SourceSignatureInvalid
-from restante.sources.body import DeliveryBody
+from restante.sources.places import Headers
+from restante.sources.providers import PROVIDERS, Provider
 from restante.storage.clock import to_unix_time
 
 TOLERANCE_SECONDS = 300
 """How far a signed timestamp may be from the server's time, in either direction."""
 MAX_TYPE_LENGTH = 128
 """The limit for the type of any event."""
-UNKNOWN_TYPE = "unknown"
-"""Replaces a provider's type that is missing or invalid."""
-
-Headers = Mapping[str, bytes]
-"""A request's headers as they were received, by lowercase name."""
 
 _UNIX_TIME = re.compile(rb"[0-9]{1,12}")
-_SLACK_MESSAGE_TYPES = ("message", "app_mention", "reaction_added", "reaction_removed")
-_SLACK_EDITS = {"message_changed": "/event/message", "message_deleted": "/event/previous_message"}
-"""Where each subtype has the message that it is about."""
 
 
 class Scheme(StrEnum):
     """How a provider signs and describes its deliveries."""
 
     GITHUB = "github"
+    GITLAB = "gitlab"
+    GITEA = "gitea"
+    FORGEJO = "forgejo"
+    BITBUCKET = "bitbucket"
+    LINEAR = "linear"
+    JIRA = "jira"
+    SENTRY = "sentry"
+    GRAFANA = "grafana"
+    ALERTMANAGER = "alertmanager"
+    PAGERDUTY = "pagerduty"
+    UPTIME_KUMA = "uptime_kuma"
     STRIPE = "stripe"
     SLACK = "slack"
     STANDARD_WEBHOOKS = "standard_webhooks"
+    HMAC = "hmac"
+    TOKEN = "token"
+
+    @property
+    def provider(self) -> Provider:
+        """The scheme's row of rules."""
+        return PROVIDERS[self]
+
+    @property
+    def is_general(self) -> bool:
+        """Whether each source says where the signature and the other values are."""
+        return self in (Scheme.HMAC, Scheme.TOKEN)
 
     @property
     def type_prefix(self) -> str:
         """The start of every event type that a source with this scheme publishes."""
-        return "webhook." if self is Scheme.STANDARD_WEBHOOKS else f"{self}."
-
-
-@dataclass(frozen=True, slots=True)
-class Delivery:
-    """What a verified request says about its event.
-
-    Attributes:
-        type: The event type, with the scheme's prefix.
-        signed_id: The provider's id for the event, if the signature covers one.
-        action: GitHub's `action`, such as `opened`, which a type filter can name.
-        challenge: The text to send back, if the request only verifies the URL.
-        is_own_message: Whether the Slack app that receives the event also caused it.
-    """
-
-    type: str
-    signed_id: str | None = None
-    action: str | None = None
-    challenge: str | None = None
-    is_own_message: bool = False
+        return "webhook." if self.is_general or self is Scheme.STANDARD_WEBHOOKS else f"{self}."
 
 
 class _Signatures(NamedTuple):
@@ -85,15 +80,29 @@ class _Signatures(NamedTuple):
 
 
 class SignatureCheck:
-    """Verifies a signature over a body that arrives in pieces.
+    """Verifies a token, or a signature over a body that arrives in pieces.
+
+    `header` is the `signature_header` of a source with a general scheme.
 
     Raises:
         SourceSignatureInvalid: The request is not signed, or its timestamp is out of range. The
             message contains no text from the request.
     """
 
-    def __init__(self, scheme: Scheme, keys: Sequence[bytes], headers: Headers) -> None:
-        self._signatures = _PROVIDERS[scheme].read_signatures(headers)
+    def __init__(
+        self, scheme: Scheme, header: str | None, keys: Sequence[bytes], headers: Headers
+    ) -> None:
+        hmac_header = header if scheme is Scheme.HMAC else scheme.provider.hmac_header
+        token_header = scheme.provider.token_header and (header or scheme.provider.token_header)
+        self._tokens = _read_tokens(headers, token_header) if token_header else []
+        if scheme is Scheme.GITLAB and "webhook-signature" in headers:
+            scheme = Scheme.STANDARD_WEBHOOKS
+        if scheme in _READERS:
+            self._signatures = _READERS[scheme](headers)
+        else:
+            if not self._tokens:
+                _require_header(headers, hmac_header or token_header or "")
+            self._signatures = _read_hmacs(headers.get((hmac_header or "").lower(), b""))
         self._macs = {key: hmac.new(key, self._signatures.prefix, sha256) for key in keys}
 
     def update(self, piece: bytes) -> None:
@@ -101,14 +110,21 @@ class SignatureCheck:
         for mac in self._macs.values():
             mac.update(piece)
 
-    def verify(self, valid_keys: Sequence[bytes], now: datetime) -> None:
-        """Check that a key that is still valid signed the request, close to `now` (naive UTC)."""
+    def verify(self, valid_keys: Sequence[bytes], now: datetime) -> bool:
+        """Check the request at `now` (naive UTC). Return True for a signature, False for a token."""
         offered, _, timestamp, encode = self._signatures
         expected = [encode(mac.digest()) for key, mac in self._macs.items() if key in valid_keys]
-        if not any(hmac.compare_digest(ours, theirs) for ours in expected for theirs in offered):
-            raise SourceSignatureInvalid
-        if timestamp is not None:
-            _check_timestamp(timestamp, now)
+        if _have_match(expected, offered):
+            if timestamp is not None:
+                _check_timestamp(timestamp, now)
+            return True
+        if _have_match(valid_keys, self._tokens):
+            return False
+        raise SourceSignatureInvalid
+
+
+def _have_match(expected: Sequence[bytes], offered: Sequence[bytes]) -> bool:
+    return any(hmac.compare_digest(ours, theirs) for ours in expected for theirs in offered)
 
 
 def _check_timestamp(timestamp: bytes, now: datetime) -> None:
@@ -123,21 +139,34 @@ def _check_timestamp(timestamp: bytes, now: datetime) -> None:
         )
 
 
-def describe_delivery(scheme: Scheme, headers: Headers, body: DeliveryBody) -> Delivery:
-    """Read the type and id of a verified request."""
-    return _PROVIDERS[scheme].describe(headers, body)
+def _read_tokens(headers: Headers, name: str) -> list[bytes]:
+    """Return what may be the secret: a header's value, a Bearer token or a Basic password."""
+    tokens = []
+    for value in filter(None, {headers.get(name.lower()), headers.get("authorization")}):
+        tokens.append(value)
+        kind, _, credentials = value.partition(b" ")
+        if kind.lower() == b"bearer":
+            tokens.append(credentials.strip())
+        elif kind.lower() == b"basic":
+            with suppress(ValueError):
+                tokens.append(b64decode(credentials).partition(b":")[2])
+    return tokens
+
+
+def _read_hmacs(value: bytes) -> _Signatures:
+    """Read a list of signatures in hex or base64. Their length is fixed, so any prefix can be cut."""
+    offered = []
+    for item in re.findall(rb"[^\s,;]{43,}", value):
+        offered.append(item[-64:].lower())
+        with suppress(ValueError):
+            encoded = item.rstrip(b"=")[-43:].replace(b"-", b"+").replace(b"_", b"/")
+            offered.append(hexlify(b64decode(encoded + b"=")))
+    return _Signatures(offered)
 
 
 def _read_github_signatures(headers: Headers) -> _Signatures:
     # X-Hub-Signature, which uses SHA-1, is never accepted.
     return _Signatures(_select([_require_header(headers, "X-Hub-Signature-256")], b"sha256="))
-
-
-def _describe_github(headers: Headers, body: DeliveryBody) -> Delivery:
-    # GitHub signs only the body, so X-GitHub-Delivery cannot identify the event.
-    name = headers.get("x-github-event", b"").decode("latin-1")
-    event_type = _build_type(Scheme.GITHUB, name if name.isascii() else None)
-    return Delivery(event_type, action=body.find_text("/action"))
 
 
 def _read_stripe_signatures(headers: Headers) -> _Signatures:
@@ -146,50 +175,21 @@ def _read_stripe_signatures(headers: Headers) -> _Signatures:
     return _Signatures(_select(items, b"v1="), timestamp + b".", timestamp)
 
 
-def _describe_stripe(_headers: Headers, body: DeliveryBody) -> Delivery:
-    return Delivery(_build_type(Scheme.STRIPE, body.find_text("/type")), body.find_text("/id"))
-
-
 def _read_slack_signatures(headers: Headers) -> _Signatures:
     offered = _select([_require_header(headers, "X-Slack-Signature")], b"v0=")
     timestamp = _require_header(headers, "X-Slack-Request-Timestamp")
     return _Signatures(offered, b"v0:%b:" % timestamp, timestamp)
 
 
-def _describe_slack(_headers: Headers, body: DeliveryBody) -> Delivery:
-    if (kind := body.find_text("/type")) == "url_verification":
-        return Delivery("slack.url_verification", challenge=body.find_text("/challenge") or "")
-    # Notices such as app_rate_limited wrap no event.
-    name = body.find_text("/event/type") or (None if kind == "event_callback" else kind)
-    is_own = name in _SLACK_MESSAGE_TYPES and _is_from_slack_app(body)
-    event_id = body.find_text("/event_id")
-    return Delivery(_build_type(Scheme.SLACK, name), event_id, is_own_message=is_own)
-
-
-def _is_from_slack_app(body: DeliveryBody) -> bool:
-    """Return whether the receiving app, or its bot user, is the author of a message."""
-    message = _SLACK_EDITS.get(body.find_text("/event/subtype") or "", "/event")
-    app_id = body.find_text("/api_app_id")
-    own = {"app_id": app_id, "bot_profile/app_id": app_id}
-    if body.find("/authorizations/0/is_bot"):  # Otherwise, it is the person who installed the app.
-        own["user"] = body.find_text("/authorizations/0/user_id")
-    return any(value and body.find(f"{message}/{name}") == value for name, value in own.items())
-
-
 def _read_standard_signatures(headers: Headers) -> _Signatures:
-    family = _get_header_family(headers)
+    family = get_header_family(headers)
     offered = _select(_require_header(headers, f"{family}-signature").split(), b"v1,")
     timestamp = _require_header(headers, f"{family}-timestamp")
     prefix = b"%b.%b." % (headers.get(f"{family}-id", b""), timestamp)
     return _Signatures(offered, prefix, timestamp, b64encode)
 
 
-def _describe_standard(headers: Headers, body: DeliveryBody) -> Delivery:
-    signed_id = headers.get(f"{_get_header_family(headers)}-id", b"").decode("latin-1") or None
-    return Delivery(_build_type(Scheme.STANDARD_WEBHOOKS, body.find_text("/type")), signed_id)
-
-
-def _get_header_family(headers: Headers) -> str:
+def get_header_family(headers: Headers) -> str:
     """Return the start of the header names: the standard one, or the one that Svix uses."""
     is_svix = "webhook-signature" not in headers and "svix-signature" in headers
     return "svix" if is_svix else "webhook"
@@ -199,7 +199,7 @@ def _require_header(headers: Headers, name: str) -> bytes:
     if value := headers.get(name.lower()):
         return value
     raise SourceSignatureInvalid(
-        f"The request has no {name} header, so its signature cannot be verified. Set a signing "
+        f"The request has no {name} header, so it cannot be verified. Set the "
         "secret at the provider, and check that the inbound webhook was created for this provider."
     )
 
@@ -209,20 +209,9 @@ def _select(items: Sequence[bytes], label: bytes) -> list[bytes]:
     return [item.removeprefix(label) for item in items if item.startswith(label)]
 
 
-def _build_type(scheme: Scheme, name: str | None) -> str:
-    """Return the event type. The prefix rules out the server's types."""
-    is_valid = name and name.isprintable() and len(scheme.type_prefix + name) <= MAX_TYPE_LENGTH
-    return f"{scheme.type_prefix}{name if is_valid else UNKNOWN_TYPE}"
-
-
-class _Provider(NamedTuple):
-    read_signatures: Callable[[Headers], _Signatures]
-    describe: Callable[[Headers, DeliveryBody], Delivery]
-
-
-_PROVIDERS = {
-    Scheme.GITHUB: _Provider(_read_github_signatures, _describe_github),
-    Scheme.STRIPE: _Provider(_read_stripe_signatures, _describe_stripe),
-    Scheme.SLACK: _Provider(_read_slack_signatures, _describe_slack),
-    Scheme.STANDARD_WEBHOOKS: _Provider(_read_standard_signatures, _describe_standard),
+_READERS = {
+    Scheme.GITHUB: _read_github_signatures,
+    Scheme.STRIPE: _read_stripe_signatures,
+    Scheme.SLACK: _read_slack_signatures,
+    Scheme.STANDARD_WEBHOOKS: _read_standard_signatures,
 }

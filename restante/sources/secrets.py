@@ -26,7 +26,7 @@ ROTATION_OVERLAP = timedelta(hours=24)
 """How long a secret stays valid after it is replaced."""
 MAX_OLD_SECRETS = 5
 """Limits the signatures that one request makes the server compute."""
-CHOSEN_SECRET_SCHEMES = frozenset({Scheme.GITHUB, Scheme.STANDARD_WEBHOOKS})
+CHOSEN_SECRET_SCHEMES = frozenset(scheme for scheme in Scheme if not scheme.provider.issues_secret)
 """Schemes whose senders can be given a secret. The other providers issue their own."""
 
 _STANDARD_PREFIX = "whsec_"
@@ -41,7 +41,8 @@ def generate_secret(scheme: Scheme) -> str:
             "/secret", "cannot be generated for this provider. Copy the provider's signing secret"
         )
     key = token_bytes(32)
-    return key.hex() if scheme is Scheme.GITHUB else _STANDARD_PREFIX + b64encode(key).decode()
+    is_standard = scheme is Scheme.STANDARD_WEBHOOKS
+    return _STANDARD_PREFIX + b64encode(key).decode() if is_standard else key.hex()
 
 
 def check_secret(scheme: Scheme, secret: str) -> None:
@@ -65,7 +66,8 @@ def derive_hmac_keys(scheme: Scheme, secret: str) -> list[bytes]:
     Only Standard Webhooks encodes its secrets. Its libraries decode the secret as base64, but some
     senders, such as Polar, use the whole text, so both keys are returned.
     """
-    if scheme is not Scheme.STANDARD_WEBHOOKS:
+    is_signing_token = scheme is Scheme.GITLAB and secret.startswith(_STANDARD_PREFIX)
+    if scheme is not Scheme.STANDARD_WEBHOOKS and not is_signing_token:
         return [secret.encode()]
     encoded = secret.removeprefix("v1,").removeprefix(_STANDARD_PREFIX)  # Supabase shows the v1.
     try:

@@ -1,7 +1,7 @@
-"""Decide which event types a source publishes.
+"""Decide which event types a source publishes, and which supersede each other.
 
 A pattern is an event type, with or without its scheme's prefix: `github.push` or `push`. A final
-`*` matches any ending, as in `stripe.invoice.*`. A GitHub pattern may also name the action, as in
+`*` matches any ending, as in `stripe.invoice.*`. A pattern may also name the action, as in
 `github.issues.opened`.
 """
 
@@ -9,38 +9,40 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+import orjson
+
 from restante.errors import ValidationFailed
-from restante.sources.schemes import MAX_TYPE_LENGTH, Delivery, Scheme
+from restante.sources.schemes import MAX_TYPE_LENGTH, Scheme
 
 MAX_PATTERNS = 100
 
 
-def check_patterns(patterns: Sequence[str]) -> list[str]:
-    """Return the patterns without repeats and surrounding spaces, or raise ValidationFailed."""
+def encode_patterns(field: str, patterns: Sequence[str]) -> str:
+    """Return the distinct patterns as JSON, without surrounding spaces, or raise ValidationFailed."""
     if not 1 <= len(patterns) <= MAX_PATTERNS:
         raise ValidationFailed.at(
-            "/types", f"must have 1 to {MAX_PATTERNS} items. To publish every type, leave it out"
+            f"/{field}", f"must have 1 to {MAX_PATTERNS} items, or be left out"
         )
     stripped = [pattern.strip() for pattern in patterns]
     for index, pattern in enumerate(stripped):
         if not 1 <= len(pattern) <= MAX_TYPE_LENGTH or not pattern.isprintable():
             raise ValidationFailed.at(
-                f"/types/{index}", f"must be 1 to {MAX_TYPE_LENGTH} printable characters"
+                f"/{field}/{index}", f"must be 1 to {MAX_TYPE_LENGTH} printable characters"
             )
         if "*" in pattern[:-1] or "," in pattern:
             raise ValidationFailed.at(
-                f"/types/{index}",
+                f"/{field}/{index}",
                 "must be one event type, such as github.push, and may have * only at its end",
             )
-    return list(dict.fromkeys(stripped))
+    return orjson.dumps(list(dict.fromkeys(stripped))).decode()
 
 
-def is_wanted(patterns: Sequence[str], scheme: Scheme, delivery: Delivery) -> bool:
-    """Return whether one of the patterns matches the delivery."""
-    names = [delivery.type, *([f"{delivery.type}.{delivery.action}"] if delivery.action else [])]
+def matches(patterns: Sequence[str], scheme: Scheme, type_: str, actions: Sequence[str]) -> bool:
+    """Return whether one of the patterns matches the type, alone or with one of the actions."""
+    names = [type_, *(f"{type_}.{action}" for action in actions)]
     prefix = scheme.type_prefix
     return any(
         name.startswith(full[:-1]) if full.endswith("*") else name == full
-        for full in (prefix + pattern.removeprefix(prefix) for pattern in patterns)
+        for full in (prefix + p.removeprefix(prefix).removeprefix(f"{scheme}:") for p in patterns)
         for name in names
     )

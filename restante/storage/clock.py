@@ -16,7 +16,7 @@ from sqlalchemy.sql.expression import FunctionElement
 
 from restante.context import context
 from restante.session import Session
-from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.statements import CompiledStatement
 from restante.storage.types import Instant
 
 CLOCK_TOLERANCE = timedelta(minutes=5)
@@ -71,7 +71,7 @@ def process_now() -> str:
 def process_now_plus(microseconds: int) -> str:
     """Return `process_now()` plus a number of microseconds."""
     now = datetime.now(UTC) + timedelta(microseconds=microseconds)
-    return now.strftime("%Y-%m-%d %H:%M:%S.%f")
+    return now.isoformat(" ", "microseconds").removesuffix("+00:00")
 
 
 def register_clock_functions(driver: Any) -> None:

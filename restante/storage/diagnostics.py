@@ -256,6 +256,5 @@ def _check_sqlite(connection: Connection) -> Iterator[Finding]:
         )
     yield Finding.note(
         "sqlite",
-        "SQLite supports one server process with up to 50 agents, 200 streams and 100,000 stored "
-        "events. For larger workloads, set RESTANTE_DATABASE_URL to a MySQL or MariaDB database.",
+        "SQLite supports one server process. /docs/explanation/scaling says when to move to MySQL.",
     )

@@ -11,6 +11,7 @@ from weakref import WeakValueDictionary
 
 from sqlalchemy import Engine, create_engine, event
 
+from restante.storage import sqlite_statements
 from restante.storage.clock import register_clock_functions
 from restante.storage.failures import Refusal, classify
 from restante.storage.mysql.batch import collect_results
@@ -21,6 +22,9 @@ from restante.storage.mysql.pool import LimitAwarePool
 from restante.storage.url import parse_database_url
 
 POOL_TIMEOUT_SECONDS = 1
+# SQLite restarts its write-ahead log after 1,000 pages of 4 KiB, and then truncates it to this size.
+# With a higher limit, erased content could stay in a part of the file that is never overwritten.
+WAL_LIMIT_BYTES = 1_000 * 4_096
 # The engines of one process share what they learn about a server.
 _connectors: WeakValueDictionary[str, Connector] = WeakValueDictionary()
 
@@ -119,18 +123,18 @@ def _configure_sqlite(engine: Engine) -> Engine:
         register_clock_functions(connection)
         # The built-in function only knows ASCII, unlike that of MySQL.
         connection.create_function("lower", 1, lambda text: text and text.lower())
-        # secure_delete overwrites deleted content, which would otherwise stay in free pages.
         for pragma in (
             "journal_mode=WAL",
             "synchronous=FULL",
             "fullfsync=ON",  # On macOS, a plain fsync leaves the data in the drive's cache.
             "foreign_keys=ON",
-            "secure_delete=ON",
+            "secure_delete=ON",  # Deleted content would otherwise stay in free pages.
+            f"journal_size_limit={WAL_LIMIT_BYTES}",
         ):
             connection.execute(f"PRAGMA {pragma}")
 
     @event.listens_for(engine, "begin")
     def _on_begin(connection: Any) -> None:
-        connection.exec_driver_sql("BEGIN IMMEDIATE")
+        sqlite_statements.execute(connection, "BEGIN IMMEDIATE", [()])
 
     return engine

@@ -29,13 +29,12 @@ class FastSession(Session):
         """Whether to send a mark (see `commit_marks`) along with the first deferred change."""
         self.mark: tuple[str, int] | None = None
         """The connection id and number of that mark, once it has been written."""
-        self._deferred: list[str] = []
-        self._deferred_reads: list[tuple[str, Callable[[Sequence[Row]], None]]] = []
+        self._deferred: list[tuple[str, Callable[[Sequence[Row]], None] | None]] = []
 
     def connection(self) -> Connection:
         """Send any deferred statements and return the connection, with its transaction begun."""
         connection = self._ensure_connection()
-        if self._deferred or self._deferred_reads:
+        if self._deferred:
             self.execute_batch()
         return connection
 
@@ -45,16 +44,16 @@ class FastSession(Session):
 
     def defer(self, *statements: str) -> None:
         """Queue statements to be sent with the next one."""
-        self._deferred += statements
+        self._deferred += [(sql, None) for sql in statements]
 
     def defer_read(self, statement: str, on_rows: Callable[[Sequence[Row]], None]) -> None:
-        """Queue a SELECT to be sent ahead of the next statement.
+        """Queue a SELECT to be sent with the next statement.
 
         `on_rows` runs before that statement's results are returned, and must not use the session.
         The read stays queued until `on_rows` has returned. Code that catches an error of that
         round trip therefore cannot get results or commit without it.
         """
-        self._deferred_reads.append((statement, on_rows))
+        self._deferred.append((statement, on_rows))
 
     def execute_batch(self, *statements: str) -> list[StatementResult]:
         """Send the deferred statements and `statements` in one round trip.
@@ -62,29 +61,30 @@ class FastSession(Session):
         Returns:
             One result for each of `statements`. The results of deferred statements are discarded.
         """
-        deferred, self._deferred = self._deferred, []
-        reads, mark = self._deferred_reads, self.mark
-        if self.marks_commit and mark is None and any(map(changes_data, deferred)):
+        deferred, mark = self._deferred, self.mark
+        self._discard_writes()
+        queued = [sql for sql, _ in deferred]
+        if self.marks_commit and mark is None and any(map(changes_data, queued)):
             mark, sql = next_mark(self._ensure_connection().info)
-            deferred.append(sql)
-        queued = [statement for statement, _ in reads] + deferred
+            queued.append(sql)
         results = execute_batch(self._ensure_connection(), [*queued, *statements])
         self.mark = mark
-        for (_, on_rows), result in zip(reads, results, strict=False):
-            on_rows(result.rows)
-        reads.clear()
+        for (_, on_rows), result in zip(deferred, results, strict=False):
+            if on_rows is not None:
+                on_rows(result.rows)
+        self._deferred.clear()
         return results[len(queued) :]
 
     def commit(self) -> None:
         """Send any deferred statements and commit."""
-        if self._deferred or self._deferred_reads:
+        if self._deferred:
             self.execute_batch()
         if self._connection is not None:
             self._connection.commit()
 
     def rollback(self) -> None:
         """Discard any deferred writes and roll back."""
-        self._deferred.clear()
+        self._discard_writes()
         self.mark = None
         if self._connection is not None:
             self._connection.rollback()
@@ -93,9 +93,11 @@ class FastSession(Session):
         """Return the connection to the pool, rolling back uncommitted work."""
         connection, self._connection = self._connection, None
         self._deferred.clear()
-        self._deferred_reads.clear()
         if connection is not None:
             connection.close()
+
+    def _discard_writes(self) -> None:
+        self._deferred = [(sql, on_rows) for sql, on_rows in self._deferred if on_rows]
 
     def _ensure_connection(self) -> Connection:
         connection = self._connection

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
+from functools import cache
 
 from sqlalchemy import ColumnElement, FromClause, Table, literal_column, select
 
@@ -26,6 +27,7 @@ def load_tenant_status(session: Session, tenant_id: bytes) -> TenantStatus | Non
     return None if status is None else TenantStatus(status)
 
 
+@cache
 def not_suspended(table: Table) -> ColumnElement[bool]:
     """Return the condition that a row of `table` does not belong to a suspended tenant.
 

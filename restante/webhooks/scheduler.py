@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Protocol, TypeVar
 
-from sqlalchemy import select, update
+from sqlalchemy import bindparam, select, update
 
 from restante.accounts.projects import load_projects
 from restante.notifications.tailer import SweepResult, sweep_inboxes
@@ -132,22 +132,11 @@ def load_delivery_permissions(
     if not agent_ids:
         return {}
     grants: defaultdict[bytes, set[Scope]] = defaultdict(set)
-    granted = session.execute(
-        select(granted_scope.c.principal_id, granted_scope.c.scope).where(
-            granted_scope.c.principal_id.in_(sorted(agent_ids))
-        )
-    )
-    for row in granted:
+    values = {"ids": sorted(agent_ids)}
+    for row in session.execute(_GRANTS, values):
         if (parsed := parse_scope(row.scope)) is not None:
             grants[row.principal_id].add(parsed)
-    rows = session.execute(
-        select(
-            principal.c.principal_id,
-            principal.c.tenant_id,
-            principal.c.name,
-            principal.c.answered_by_people,
-        ).where(principal.c.principal_id.in_(sorted(agent_ids)), principal.c.status == "active")
-    ).all()
+    rows = session.execute(_ACTIVE_AGENTS, values).all()
     projects = {t: load_projects(session, t) for t in {row.tenant_id for row in rows}}
     return {
         row.principal_id: DeliveryPermissions(
@@ -222,18 +211,10 @@ class AcquiredLeases:
 def lease_callbacks(session: Session, capacity: Capacity) -> AcquiredLeases:
     """Lease due callbacks as far as `capacity` allows."""
     now = database_now(session)
-    locked = session.execute(
-        select(callback.c.callback_id)
-        .where(callback.c.due_at <= now, not_suspended(callback))
-        .order_by(callback.c.due_at)
-        .limit(SCAN_LIMIT)
-        .with_for_update(skip_locked=True)
-    )
-    ids = list(locked.scalars())
+    ids = session.scalars(_LOCK_DUE, {"now": now, "limit": SCAN_LIMIT}).all()
     if not ids:
         return AcquiredLeases([], has_more=False)
-    query = select_callbacks().where(callback.c.callback_id.in_(ids)).order_by(callback.c.due_at)
-    due = CALLBACKS.all(session, query)
+    due = [CALLBACKS.build(row) for row in session.execute(_CALLBACKS_BY_ID, {"ids": ids})]
     permissions = load_delivery_permissions(session, {hook.agent_id for hook in due})
     pairs = {
         (hook.agent_id, project.id)
@@ -310,3 +291,23 @@ def _set_due(session: Session, ids: Sequence[bytes], due_at: datetime, **values:
             .where(callback.c.callback_id.in_(ids), callback.c.status == Status.ACTIVE.value)
             .values(due_at=due_at, **values)
         )
+
+
+# These run every second while a callback is active, so they are built only once.
+_IDS: Any = bindparam("ids", expanding=True)
+_LOCK_DUE = (
+    select(callback.c.callback_id)
+    .where(callback.c.due_at <= bindparam("now"), not_suspended(callback))
+    .order_by(callback.c.due_at)
+    .limit(bindparam("limit"))
+    .with_for_update(skip_locked=True)
+)
+_CALLBACKS_BY_ID = (
+    select_callbacks().where(callback.c.callback_id.in_(_IDS)).order_by(callback.c.due_at)
+)
+_GRANTS = select(*granted_scope.c["principal_id", "scope"]).where(
+    granted_scope.c.principal_id.in_(_IDS)
+)
+_ACTIVE_AGENTS = select(
+    *principal.c["principal_id", "tenant_id", "name", "answered_by_people"]
+).where(principal.c.principal_id.in_(_IDS), principal.c.status == "active")

@@ -34,6 +34,8 @@ def main() -> None:
     # Imported objects live until exit. Hiding them from the garbage collector cuts start-up by 40%.
     gc.disable()
     cli = import_module("restante_server.cli.main")
+    if len(sys.argv) > 1:
+        cli.main.commands.get(sys.argv[1])  # This imports the subcommand.
     gc.freeze()
     gc.enable()
     cli.main()

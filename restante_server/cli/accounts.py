@@ -30,7 +30,7 @@ from restante_server.cli.base import (
 from restante_server.cli.output import format_cell, print_page, print_result, serialize_fields
 from restante_server.cli.public_url import load_public_url
 from restante_server.cli.transactions import run, run_as_admin, select_tenant
-from restante_server.logs import escape_unprintable
+from restante_server.escaping import escape_unprintable
 
 A2A_HELP = (
     "Let A2A clients call the agent at /a2a/AGENT_ID. Its agent card makes its name, description "

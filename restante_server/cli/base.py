@@ -25,8 +25,8 @@ from restante.accounts.names import REASON_MESSAGE, REASON_PATTERN
 from restante.errors import RestanteError, ValidationFailed
 from restante_server.cli.output import JSON_KEY
 from restante_server.cli.transactions import select_tenant
-from restante_server.config import SettingsError
-from restante_server.logs import escape_unprintable
+from restante_server.config import SettingsError, warn_about_unknown_variables
+from restante_server.escaping import escape_unprintable
 
 MAX_PAGE_SIZE = 1000
 TENANT_HELP = "The tenant's ID or name. Optional while there is only one tenant."
@@ -49,6 +49,9 @@ class Command(click.Command):
 
     def invoke(self, ctx: click.Context) -> Any:
         ctx.meta[JSON_KEY] = ctx.params.pop("json")
+        # These three report unknown variables in their own format.
+        if self.name not in ("serve", "maintain", "doctor"):
+            warn_about_unknown_variables()
         try:
             return super().invoke(ctx)
         except SettingsError as error:

@@ -38,7 +38,7 @@ from restante_server.cli.transactions import (
     open_engine,
 )
 from restante_server.config import PUBLIC_URL_FILE, BackupSettings, Settings, load_settings
-from restante_server.logs import escape_unprintable
+from restante_server.escaping import escape_unprintable
 
 
 @click.group(cls=Group)

@@ -102,7 +102,11 @@ def _create_demo_tenant(session: Session) -> tuple[EnrolledClient, EnrolledClien
         projects={PROJECT: project},
     )
     first = Publication(
-        recipients=(agent.id,), project=PROJECT, type="greeting", payload=FIRST_EVENT
+        recipients=(agent.id,),
+        project=PROJECT,
+        type="greeting",
+        title="Welcome",
+        payload=FIRST_EVENT,
     )
     publish(session, author, [first])
     return agent, producer

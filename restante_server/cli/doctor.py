@@ -1,4 +1,4 @@
-"""The checks of `restante doctor`: settings, host, database, schema, clocks and proxy.
+"""`restante doctor` and its checks: settings, host, database, schema, clocks and proxy.
 
 `Doctor` runs them all. Many checks look for settings that are valid on their own but do not fit
 each other, the host or the database. docs/reference/doctor.md lists every finding.
@@ -6,7 +6,11 @@ each other, the host or the database. docs/reference/doctor.md lists every findi
 
 from __future__ import annotations
 
+import dataclasses
+import os
 import resource
+import signal
+import sys
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime
@@ -15,6 +19,7 @@ from pathlib import Path
 from typing import Literal
 from urllib.parse import urlsplit
 
+import click
 from pymysql.constants import CR
 from sqlalchemy import Engine, func, select, text
 from sqlalchemy.exc import DBAPIError
@@ -40,7 +45,10 @@ from restante.storage.mysql.rewind import REWOUND_ADVICE
 from restante.storage.tables.inbox import inbox
 from restante.storage.transaction import Database
 from restante.storage.url import parse_database_url
+from restante_server.app_root import MIGRATIONS
 from restante_server.cli import connection_check
+from restante_server.cli.base import command
+from restante_server.cli.output import print_result
 from restante_server.cli.proxy_check import check_proxy
 from restante_server.cli.self_test import RoundTrip, explain_error, refusal_remedy
 from restante_server.config import Settings, SettingsError, is_loopback, load_settings
@@ -55,6 +63,7 @@ TYPICAL_PROXY_TIMEOUT_SECONDS = 60
 MAX_TIMER_LAG_SECONDS = 30.0
 _EMPTY_GRANT = "GRANT USAGE ON "
 MAX_CLOCK_SKEW_SECONDS = 5.0
+MAX_SQLITE_AGENTS = 1_000
 
 
 def check_settings(settings: Settings) -> Iterator[Finding]:
@@ -161,11 +170,11 @@ def check_database_grants(grants: Iterable[str]) -> Iterator[Finding]:
 
 def check_sqlite_size(agents: int, pending: float) -> Iterator[Finding]:
     """Warn if SQLite holds too many agents or pending events."""
-    if agents > 50 or pending > 100_000:
+    if agents > MAX_SQLITE_AGENTS or pending > 100_000:
         yield Finding.warning(
             "sqlite_size",
-            f"SQLite holds {agents} agents and {pending:.0f} pending events. Above 50 agents or "
-            "100,000 events, requests slow down. Move to MySQL or MariaDB with `restante db copy`.",
+            f"SQLite holds {agents} agents and {pending:.0f} pending events, more than has been "
+            "measured. If requests are slow, move to MySQL or MariaDB with `restante db copy`.",
         )
 
 
@@ -254,8 +263,9 @@ class Doctor:
                 message = f"Cannot connect to the database {self.database}: {error.orig.args[-1]}."
             elif settings.embedded:
                 message = (
-                    f"SQLite cannot use {settings.database_file}: {error.orig}. Check the path in "
-                    "RESTANTE_DATABASE_URL, or restore a backup."
+                    f"SQLite cannot use {settings.database_file}: {error.orig}. Check the free "
+                    "disk space and the path in RESTANTE_DATABASE_URL. Restore a backup only if "
+                    "the file is damaged."
                 )
             self.findings.append(Finding.fatal("database", message))
         except Overloaded as error:
@@ -410,3 +420,52 @@ def check_identity_provider(settings: Settings, database: Database) -> Iterator[
                 f"{error.detail}"
             )
             yield Finding.warning("identity_provider", message)
+
+
+@command(examples=["restante doctor", "restante doctor --url https://inbox.example.com"])
+@click.option(
+    "--url", metavar="URL", help="Test the running server at this URL, and its reverse proxy."
+)
+@click.option(
+    "--patient",
+    is_flag=True,
+    help="With --url, also check that an idle stream stays open until its first heartbeat. This "
+    "usually takes 30 seconds.",
+)
+def doctor(*, url: str | None, patient: bool) -> None:
+    """Check the settings and the database, and run a self-test.
+
+    The self-test gets a token, then publishes, claims and acknowledges an event. The test data is
+    deleted afterwards. The command exits with status 1 if the server would not start or the
+    self-test fails.
+    """
+    # SIGTERM acts like Ctrl-C, so that the test data is deleted.
+    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    click.get_current_context().call_on_close(lambda: signal.signal(signal.SIGTERM, previous))
+    checks = Doctor(url, patient=patient)
+    checks.run(MIGRATIONS, os.environ)
+    report = {
+        "ok": checks.ok,
+        "server": checks.server,
+        "database": checks.database,
+        "connection": checks.connection and dataclasses.asdict(checks.connection),
+        "self_test": checks.self_test,
+        "findings": [dataclasses.asdict(finding) for finding in checks.findings],
+    }
+    lines = [
+        f"{'ERROR' if f.level is Severity.FATAL else f.level.upper():8} {f.subject}: {f.message}"
+        for f in checks.findings
+    ]
+    known = [part for part in (checks.server, checks.database) if part != "none"]
+    database_line = f"Database: {', '.join(known) or 'not checked'}"
+    if checks.connection is not None:
+        database_line += f"\nConnection: {checks.connection}"
+    target = "in this process" if url is None else f"against {checks.url}"
+    result = {
+        "passed": f"Self-test passed {target}: token, publish, claim, ack.",
+        "failed": "Self-test failed.",
+        "skipped": "Self-test (token, publish, claim, ack) not run: fix the errors above first.",
+    }[checks.self_test]
+    text = "\n".join([database_line, *lines, result, *([] if lines else ["No problems found."])])
+    print_result(report, text)
+    sys.exit(0 if checks.ok else 1)

@@ -11,7 +11,7 @@ import click
 
 from restante.storage.clock import format_timestamp
 from restante.storage.pagination import Page
-from restante_server.logs import escape_unprintable
+from restante_server.escaping import escape_unprintable
 
 JSON_KEY = "restante.as_json"
 """The key in click's `Context.meta` that holds the value of `--json`."""

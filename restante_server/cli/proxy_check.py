@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import re
 import time
 import urllib.error
@@ -31,6 +32,7 @@ UNNORMALIZED_PATHS = ("/problems//not-found", "/x/../problems", "/x/%2e%2e/probl
 """Paths that return 404 unless a proxy normalizes them."""
 LARGE_BODY_BYTES = 7 * 1024 * 1024
 NETWORK_ERRORS = (OSError, HTTPException)
+_HEADER = re.compile(r"(?ai)(?!(?:host|(?:proxy-)?authorization):)([\w.-]+):[ \t]*([ -~]+)")
 _ORIGIN = re.compile(r"https?://[^/?#@]+")
 
 
@@ -52,6 +54,13 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
 
 def _open(request: urllib.request.Request, timeout: float) -> Any:
     """Open a request. It uses HTTPS_PROXY only for https to a remote host, which is tunneled."""
+    request.add_header("User-Agent", "restante-doctor")  # Some gates block urllib's default.
+    for line in filter(str.strip, os.environ.get("RESTANTE_HEADERS", "").split("\n")):
+        if (header := _HEADER.fullmatch(line.strip())) is None:
+            raise HTTPException(
+                "each line of RESTANTE_HEADERS must be `Name: value`, and not Host or Authorization"
+            )
+        request.add_header(header[1], header[2])
     url = urlsplit(request.full_url)
     is_direct = url.scheme != "https" or is_loopback(url.hostname or "")
     proxies = urllib.request.ProxyHandler({} if is_direct else None)
@@ -90,7 +99,9 @@ def check_proxy(
 
 def _check_public_url(url: str) -> Iterator[Finding]:
     if not send_request(f"{url}{PUBLIC_PATH}").is_from_restante:
-        raise HTTPException("the response has no Restante-Version header")
+        raise HTTPException(
+            "the response has no Restante-Version header. For an access gate, set RESTANTE_HEADERS"
+        )
     metadata = json.loads(send_request(f"{url}/.well-known/oauth-authorization-server").body)
     if metadata["issuer"] != url:
         yield Finding.warning(

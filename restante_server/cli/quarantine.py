@@ -26,6 +26,7 @@ from restante.quarantine.jobs import JobState, TriageAction, TriageJob, TriageRe
 from restante.quarantine.listing import list_quarantined
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_detail import EventContent, inspect_event, read_content
+from restante.reporting.event_labels import load_labels
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
@@ -36,7 +37,7 @@ from restante_server.cli.accounts import find_agent
 from restante_server.cli.jobs import finish_job
 from restante_server.cli.progress import Progress
 from restante_server.cli.transactions import get_administrator, open_database, run_as_admin
-from restante_server.logs import escape_unprintable
+from restante_server.escaping import escape_unprintable
 
 QUARANTINE_REASONS = ("attempts_exhausted", "release_loop", "rejected", "loop")
 MAX_STAGGER_SECONDS = 3600
@@ -192,6 +193,7 @@ def show(tenant: str, event_id: str, *, unredacted: bool) -> None:
             "timeline": event.timeline,
         }
         reader = admin if unredacted else replace(admin, role=Role.OPERATOR)
+        facts["title"] = load_labels(session, reader, [event_id])[event_id].title
         return facts, read_content(session, reader, raw_id)
 
     facts, content = run_as_admin(tenant, work)

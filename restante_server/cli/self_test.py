@@ -40,6 +40,7 @@ _REMEDIES = {
         "The database is read-only. Point RESTANTE_DATABASE_URL at the primary, or make the "
         "SQLite file and its directory writable for this user."
     ),
+    Refusal.DISK_FULL: "Free up space on the database's disk, or enlarge it.",
     Refusal.LIMIT: (
         "Raise that limit in the database. For a connection limit, you can also lower "
         "RESTANTE_DATABASE_SLOTS and RESTANTE_DATABASE_JOB_SLOTS on the running servers."

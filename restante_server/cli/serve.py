@@ -105,7 +105,8 @@ def load_serve_settings(host: str, port: int | None) -> tuple[Settings, int]:
     if not is_loopback(host):
         raise SettingsError(
             f"RESTANTE_PUBLIC_URL is not set, but --host {host} accepts remote "
-            "connections. Set RESTANTE_PUBLIC_URL to the https URL that clients use."
+            "connections. Set RESTANTE_PUBLIC_URL to the https URL that clients use. For a "
+            "private network, see docs/how-to/run-a-server-at-home.md."
         )
     name = f"[{host}]" if ":" in host else host
     return load_settings(public_url=f"http://{name}" + (f":{port}" if port != 80 else "")), port
@@ -160,7 +161,7 @@ def serve(host: str, port: int | None, *, workers: int | None, demo: bool) -> No
     engine = make_engine(settings.database_url, busy_seconds=10)
     try:
         banner_data |= _check_database_server(engine, settings.redacted_database_url)
-        if demo and settings.embedded:
+        if demo and settings.embedded and schema.revision(engine) != schema.newest(MIGRATIONS):
             migrate.upgrade(engine, MIGRATIONS)
         schema.check(engine, MIGRATIONS)
         if not settings.embedded:

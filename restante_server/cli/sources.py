@@ -33,6 +33,8 @@ from restante_server.config import load_settings
 
 SECRET_VARIABLE = "RESTANTE_SOURCE_SECRET"
 RECIPIENT_HELP = "The name or ID of an agent that gets the events. Repeat the option for more."
+HEADER_HELP = "For hmac and token: the header that has the signature or token."
+PLACE_HELP = "For hmac and token: the header or JSON Pointer that has {}. '' removes it."
 TYPE_HELP = (
     "Publish only this event type, such as github.push or 'stripe.invoice.*'. Repeat the option "
     "for more. Deliveries of other types are dropped and cannot be redelivered."
@@ -47,13 +49,26 @@ setting_options = base.combine_options(
         "--ordering-key-pointer",
         metavar="POINTER",
         help="A JSON Pointer into the body, such as /repository/id. Events with the same value there "
-        "are handled in order.",
+        "are handled in order. By default, those of one pull request, issue or alert are.",
     ),
     click.option(
         "--include-own-messages/--ignore-own-messages",
         default=None,
-        help="Whether to publish a Slack app's own messages. They are ignored by default.",
+        help="Whether to publish a Slack app's own messages, and comments and reviews by GitHub "
+        "bots. They are ignored by default.",
     ),
+    click.option(
+        "--supersede-type",
+        "supersede_types",
+        multiple=True,
+        metavar="TYPE",
+        help="Of the waiting events with these types and one ordering key, keep only the newest. "
+        "Repeat the option, as in pull_request.opened and pull_request.synchronize.",
+    ),
+    click.option("--signature-header", metavar="NAME", help=HEADER_HELP),
+    click.option("--type-from", metavar="PLACE", help=PLACE_HELP.format("the event type")),
+    click.option("--id-from", metavar="PLACE", help=PLACE_HELP.format("the delivery's ID")),
+    click.option("--title-from", metavar="PLACE", help=PLACE_HELP.format("the event's title")),
 )
 """The options that `create` and `update` pass on unchanged. Each is named after a field of `Source`."""
 secret_option = click.option(
@@ -89,7 +104,8 @@ def source() -> None:
     "--scheme",
     required=True,
     type=click.Choice([scheme.value for scheme in Scheme]),
-    help="How the provider signs its deliveries.",
+    metavar="SCHEME",
+    help=f"The provider, or how it signs its deliveries: {', '.join(Scheme)}.",
 )
 @click.option("--project", required=True, metavar="SLUG", help="The project of the events.")
 @click.option(
@@ -116,9 +132,9 @@ def create(
 ) -> None:
     """Create an inbound webhook and print its URL.
 
-    If you give no secret, the schemes github and standard_webhooks get a random one, which is printed
-    once. Stripe and Slack issue their own. You can set it later with `restante source
-    set-secret`, and the inbound webhook refuses every delivery until then.
+    If you give no secret, a random one is printed once. Linear, PagerDuty, Sentry, Slack and Stripe
+    issue their own. Set it later with `restante source set-secret`. Until then, the inbound webhook
+    refuses every delivery.
     """
     provider, secret, generated = Scheme(scheme), _read_secret(secret_file), None
     if secret is None and provider in source_secrets.CHOSEN_SECRET_SCHEMES:
@@ -186,18 +202,22 @@ def show(tenant: str, reference: str) -> None:
 @click.option("--type", "types", multiple=True, metavar="TYPE", help=TYPE_HELP)
 @click.option("--all-types", is_flag=True, help="Publish every event type.")
 @setting_options
-@click.option("--no-ordering-key", is_flag=True, help="Publish events without an ordering key.")
+@click.option(
+    "--no-ordering-key", is_flag=True, help="Remove the pointer, and use the default key."
+)
+@click.option("--no-supersede", is_flag=True, help="Stop superseding events.")
 @click.option(
     "--revoke-old-secrets", is_flag=True, help="Stop accepting replaced secrets immediately."
 )
 def update(tenant: str, reference: str, *, revoke_old_secrets: bool, **options: Any) -> None:
     """Change an inbound webhook's settings. Its URL stays the same.
 
-    SOURCE is the inbound webhook's name or ID. --recipient and --type replace the whole list.
+    SOURCE is the inbound webhook's name or ID. Options that can be repeated replace the whole list.
     """
     changes = base.select_given(options)
     for flag, field, both in (
         ("all_types", "types", "--type or --all-types"),
+        ("no_supersede", "supersede_types", "--supersede-type or --no-supersede"),
         ("no_ordering_key", "ordering_key_pointer", "--ordering-key-pointer or --no-ordering-key"),
     ):
         if changes.pop(flag):
@@ -228,9 +248,8 @@ def rotate_secret(
 
     SOURCE is the inbound webhook's name or ID. The old secret stays valid for 24 hours.
 
-    If you give no secret, the schemes github and standard_webhooks get a random one, which is printed
-    once. For Stripe and Slack, the command prompts for the provider's secret, or reads it from
-    standard input.
+    If you give no secret, a random one is printed once. If the provider issues its own, the command
+    prompts for it, or reads it from standard input.
     """
     current = run_as_admin(tenant, _find_source, reference)
     secret, generated = _read_secret(secret_file), None
@@ -355,11 +374,17 @@ def _describe(found: manage.SourceDetails, names: dict[str, str]) -> str:
         "Project": found.project,
         "Recipients": ", ".join(names.get(agent_id, agent_id) for agent_id in found.recipients),
         "Types": ", ".join(found.types or ["all"]),
-        "Ordering key": found.ordering_key_pointer or "none",
+        "Superseding": ", ".join(found.supersede_types),
+        "Ordering key": found.ordering_key_pointer
+        or ("default" if found.scheme.provider.ordering_keys else "none"),
+        "Header": found.signature_header,
+        "Type from": found.type_from,
+        "ID from": found.id_from,
+        "Title from": found.title_from,
     }
-    if found.scheme is Scheme.SLACK:
+    if found.scheme in (Scheme.SLACK, Scheme.GITHUB):
         facts["Own messages"] = "published" if found.include_own_messages else "ignored"
-    lines = [f"{label + ':':<15}{value}" for label, value in facts.items()]
+    lines = [f"{label + ':':<14} {value}" for label, value in facts.items() if value]
     lines += ["", f"{'outcome':<15}{'count':<8}last"]
     for outcome in Outcome:
         count = found.counts[outcome]

@@ -20,6 +20,8 @@ from functools import partial
 from math import inf
 from typing import NamedTuple
 
+from gevent.monkey import is_module_patched
+
 from restante.context import PAGE_BYTES
 from restante.errors import Overloaded
 from restante_server.fairness.semaphore import ANONYMOUS, FairSemaphore, Owner
@@ -66,6 +68,8 @@ MAX_WAIT_SECONDS = 10.0
 CONNECTION_WAIT_SECONDS = 1.0
 YIELD_SECONDS = 0.000_001
 """Any sleep above zero makes gevent look at the other sockets."""
+SLICE_SECONDS, PAUSE_SECONDS = 0.02, 0.001
+"""The CPU time after which `pace` pauses, and the length of the pause."""
 GIVE_WAY_SECONDS = dict.fromkeys(Queue, 0.03) | {Queue.LARGE: 0.002}
 """The delay of a turn, see `must_give_way`. A large inbound webhook needs over a hundred turns."""
 ANONYMOUS_DELAY_FACTOR = 5
@@ -82,10 +86,23 @@ _TOO_BUSY = (
 
 current_ticket: ContextVar[Ticket | None] = ContextVar("ticket", default=None)
 """The ticket of the request that is being served. Background jobs have none."""
+_slice_started_at: ContextVar[float] = ContextVar("slice_started_at", default=0.0)
 
 
-def use_connection() -> AbstractContextManager[None]:
+def pace() -> None:
+    """Let other requests run if this request or job has used up its slice of CPU time.
+
+    Call it between the items of a long computation, but never in a transaction.
+    """
+    if time.thread_time() - _slice_started_at.get() >= SLICE_SECONDS and is_module_patched("time"):
+        time.sleep(PAUSE_SECONDS)
+        _slice_started_at.set(time.thread_time())
+
+
+def use_connection(*, is_sqlite: bool) -> AbstractContextManager[None]:
     """Hold a connection for the current request, if there is one. This is `Database.gate`."""
+    if is_sqlite:  # Its statements use no socket, so gevent never switches during or between them.
+        pace()
     ticket = current_ticket.get()
     return nullcontext() if ticket is None else ticket.use_connection()
 
@@ -194,6 +211,7 @@ class Ticket:
         self.has_had_turn = self.is_running = False
         self._body_bytes = 0
         self._started_at = 0.0
+        _slice_started_at.set(time.thread_time())
 
     def take_turn(self) -> None:
         """Wait until the request may run, unless it is running. Raises Overloaded."""
@@ -206,6 +224,7 @@ class Ticket:
         # Requests that never wait would otherwise run one after another, and never form a queue.
         time.sleep(GIVE_WAY_SECONDS[self.queue] if gives_way else YIELD_SECONDS)
         self._started_at = time.monotonic()
+        _slice_started_at.set(time.thread_time())
         if self.queue is not Queue.URGENT and scheduler.response_memory.is_overdrawn(self.owner):
             raise Overloaded(_TOO_BUSY)
 

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import cache
 
 from sqlalchemy.exc import SQLAlchemyError
 
@@ -42,8 +43,8 @@ class Job:
     Attributes:
         database: The database that the job works on.
         name: The job's name in logs and in the output of `restante maintain`.
-        pause_seconds: The interval between passes, with 20% jitter. It doubles after each failed
-            pass, up to five seconds.
+        pause_seconds: The interval between passes. It doubles after each failed pass, up to five
+            seconds.
         run: Takes the job and does one pass. See `run_once`.
         runs_at_stop: Whether a last pass follows the loop, to save what is still in memory.
         due: Finds the time of the job's next work. Until then, a pass runs only this query. While
@@ -151,20 +152,28 @@ class Job:
 
     def _run_if_due(self) -> float:
         """Do one pass unless its work is not due yet, and return the seconds to pause."""
-        started_at = time.monotonic()
         if self.due is not None:
             age = max(self.database.run(self.due.load_ages).values(), default=timedelta.min)
             if age < timedelta(0):
-                return min(-age.total_seconds(), self.next_pause(0))
+                return min(-age.total_seconds(), self.next_pause())
         if self.run_once().get("more"):
             return 0.0
-        pause = self.next_pause(time.monotonic() - started_at)
+        pause = self.next_pause()
         return pause if self.due is None else min(pause, 1.0)
 
-    def next_pause(self, took_seconds: float) -> float:
-        """Return the seconds to wait after a pass that took `took_seconds`."""
-        pause = max(self.pause_seconds - took_seconds, self.pause_seconds / 5)
-        return pause * random.uniform(0.8, 1.2)  # noqa: S311 - jitter
+    def next_pause(self) -> float:
+        """Return the seconds until the next multiple of the interval.
+
+        The jobs of a process thereby wake up together, which takes much less CPU time.
+        """
+        shortest = self.pause_seconds / 10  # The pass may have been slow, or have started early.
+        return shortest + (_get_phase() - time.monotonic() - shortest) % self.pause_seconds
+
+
+@cache
+def _get_phase() -> float:
+    """Return a random offset in seconds, which keeps this process out of step with the others."""
+    return random.uniform(0, 3_600)  # noqa: S311 - jitter
 
 
 def log_failure(message: str, verb: str, error: Exception, **fields: object) -> None:

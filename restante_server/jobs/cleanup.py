@@ -57,7 +57,8 @@ EXPIRY_COLUMNS = (
     (accounts_tables.sign_in_link.c.expires_at, timedelta(days=1)),
     (auth_tables.refresh_token.c.expires_at, timedelta(days=1)),
     (accounts_tables.failed_attempt.c.window_started_at, timedelta(days=1)),
-    (sample.c.sampled_at, timedelta(days=3)),
+    # The alert for a growing backlog looks back the furthest, up to 20 minutes.
+    (sample.c.sampled_at, timedelta(hours=1)),
     (commit_mark.c.marked_at, MARK_RETENTION),
     (tenant_history.c.expires_at, timedelta(0)),
     (inbox_history.c.expires_at, timedelta(0)),

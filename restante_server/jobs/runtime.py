@@ -30,6 +30,7 @@ from restante.notifications.peers import LocalPeers
 from restante.notifications.tailer import NotificationPruner
 from restante.reporting.stats.counters import CounterBuffer
 from restante.reporting.stats.samples import SLOT_SECONDS
+from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.storage.due import DueQuery
 from restante.storage.engine import make_engine
 from restante.storage.mysql.rewind import RewindDetector, SharedMark
@@ -73,12 +74,13 @@ def make_maintenance_jobs(
     job = partial(Job, database)
     tenth_of_retention = max(1, database.context.limits.retention_seconds / 10)
     prune = partial(delete_expired_rows, notifications=NotificationPruner())
+    depths = DepthSnapshot() if notifier is None else notifier.depths
     jobs = [
         job("clock", 10.0, ClockChecker().run),
         job("timers", 1.0, passes.run_inbox_timers, due=DUE_TIMERS),
         job("retention", min(3_600.0, tenth_of_retention), apply_retention),
         job("pruner", min(60.0, tenth_of_retention), prune),
-        job("sampler", stats.SAMPLE_SECONDS, stats.write_sample),
+        job("sampler", stats.SAMPLE_SECONDS, partial(stats.write_sample, snapshot=depths)),
         job("key_rotation", 60.0, passes.rotate_server_keys),
         job("triage", 2.0, passes.advance_triage_job, due=DueQuery(triage_job.c.due_at)),
         job("assignments", 5.0, passes.reroute_assignments, due=DueQuery(assignment.c.due_at)),

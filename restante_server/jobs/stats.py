@@ -10,17 +10,20 @@ from __future__ import annotations
 import heapq
 import time
 from collections import Counter, deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 
 from restante.inbox.timers import oldest_due
+from restante.notifications.notify import record_change
+from restante.notifications.tailer import find_last_id
 from restante.reporting.stats import samples
 from restante.reporting.stats.arrivals import count_arrivals, save_arrivals
-from restante.reporting.stats.counters import CounterBuffer, add_counts
-from restante.reporting.stats.depths import INBOXES_PER_BATCH, InboxDepth, measure_depths
+from restante.reporting.stats.counters import ActivityCounts, CounterBuffer, CounterKey, add_counts
+from restante.reporting.stats.depths import InboxDepth, list_sampled_tenants, measure_depths
 from restante.reporting.stats.inbox_history import write_depth_history
+from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.reporting.stats.tenant_history import write_tenant_depths
 from restante.session import Session
 from restante.storage.clock import database_now
@@ -35,56 +38,65 @@ from restante_server.streams import OpenStreams
 TOP_INBOXES = 20
 """The number of fullest inboxes that get their own depth metric."""
 SAMPLE_SECONDS = 45.0
-"""The charts need a sample in every minute, and a job's pause varies by 20%."""
+"""The charts need a sample in every minute, even if a pass is late."""
 COUNTS_PER_BATCH = 200
 RATE_WINDOW_SECONDS = 60.0
 PASSES_PER_SAMPLE = 3
 
 
-def write_sample(job: Job) -> JobResult:
-    """Write a sample, unless another process has taken the current time slot."""
-    slot = job.database.run(samples.reserve_slot)
+def write_sample(job: Job, snapshot: DepthSnapshot) -> JobResult:
+    """Update the snapshot and write a sample, unless another process has taken the time slot."""
+    run = job.database.run
+    slot = run(samples.reserve_slot)
     if slot is None:
         return {"samples": 0}
-    inboxes = _load_depths(job)
-    now, oldest_timer = job.database.run(_load_now_and_oldest_timer)
-    record_arrivals(job)
-    written: list[InboxDepth] = []
-    for start in range(0, len(inboxes), INBOXES_PER_BATCH):
-        batch = inboxes[start : start + INBOXES_PER_BATCH]
-        written += job.database.run(partial(_write_batch, at=now, batch=batch))
-    values = _compute_sample(written, now, oldest_timer)
-    job.database.run(lambda session: samples.write_samples(session, slot, values))
-    # Write the tenant totals last, because they mark the slot's inbox depths as complete.
-    tenants = job.database.run(lambda session: write_tenant_depths(session, now, written))
-    return {"samples": len(values), "tenants": tenants}
+    now, last_id = run(lambda session: (database_now(session), find_last_id(session)))
+    changed = run(lambda session: snapshot.list_changed(session, now, last_id))
+    inboxes = {} if changed is None else dict(snapshot.inboxes)
+    if changed != []:
+        for batch in _iter_depths(job, changed):
+            run(partial(_write_batch, at=now, batch=batch))
+            inboxes |= {depth.recipient_id: depth for depth in batch}
+        record_arrivals(job, changed)
+    inboxes = {id_: depth for id_, depth in inboxes.items() if depth.projects}
+    snapshot.at, snapshot.notification_id, snapshot.inboxes = now, last_id, inboxes
+    # Write the totals last, because they mark the slot's inbox depths as complete.
+    return run(partial(_write_totals, slot=slot, now=now, inboxes=inboxes.values()))
 
 
-def record_arrivals(job: Job) -> None:
-    """Add the events that have arrived since the last pass to the history."""
+def record_arrivals(job: Job, only: Sequence[bytes] | None = None) -> None:
+    """Add the new events of all inboxes, or `only` of some, to the history."""
     after: bytes | None = b""
     while after is not None and not job.is_stopping:
-        batch = job.database.run(partial(count_arrivals, after=after))
+        batch = job.database.run(partial(count_arrivals, after=after, only=only))
         if batch.marks:
             job.database.run(partial(save_arrivals, batch=batch))
         after = batch.next_after
 
 
-def _load_depths(job: Job) -> list[InboxDepth]:
-    result: list[InboxDepth] = []
+def _iter_depths(job: Job, only: Sequence[bytes] | None) -> Iterator[list[InboxDepth]]:
     after: bytes | None = b""
     while after is not None:
-        batch, after = job.database.run(partial(measure_depths, after=after))
-        result += batch
-    return result
+        batch, after = job.database.run(partial(measure_depths, after=after, only=only))
+        if batch:
+            yield batch
 
 
-def _write_batch(session: Session, at: datetime, batch: list[InboxDepth]) -> list[InboxDepth]:
-    """Write and return the depths of those inboxes whose tenant has not been deleted meanwhile."""
+def _write_batch(session: Session, at: datetime, batch: list[InboxDepth]) -> None:
+    """Write the depths of those inboxes whose tenant has not been deleted meanwhile."""
     existing = find_tenant_ids(session, [depth.recipient_id for depth in batch])
-    if batch := [depth for depth in batch if depth.recipient_id in existing]:
-        write_depth_history(session, at, batch)
-    return batch
+    write_depth_history(session, at, [depth for depth in batch if depth.recipient_id in existing])
+
+
+def _write_totals(
+    session: Session, slot: datetime, now: datetime, inboxes: Iterable[InboxDepth]
+) -> JobResult:
+    tenant_ids = list_sampled_tenants(session)
+    inboxes = [depth for depth in inboxes if depth.tenant_id in tenant_ids]
+    values = _compute_sample(inboxes, now, oldest_due(session))
+    samples.write_samples(session, slot, values)
+    write_tenant_depths(session, now, tenant_ids, inboxes)
+    return {"samples": len(values), "tenants": len(tenant_ids)}
 
 
 def _compute_sample(
@@ -111,10 +123,6 @@ def _age_seconds(since: datetime | None, now: datetime) -> float:
     return 0.0 if since is None else max(0.0, (now - since).total_seconds())
 
 
-def _load_now_and_oldest_timer(session: Session) -> tuple[datetime, datetime | None]:
-    return database_now(session), oldest_due(session)
-
-
 def save_history(job: Job, counters: CounterBuffer) -> JobResult:
     """Write the counts that this process has buffered."""
     counts = counters.drain()
@@ -122,12 +130,17 @@ def save_history(job: Job, counters: CounterBuffer) -> JobResult:
     try:
         for start in range(0, len(keys), COUNTS_PER_BATCH):
             batch = {key: counts[key] for key in keys[start : start + COUNTS_PER_BATCH]}
-            job.database.run(partial(add_counts, counts=batch))
+            job.database.run(partial(_save_counts, counts=batch))
             for key in batch:
                 del counts[key]
     finally:
         counters.restore(counts)
     return {"inboxes": len({key.recipient_id for key in keys})}
+
+
+def _save_counts(session: Session, counts: Mapping[CounterKey, ActivityCounts]) -> None:
+    for recipient_id in add_counts(session, counts):
+        record_change(session, recipient_id)
 
 
 @dataclass

@@ -28,7 +28,8 @@ MAX_UNCHECKED_HEARTBEATS = 3
 MAX_STREAMS_PER_CHECK = 1_000
 DISCONNECT_PROBE_PASSES = 5
 """A closed connection is detected within this many passes."""
-LIVENESS_UPDATE_PASSES = 5
+LIVENESS_UPDATE_PASSES = 10
+"""A third of `NODE_TIMEOUT`. Each update is a write that the database syncs to disk."""
 
 
 def _iter_with_pauses(streams: Sequence[Stream], *, every: int) -> Iterator[Stream]:

@@ -8,12 +8,14 @@ before prometheus_client is imported.
 # ruff: noqa: E402 - gevent must patch the standard library before any other import.
 from __future__ import annotations
 
+import gc
+
 from gevent import monkey
 
+gc.disable()  # Imported objects live until exit, so scanning them would only delay the start.
 monkey.patch_all()
 
 import argparse
-import gc
 import logging
 import os
 import resource
@@ -44,6 +46,8 @@ from restante_server.serving.connections import OpenConnections
 from restante_server.serving.worker import RestanteWorker
 
 app = import_app()
+gc.freeze()  # Keeps the memory allocated so far shared after the fork.
+gc.enable()
 log = logging.getLogger("restante.serving")
 
 SHARED_MEMORY_DIR = "/dev/shm"  # noqa: S108 - gunicorn unlinks its file immediately.
@@ -201,8 +205,6 @@ def main() -> None:
     configure_logging(settings.log_format)
     raise_file_limit()
     metrics.delete_stale_files(metrics_folder(folder))
-    gc.collect()
-    gc.freeze()  # Keeps the memory allocated so far shared after the fork.
     code = 1
     try:
         GunicornApplication(

@@ -82,6 +82,8 @@ class RestanteWorker(GeventWorker):
             super().run()
         finally:
             self.runtime.stop()
+            # SQLite merges and deletes its write-ahead log when the last connection closes.
+            self.runtime.state.database.engine.dispose()
 
     def handle(self, listener: Any, client: socket.socket, addr: Any) -> None:
         with suppress(OSError):  # macOS rejects options once the client has reset the connection.

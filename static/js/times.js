@@ -52,3 +52,7 @@
   document.addEventListener("restante:toggle-time-zone", () => setZone(useLocalTime() ? "utc" : "local"));
   if (useLocalTime()) render();
 })();
+
+for (const input of document.querySelectorAll("input[data-local-zone]")) {
+  input.value = Intl.DateTimeFormat().resolvedOptions().timeZone;
+}

@@ -128,7 +128,8 @@ def test_anonymous_request_without_a_turn_is_not_refused_at_once(
 def test_anonymous_request_is_delayed_only_in_a_flood_beside_a_tenant(
     world: World, monkeypatch: pytest.MonkeyPatch, waiting: int, *, is_active: bool
 ) -> None:
-    monkeypatch.setattr("restante_server.fairness.scheduler.time", clock := Mock(monotonic=float))
+    clock = Mock(monotonic=float, thread_time=float)
+    monkeypatch.setattr("restante_server.fairness.scheduler.time", clock)
     world.state.scheduler.has_active_neighbor = lambda _: is_active
     world.state.scheduler.turns[Queue.NORMAL].count_waiting = lambda _: waiting
     assert world.client.get("/oauth/jwks.json").status_code == 200

@@ -68,9 +68,9 @@ def shift_process_clock(world: World, seconds: float) -> None:
     world.state.authenticator._monotonic = lambda: time.monotonic() + seconds
 
 
-@pytest.mark.parametrize(("name", "transactions"), [("publish", 1), ("read", 1), ("claim", 2)])
-def test_request_after_a_pause_runs_only_its_own_transaction_and_the_nonce(
-    world: World, alice: Caller, record_statements: Callable[[], Any], name: str, transactions: int
+@pytest.mark.parametrize("name", ["publish", "read", "claim"])
+def test_request_after_a_pause_runs_only_its_own_transaction(
+    world: World, alice: Caller, record_statements: Callable[[], Any], name: str
 ) -> None:
     signer = create_signer(alice)
     send = {
@@ -88,7 +88,7 @@ def test_request_after_a_pause_runs_only_its_own_transaction_and_the_nonce(
     with record_statements() as cold:
         send()
     event.remove(world.state.database.engine, "begin", record)
-    assert len(begun) == transactions
+    assert len(begun) == 1
     assert len(cold) <= len(warm)
     assert sum("restante_revoked_token" in statement for statement in cold) == 1
 

@@ -16,7 +16,7 @@ from sqlalchemy import insert
 from restante.accounts.projects import create_project
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
-from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables.auth import revoked_token
 from tests.blueprints.support.world import Caller, World, verbs
 

@@ -18,22 +18,22 @@ from tests.support.databases import TestDatabase, create_with_tables
 
 COLUMNS = ("requests", "transactions", "statements", "calls")
 BUDGETS = {
-    ("sqlite", "publish 1"): (1, 1, 9, 1454),
-    ("sqlite", "claim, then ack 1"): (2, 4, 15, 3845),
-    ("sqlite", "ack with claim 1"): (1, 2, 13, 2446),
-    ("sqlite", "publish 100"): (1, 1, 8, 7107),
-    ("sqlite", "claim, then ack 100"): (2, 4, 15, 10917),
-    ("sqlite", "ack with claim 100"): (1, 2, 13, 9510),
-    ("sqlite", "jobs for 1"): (0, 1, 14, 5403),
-    ("sqlite", "jobs for 1000"): (0, 0, 13, 5173),
-    ("mysql", "publish 1"): (1, 1, 11, 2873),
-    ("mysql", "claim, then ack 1"): (2, 4, 23, 7967),
-    ("mysql", "ack with claim 1"): (1, 2, 17, 5331),
-    ("mysql", "publish 100"): (1, 1, 12, 7039),
-    ("mysql", "claim, then ack 100"): (2, 4, 23, 23530),
-    ("mysql", "ack with claim 100"): (1, 2, 17, 20894),
-    ("mysql", "jobs for 1"): (0, 1, 16, 8297),
-    ("mysql", "jobs for 1000"): (0, 0, 13, 7546),
+    ("sqlite", "publish 1"): (1, 1, 9, 832),
+    ("sqlite", "claim, then ack 1"): (2, 2, 15, 2468),
+    ("sqlite", "ack with claim 1"): (1, 1, 13, 1458),
+    ("sqlite", "publish 100"): (1, 1, 8, 5168),
+    ("sqlite", "claim, then ack 100"): (2, 2, 15, 6343),
+    ("sqlite", "ack with claim 100"): (1, 1, 13, 5333),
+    ("sqlite", "jobs for 1"): (0, 7, 25, 2804),
+    ("sqlite", "jobs for 1000"): (0, 6, 24, 2633),
+    ("mysql", "publish 1"): (1, 1, 11, 2860),
+    ("mysql", "claim, then ack 1"): (2, 2, 19, 7037),
+    ("mysql", "ack with claim 1"): (1, 1, 15, 4873),
+    ("mysql", "publish 100"): (1, 1, 12, 7026),
+    ("mysql", "claim, then ack 100"): (2, 2, 19, 23530),
+    ("mysql", "ack with claim 100"): (1, 1, 15, 20894),
+    ("mysql", "jobs for 1"): (0, 7, 33, 10609),
+    ("mysql", "jobs for 1000"): (0, 6, 30, 9961),
 }
 """The measured `COLUMNS` for the number of events in the name. "mysql" includes MariaDB."""
 CALL_MARGIN = 1.1

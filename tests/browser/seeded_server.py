@@ -32,7 +32,7 @@ from testkit.serving import RestanteCommand, Served
 from tests.blueprints.console.support.callbacks import add_attempts
 from tests.blueprints.console.support.passkeys import make_passkey
 from tests.blueprints.console.support.publishing import deliver, make_schedule, make_source
-from tests.blueprints.console.support.questions import ask
+from tests.blueprints.console.support.questions import ask, ask_about_call
 from tests.blueprints.support.callbacks import call_out_to, decided, register, registered
 from tests.blueprints.support.world import ALL_VERBS, Caller, World, open_world, verbs
 from tests.browser.seeded_conversation import add_conversation
@@ -153,7 +153,8 @@ def _fill(one: SeededServer, poison: int) -> None:
             publications(agent, AGENTS[name], f"{AGENTS[name]}.updated", 3 + 7 * number),
         )
     held = planner.claim(limit=3, lease_seconds=43_200)
-    done = {"claim_generation": 1, "result": {"route": "A7"}}
+    run = {"turns": 5, "input_tokens": 48_200, "output_tokens": 1_900, "cost_usd": 0.48}
+    done = {"claim_generation": 1, "run": run, "result": {"route": "A7"}}
     answer = planner.post(f"A/inbox/{held[0]['event_id']}/ack", done)
     assert answer.status_code == 200, answer.text
     put = {"json": {"value": {"tone": "friendly", "seen": 3}}}
@@ -257,7 +258,36 @@ def _add_questions(server: SeededServer) -> str:
     ]
     first, reply = decode_id(Prefix.EVENT, ids[0]), Reply(Decision.ACCEPT)
     server.run(lambda s: answer_question(s, people[0], AuditContext(people[0].actor), first, reply))
+    ask_about_review(agents["report-writer"], inbox, "research")
     return ids[1]
+
+
+def ask_about_review(agent: Caller, inbox: Caller, project: str) -> list[str]:
+    """Ask about an edit, a command and a result, as a listener does. Return the questions' IDs."""
+    title = "#2 Add the average price (opened)"
+    (event,) = agent.publish(agent, project=project, type="github.pull_request", title=title)
+    fields = {"project": project, "causation_id": event["event_id"], "report": []}
+    head, tail = "def average(prices):\n", "    return sum(prices) / len(prices)"
+    edit = {
+        "file_path": "/srv/shop/prices.py",
+        "old_string": f"{head}    return sum(prices) / (len(prices) - 1)",
+        "new_string": f"{head}    if not prices:\n        return None\n{tail}",
+        "replace_all": False,
+    }
+    command = {
+        "command": "pip install -e .\npytest tests/test_prices.py::test_average_of_no_prices_is_none",
+        "description": "Run the new test",
+    }
+    review = (
+        "`average` divides by one less than the number of prices, and fails for a single price.\n\n"
+        "Consider [fmean](https://docs.python.org/3/library/statistics.html#statistics.fmean).\n\n"
+        "<!-- reviewed: 3577726 -->"
+    )
+    return [
+        ask_about_call(agent, inbox, "Edit", edit, **fields),
+        ask_about_call(agent, inbox, "Bash", command, **fields),
+        ask(agent, inbox, {"text": "Post this review?", "proposal": review}, **fields),
+    ]
 
 
 def _add_sources(one: SeededServer) -> str:
@@ -294,8 +324,14 @@ def _add_schedules(one: SeededServer, admin_service: Caller) -> str:
 def publications(agent: Caller, project: str, type_: str, count: int) -> list[dict[str, Any]]:
     """Return `count` publications for one inbox."""
     said = {"recipients": [agent.id], "project": project, "type": type_}
+    noun = type_.partition(".")[0].capitalize()
     return [
-        {**said, "payload": {"number": number, "amount": 1200 + number}, "max_attempts": 5}
+        {
+            **said,
+            "title": f"{noun} {2200 + number}",
+            "payload": {"number": number, "amount": 1200 + number},
+            "max_attempts": 5,
+        }
         for number in range(count)
     ]
 

@@ -121,7 +121,7 @@ def test_changing_scopes_closes_the_agents_stream(server: SeededServer, page: Pa
     page.get_by_role("button", name="Preview changes").click()
     page.get_by_label("Reason").fill("another team plans routes")
     page.get_by_role("button", name="Apply selected changes").click()
-    expect(page.get_by_role("heading", level=1)).to_be_visible()
+    page.wait_for_url("**/scopes?applied=*")
     while (line := lines.readline()) and b"revoked" not in line:
         assert b"reconnect" not in line
     assert line, "the stream ended without a word"

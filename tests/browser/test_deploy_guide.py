@@ -42,7 +42,9 @@ class Machine:
         home.mkdir()
 
     def start(self, command: str) -> Process:
-        command = command.replace("restante.example.com", self.host)
+        command = command.replace("restante.example.com", self.host).replace(
+            "server.local", self.host
+        )
         log = self.home / f"{len(list(self.home.glob('*.log')))}.log"
         process = Process(["sh", "-c", f"exec env {command}"], log=log, env=self.env, cwd=self.home)
         self.stack.callback(process.kill_group)
@@ -75,9 +77,9 @@ def wait_for_output(process: Process, pattern: str) -> str:
     return wait_until(search, f"{pattern} in {process.log}", timeout_seconds=90)[0]
 
 
-def start_server(server: Machine) -> str:
+def start_server(server: Machine, commands: str) -> str:
     """Start Restante and Caddy on free ports, and return the sign-in link."""
-    init, serve, proxy = find_blocks("Start without Docker", "sh")[0].splitlines()
+    init, serve, proxy = commands.splitlines()
     link, port = wait_for_output(server.start(init), r"https://\S+/sign-in/\S+"), free_port()
     wait_for_output(server.start(serve.replace("&", f"--port {port}")), "is running at https:")
     # These options keep Caddy away from this machine's fixed ports and trusted certificates.
@@ -115,7 +117,7 @@ def test_guide_leads_to_a_handled_webhook(page: Page, stack: ExitStack, tmp_path
     host, authority = f"localhost:{free_port()}", tmp_path / "caddy/pki/authorities/local/root.crt"
     server = Machine(tmp_path / "server", host, stack, XDG_DATA_HOME=str(tmp_path))
     laptop = Machine(tmp_path / "laptop", host, stack, RESTANTE_CA_FILE=str(authority))
-    page.goto(start_server(server))
+    page.goto(start_server(server, *find_blocks("Start without Docker", "sh")))
     press(page, "Sign in")
     press(page, "Create passkey")
     expect_heading(page, "Overview")
@@ -157,3 +159,13 @@ def test_guide_leads_to_a_handled_webhook(page: Page, stack: ExitStack, tmp_path
     with start_blocking_portal() as portal:  # Playwright's event loop occupies this thread.
         portal.call(complete_event_over_mcp, laptop)
     check_stream(server, authority)
+
+
+def test_home_guide_serves_a_local_name_with_caddys_ca(stack: ExitStack, tmp_path: Path) -> None:
+    server = Machine(tmp_path / "server", f"server.local:{free_port()}", stack)
+    (commands,) = find_blocks("Use Caddy in your own network", "sh", page="run-a-server-at-home")
+    link = start_server(server, commands).replace("server.local", "127.0.0.1")
+    authority = server.home / ".local/share/caddy/pki/authorities/local/root.crt"
+    tls, name = ssl.create_default_context(cafile=authority), {"sni_hostname": "server.local"}
+    with httpx.Client(verify=tls, trust_env=False, timeout=60) as client:
+        assert "Sign in to" in client.get(link, headers={"Host": server.host}, extensions=name).text

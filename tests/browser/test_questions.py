@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,7 @@ from testkit.unavailable import skip_if_unavailable
 from tests.blueprints.console.support.questions import ask
 from tests.blueprints.support.administration import administrator, change
 from tests.blueprints.support.world import verbs
-from tests.browser.seeded_server import TENANT, seeded_server
+from tests.browser.seeded_server import TENANT, ask_about_review, seeded_server
 from tests.support.axe_core import found_by, script
 from tests.support.chromium import STEP_MILLISECONDS
 
@@ -58,7 +59,7 @@ def test_person_answers_each_question_in_turn_on_a_phone(browser: Browser, tmp_p
         page.goto("/questions")
         page.get_by_role("link", name="Send this letter?").tap()
         expect(page.get_by_role("heading", name="Question from refunds")).to_be_visible()
-        proposal = page.locator(".json-tree")
+        proposal = page.locator(".values")
         expect(proposal).to_contain_text("[60 blank characters]")
         assert proposal.evaluate("box => box.scrollHeight == box.clientHeight")
         expect(page.get_by_role("button", name="Accept")).not_to_be_in_viewport()
@@ -82,6 +83,12 @@ def test_person_answers_each_question_in_turn_on_a_phone(browser: Browser, tmp_p
         assert_within_reach(page, "Road")
         page.get_by_role("button", name="Road").tap()
         expect(page.get_by_role("heading", name="No open questions")).to_be_visible()
+
+        for event_id in ask_about_review(asker, inbox, "billing"):
+            page.goto(f"/questions/{event_id}")
+            expect(page.get_by_text("#2 Add the average price")).to_be_in_viewport()
+            assert not re.search(r'[{"]|evt_', page.locator(".question").inner_text())
+            assert_within_reach(page, "Accept")
         context.close()
         values = [asker.get(f"events/{event_id}").json["result"]["value"] for event_id in ids]
         edited = {

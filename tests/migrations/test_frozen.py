@@ -24,6 +24,8 @@ CHECKSUMS = {
     "0005": {"sqlite": "c91ad9155d1f722b", "mysql": "e59a8cbb0e6c7a44"},
     "0006": {"sqlite": "93327a1e2da4fb0f", "mysql": "eb5317cd08029c03"},
     "0007": {"sqlite": "018d7ce3aac00a58", "mysql": "137cb3ae23b6139b"},
+    "0008": {"sqlite": "31cb6cbabfde7b46", "mysql": "31cb6cbabfde7b46"},
+    "0009": {"sqlite": "da401b6de69add21", "mysql": "da401b6de69add21"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

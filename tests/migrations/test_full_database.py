@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -29,7 +29,9 @@ from restante_server.app_root import MIGRATIONS
 from restante_server.jobs.runtime import make_maintenance_jobs
 from restante_server.migrate import upgrade
 from testkit.factories import AgentInbox, Event, make_tenant
-from tests.blueprints.console.support.browser import signed_in
+from tests.blueprints.console.questions.test_default_inbox import find_inbox, log_in
+from tests.blueprints.console.support.browser import make_operator, signed_in
+from tests.blueprints.console.support.questions import ask, reply
 from tests.blueprints.support.world import World, open_world
 from tests.browser.pages import pages_of
 
@@ -119,6 +121,12 @@ def test_upgrade_keeps_all_rows_and_the_events_complete(
             completed |= complete_events(world)
         for job in make_maintenance_jobs(database):
             assert not job.run_once().get("failed"), job.name
+        database.clock_offset = timedelta()
+        member = make_operator(world, role=Role.TENANT_ADMIN, email="approver@example.com")
+        agent = log_in(world, member)
+        question_id = ask(agent, find_inbox(agent))
+        reply(signed_in(world, member), question_id)
+        assert agent.get(f"events/{question_id}").json["answered_by"]["email"] == member.email
     events = ROWS["restante_agent_inbox"] + ROWS["restante_scheduled_event"]
     events = [row for row in events if row.get("state") != State.QUARANTINED]
     unfinished = {row["event_id"] for row in events if row["finished_at"] is None}

@@ -1,11 +1,15 @@
-"""Setup finds a supported Python when `python3` is too old or missing."""
+"""Setup finds a supported Python, shows its progress and errors, and recovers from an interruption."""
 
 from __future__ import annotations
 
 import shutil
 import subprocess
+import sys
+import zipfile
 from pathlib import Path
+from unittest.mock import Mock
 
+import bootstrap
 import pytest
 
 SCRIPT = Path(__file__).parents[2] / "scripts" / "bootstrap.sh"
@@ -63,3 +67,55 @@ def test_explicit_python_is_the_only_one_tried(path: Path) -> None:
     done = run(path, PYTHON="mine")
     assert done.returncode == 1
     assert "PYTHON=mine is older or cannot be run" in done.stderr
+
+
+def test_progress_counts_packages_and_shows_network_errors(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(bootstrap, "PROGRESS_SECONDS", 0)
+    lock = tmp_path / "lock"
+    lock.write_text("a==1 \\\n    --hash=sha256:0\nb==2\n")
+    output = "Collecting a==1\n  Downloading a.whl\nWARNING: Retrying\nCollecting b==2"
+    bootstrap.run("echo", output, why="Installing", on_line=bootstrap.PipProgress(lock).report)
+    assert capsys.readouterr().out.splitlines() == [
+        "  Downloading package 1 of 2",
+        "  WARNING: Retrying",
+        "  Downloading package 2 of 2",
+    ]
+
+
+def test_list_of_hashes_does_not_hide_the_error() -> None:
+    output = "ERROR: DO NOT MATCH\n" + "        Expected     or 00\n" * 50
+    with pytest.raises(
+        SystemExit, match=r"Installing failed \(exit code 1\):\nERROR: DO NOT MATCH"
+    ):
+        bootstrap.run(sys.executable, "-c", f"exit({output!r})", why="Installing")
+
+
+def test_environment_gets_a_pip_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with zipfile.ZipFile(tmp_path / "pip.whl", "w") as wheel:
+        wheel.writestr("pip/__main__.py", "import sys; print(sys.prefix)")
+    monkeypatch.setattr(bootstrap, "fetch_pip", lambda _: tmp_path / "pip.whl")
+    venv = tmp_path / "my venv"
+    bootstrap.make_venv(venv)
+    assert subprocess.check_output([venv / "bin" / "pip"], text=True) == f"{venv}\n"
+
+
+@pytest.mark.parametrize(("name", "value"), [("PIP_NO_INDEX", "1"), ("PIP_CERT", "/missing")])
+def test_bundled_pip_is_used_if_the_download_is_impossible(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, value: str
+) -> None:
+    monkeypatch.setenv(name, value)
+    monkeypatch.setattr(bootstrap, "run", commands := Mock())
+    monkeypatch.setattr("importlib.util.find_spec", Mock())
+    bootstrap.make_venv(tmp_path / "venv")
+    assert "ensurepip" in commands.call_args.args
+
+
+def test_only_partly_installed_packages_are_forgotten(tmp_path: Path) -> None:
+    site = bootstrap.find_site_packages(tmp_path)
+    for name in ("partial", "pip", "whole"):
+        (site / f"{name}-1.dist-info").mkdir(parents=True)
+    (site / "whole-1.dist-info" / "INSTALLER").touch()
+    bootstrap.forget_partial_packages(tmp_path)
+    assert {folder.stem for folder in site.iterdir()} == {"pip-1", "whole-1"}

@@ -1,4 +1,4 @@
-"""Fetching pip's wheel for a Python without ensurepip, from an index on loopback."""
+"""Fetching pip's wheel from an index on loopback."""
 
 from __future__ import annotations
 

@@ -38,6 +38,7 @@ def test_demo_event_is_claimed_released_and_handled(
 
     assert "acked 1" in done.stdout, done.stderr
     assert server.stop() == 0
+    assert not (tmp_path / "db-wal").exists()
     assert "Traceback" not in server.log.read_text()
 
 

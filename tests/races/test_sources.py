@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 from sqlalchemy import delete
@@ -15,8 +17,10 @@ from restante.session import Session
 from restante.sources import manage, receive
 from restante.sources.body import DeliveryBody
 from restante.sources.counts import Outcome, add_count
-from restante.sources.schemes import Delivery, Scheme
+from restante.sources.delivery import Delivery
+from restante.sources.schemes import Scheme
 from restante.sources.secrets import SourceSecrets
+from restante.storage.clock import database_now
 from restante.storage.tables.accounts import granted_scope
 from testkit.factories import AgentInbox, Tenant
 from testkit.serving import SECRET_KEY
@@ -44,7 +48,7 @@ def creating(*mailboxes: AgentInbox) -> Callable[[Session], manage.Source]:
 
 def delivering(source: manage.Source, name: str = "push") -> Callable[[Session], Outcome]:
     delivery, body = Delivery(f"github.{name}"), DeliveryBody(b"{}", 1024)
-    return lambda s: receive.receive_delivery(s, source, delivery, body, None)[0]
+    return lambda s: receive.receive_delivery(s, source, delivery, body)[0]
 
 
 @pytest.fixture
@@ -125,3 +129,21 @@ def test_concurrent_creations_with_one_name_create_one_source(inbox: AgentInbox)
     first.commit()
     with pytest.raises(ValidationFailed, match="must be unique"):
         second.answer()
+
+
+def test_old_push_waits_for_a_newer_one_and_is_ignored(
+    inbox: AgentInbox, source: manage.Source
+) -> None:
+    def pushing(minute: int) -> Callable[[Session], Outcome]:
+        delivery = Delivery(
+            "github.a", ordering_key="k", changed_at=now + timedelta(minutes=minute)
+        )
+        body = DeliveryBody(b"%d" % minute, 1024)
+        return lambda s: receive.receive_delivery(s, source, delivery, body)[0]
+
+    source, now = replace(source, supersede_types=("*",)), inbox.run(database_now)
+    for minute in (2, 4):  # The first round inserts the key, and the second updates it.
+        newer = Player(inbox.database, pushing(minute), holding=True)
+        older = Player(inbox.database, pushing(minute - 1))
+        older.wait_until_blocked()
+        assert (newer.commit(), older.answer()) == (Outcome.ACCEPTED, Outcome.IGNORED)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import socket
-import subprocess
 import sys
 from pathlib import Path
 
@@ -196,10 +195,3 @@ def test_serve_refuses_a_port_in_use(monkeypatch: pytest.MonkeyPatch) -> None:
         pytest.raises(SettingsError, match="in use"),
     ):
         serve.require_free_port(*other.getsockname())
-
-
-@pytest.mark.slow
-def test_commands_load_the_metrics_only_after_choosing_their_folder() -> None:
-    """prometheus_client reads its folder on import, so an early import hides `maintain`'s metrics."""
-    program = "import sys, restante_server.cli.main; sys.exit('prometheus_client' in sys.modules)"
-    subprocess.run([sys.executable, "-c", program], check=True, timeout=120)

@@ -66,8 +66,9 @@ def test_sampler_runs_a_fixed_number_of_queries_per_batch(
     monkeypatch.setattr(depths, "_NEXT_INBOXES", depths._NEXT_INBOXES.limit(2))
     seen = statements(database, make_job("sampler", database))
     kinds = Counter(statement.partition("recipient_id IN (")[0] for statement in seen)
-    # One depth query per batch, three checks that the inboxes still exist, and the listing.
-    assert sorted(kinds.values()) == [3, 3, 4]
+    # Each batch is counted, listed and checked for deleted inboxes. The last list is empty, and
+    # arrivals need two more checks.
+    assert sorted(kinds.values()) == [3, 4, 5]
 
 
 def test_sample_age_is_reported(database: TestDatabase, tenant: Tenant) -> None:

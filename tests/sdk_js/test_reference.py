@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 from pathlib import Path
 
@@ -26,7 +27,7 @@ def test_python_page_lists_every_client_method() -> None:
 def test_python_page_lists_every_exception() -> None:
     exceptions = {
         name
-        for name, value in vars(restante_agent).items()
+        for name, value in inspect.getmembers(restante_agent)
         if isinstance(value, type) and issubclass(value, Exception)
     }
     assert exceptions <= find_names(PYTHON_PAGE)

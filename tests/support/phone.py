@@ -19,7 +19,7 @@ from tests.support.chromium import STEP_MILLISECONDS, chromium, program
 class Phone:
     page: Page
 
-    def submit(self, button: str) -> None:
+    def submit(self, button: str | re.Pattern[str]) -> None:
         with self.page.expect_navigation():
             self.page.get_by_role("button", name=button, exact=True).click()
 
@@ -30,7 +30,7 @@ class Phone:
         self.page.goto(url[1])
         self.submit("Continue")
         self.page.get_by_label("The device shows exactly this code").check()
-        self.submit("Approve device")
+        self.submit(re.compile(r"[Aa]pprove"))  # The label differs for a new agent.
         assert login.popen.wait(60) == 0, login.tail()
 
     def turn_on_notifications(self, url: str, token: str) -> None:
@@ -41,12 +41,17 @@ class Phone:
         self.submit("Save URL")
         self.page.get_by_text("Send test message").wait_for()
 
-    def accept_call(self, link: str, tool: str, shown: str) -> None:
-        """Open a list with one question about `tool`, and accept it if its page has `shown`."""
+    def accept(self, link: str, asked: str, shown: str) -> None:
+        """Open a question that says `asked`, or a list with it. Accept it if it shows `shown`."""
         self.page.goto(link)
-        self.page.get_by_role("link", name=f"to use {tool}").click()
-        self.page.get_by_text(shown).first.wait_for()
+        if link.endswith("/questions"):
+            self.page.get_by_role("link", name=asked).click()
+        for text in (asked, shown):
+            self.page.locator(".question").get_by_text(text).first.wait_for()
         self.submit("Accept")
+
+    def accept_call(self, link: str, tool: str, shown: str) -> None:
+        self.accept(link, f"wants to {'run' if tool == 'Bash' else tool.lower()}", shown)
 
 
 @contextmanager

@@ -86,7 +86,8 @@ class Model:
         delta: Json = {"type": "text_delta", "text": reply}
         if isinstance(reply, tuple):
             # Claude Code's own tools have capitalized names.
-            name = reply[0] if reply[0][0].isupper() else f"mcp__restante__{reply[0]}"
+            is_full_name = reply[0][0].isupper() or reply[0].startswith("mcp__")
+            name = reply[0] if is_full_name else f"mcp__restante__{reply[0]}"
             block = {
                 "type": "tool_use",
                 "id": f"toolu_{len(outputs) + 1}",
@@ -131,10 +132,15 @@ class Model:
             # Codex groups the tools of an MCP server in a namespace.
             if any(tool.get("name") == "mcp__restante" for tool in request.get("tools", ())):
                 item["namespace"] = "mcp__restante"
+            if reply[0].startswith("mcp__"):
+                item["namespace"], _, item["name"] = reply[0].rpartition("__")
         number = len(self.requests)
         output = [{**item, "id": f"item_{number}", "status": "completed"}]
         details = {"object": "response", "created_at": 1, "model": request["model"]}
-        return {"id": f"resp_{number}", **details, "output": output}
+        usage: Json = {"input_tokens": 1, "output_tokens": 1, "total_tokens": 2}
+        usage["input_tokens_details"] = {"cached_tokens": 0, "cache_write_tokens": 0}
+        usage["output_tokens_details"] = {"reasoning_tokens": 0}
+        return {"id": f"resp_{number}", **details, "output": output, "usage": usage}
 
     def answer(self, path: str, request: Json) -> Json | list[Json] | ProviderError | None:
         """Return a JSON body, a list of server-sent events, an error, or None for an unknown path."""

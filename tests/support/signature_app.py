@@ -20,10 +20,11 @@ from gunicorn.workers.ggevent import GeventWorker
 
 from blueprints.api.auth import build_signature_message
 from blueprints.api.problems import get_problem_type, render_raw_problem
-from restante.auth.signatures.verify import NonceUse, verify
+from restante.auth.signatures.verify import verify
 from restante.errors import RestanteError
 from restante_server.serving.connections import OpenConnections
 from restante_server.serving.worker import RestanteWorker
+from tests.support.nonces import use_nonce
 from tests.vectors import rfc9421 as vectors
 
 
@@ -43,12 +44,6 @@ class Checks:
         self._keys = vectors.profile_keys()
         self._spent: set[tuple[str, str]] = set()
 
-    def _spend(self, spending: NonceUse) -> bool:
-        pair = (spending.key.key_id, spending.nonce)
-        is_new = pair not in self._spent
-        self._spent.add(pair)
-        return is_new
-
     def __call__(
         self, environ: dict[str, Any], start_response: Callable[..., Any]
     ) -> Iterable[bytes]:
@@ -60,8 +55,8 @@ class Checks:
                 now=float(environ["HTTP_TEST_NOW"]),
                 find_key=self._keys.get,
                 read_content=environ["wsgi.input"].read,
-                consume_nonce=self._spend,
             )
+            use_nonce(self._spent, parameters)
             status, text = "200 OK", parameters.keyid
         except RestanteError as error:
             kind = get_problem_type(type(error))

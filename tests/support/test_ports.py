@@ -17,3 +17,9 @@ def test_two_workers_never_draw_the_same_port(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr("testkit.ports.is_free", lambda _: True)
     monkeypatch.setenv("PYTEST_XDIST_WORKER_COUNT", "4")
     assert drawn_by("gw0").isdisjoint(drawn_by("gw3"))
+
+
+def test_port_is_not_drawn_again_before_its_server_listens(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("testkit.ports.is_free", lambda _: True)
+    for _ in range(20):
+        assert len({free_port() for _ in range(200)}) == 200

@@ -26,6 +26,7 @@ from restante.lifecycle import Status
 from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
+from restante.reporting.event_labels import load_labels
 from restante.reporting.inbox_events import list_events
 from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview, list_streams, read_inbox
 from restante.reporting.used_features import has_memory
@@ -126,6 +127,8 @@ def in_flight(session: Session, agent_id: str) -> Response:
         inbox,
         tab="in-flight",
         in_flight=events,
+        projects=load_slugs(session),
+        labels=load_labels(session, current_user.admin, [event.event_id for event in events]),
         released=parse_count(request.args.get("released", "")),
         ended=parse_count(request.args.get("ended", "")),
         page_token=token,

@@ -22,6 +22,7 @@ from restante.reporting.conversations import (
     open_conversation,
     read_conversation,
 )
+from restante.reporting.event_labels import load_labels
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
@@ -69,6 +70,7 @@ def show(session: Session) -> ResponseReturnValue:
         start=start,
         view=request.args["view"] if conversation.shows_contents else None,
         names=load_names(session, parties),
+        labels=load_labels(session, admin, [message.event.event_id for message in messages]),
         projects_without_payloads=[
             slug
             for slug, project in sorted(load_projects(session, admin.tenant_id).items())

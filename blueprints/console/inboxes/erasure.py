@@ -50,7 +50,7 @@ def erase_event(session: Session, event_id: str) -> Response:
 def confirm_agent(session: Session, agent_id: str) -> Response:
     """Show what erasing an agent deletes."""
     agent = read_client(session, current_user.admin, PrincipalKind.AGENT, agent_id)
-    return _render_agent_form(session, agent)
+    return _render_agent_form(agent)
 
 
 @blueprint.post("/inboxes/<agent_id>/erase")
@@ -59,12 +59,12 @@ def erase_agent(session: Session, agent_id: str) -> Response:
     """Start the job that erases a removed agent, after checking the reason and the typed name."""
     agent = read_client(session, current_user.admin, PrincipalKind.AGENT, agent_id)
     if agent.status is not ClientStatus.REMOVED:
-        return _render_agent_form(session, agent, FormError(status=409))
+        return _render_agent_form(agent, FormError(status=409))
     errors = _check_reason()
     if request.form.get("typed", "").split() != agent.name.split():  # HTML shows spaces as one.
         errors["typed"] = "The name does not match. Type the agent's name exactly as shown."
     if errors:
-        return _render_agent_form(session, agent, FormError(errors=errors))
+        return _render_agent_form(agent, FormError(errors=errors))
     job_id = agents.start_agent_erasure(session, current_user.admin, agent_id, read_reason())
     return redirect_to_job(job_id)
 
@@ -76,13 +76,13 @@ def _check_reason() -> dict[str, str]:
 
 def _render_event_form(session: Session, event_id: str, error: FormError | None = None) -> Response:
     event = inspect_event(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
-    return _render_form("console/inboxes/event_erase.html", session, error=error, event=event)
+    return _render_form("console/inboxes/event_erase.html", error=error, event=event)
 
 
-def _render_agent_form(session: Session, agent: Client, error: FormError | None = None) -> Response:
-    return _render_form("console/inboxes/agent_erase.html", session, error=error, agent=agent)
+def _render_agent_form(agent: Client, error: FormError | None = None) -> Response:
+    return _render_form("console/inboxes/agent_erase.html", error=error, agent=agent)
 
 
-def _render_form(template: str, session: Session, **context: Any) -> Response:
+def _render_form(template: str, **context: Any) -> Response:
     reason = read_typed_reason()[:MAX_REASON_LENGTH]
     return render_form(template, reason=reason, max_reason_length=MAX_REASON_LENGTH, **context)

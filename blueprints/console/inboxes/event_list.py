@@ -25,6 +25,7 @@ from restante.errors import NotFound
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.reporting.event_detail import inspect_event, read_content
+from restante.reporting.event_labels import load_labels
 from restante.reporting.event_search import (
     SCAN_LIMIT,
     EventPage,
@@ -161,13 +162,14 @@ def _render(
         if raw_id := decode_id(Prefix.EVENT, selected_id):
             selected = inspect_event(session, admin, raw_id)
             content = read_content(session, admin, raw_id) if reads_selected else None
-    recipients = [event.recipient_id for event in (*page.events, selected) if event is not None]
-    names = load_names(session, recipients)
+    events = [event for event in (*page.events, selected) if event is not None]
+    names = load_names(session, [event.recipient_id for event in events])
     inbox_id = parsed.filter.recipient_id
     return render_form(
         "console/inboxes/events.html",
         poll_url=_build_list_url(),  # A poll must not read payloads again.
         page=page,
+        labels=load_labels(session, admin, [event.event_id for event in events]),
         filters=parsed.fields,
         error=FormError(errors=parsed.errors, status=status),
         names={**names, **parsed.names},

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from datetime import datetime
+from functools import partial
 
 from flask import Blueprint, redirect, request, url_for
 from werkzeug import Response
 
 from blueprints.console.forms import FormError, check_reason, read_reason
-from blueprints.console.guard import permission_required
+from blueprints.console.guard import is_background_request, permission_required
 from blueprints.console.inboxes.event_list import render_event_list
 from blueprints.console.inboxes.timeline import build_timeline, find_replacement
 from blueprints.console.lookups import load_names
@@ -27,14 +28,18 @@ from restante.quarantine.listing import COUNT_CAP, count_quarantined
 from restante.quarantine.republish import republish
 from restante.questions.answerers import is_answerer
 from restante.questions.answering import load_answer
+from restante.questions.listing import audit_reads
 from restante.reporting.conversations import load_thread
 from restante.reporting.event_detail import (
     EventContent,
     EventDetail,
     inspect_event,
+    load_result,
     read_content,
     read_payload,
 )
+from restante.reporting.event_labels import load_labels
+from restante.reporting.event_questions import list_questions
 from restante.reporting.inboxes import read_inbox
 from restante.session import Session
 from restante.storage.clock import database_now
@@ -56,7 +61,7 @@ def index(session: Session) -> Response:
 @blueprint.get("/events/<event_id>")
 @permission_required(Permission.EVENTS_READ)
 def show(session: Session, event_id: str) -> Response:
-    """Show an event without its payload."""
+    """Show an event with its result, but without its payload."""
     return _render_event(session, event_id)
 
 
@@ -145,13 +150,26 @@ def _render_event(
         session, admin, raw_id if event.envelope["hops"] else None, limit=MAX_CHAIN_EVENTS
     )
     thread, has_more = load_thread(session, admin, event.conversation_id, limit=MAX_THREAD_EVENTS)
-    timeline = build_timeline(event, database_now(session))
+    unredacted = not load_redacted_paths(session, admin)
+    questions = list_questions(session, admin, event)
+    audit = partial(audit_reads, session, current_user.operator, current_user.origin)
+    if unredacted:
+        audit([item.event.event_id for item in questions], reason="question preview", once=True)
+    else:
+        questions = [item._replace(text=None, reply=None) for item in questions]
+    shows_result = unredacted and event.result_bytes is not None
+    keeps_result = shows_result and is_background_request() and "has_result" in request.args
+    result = content and content.result
+    if shows_result and not (content or keeps_result):
+        result = load_result(session, admin, raw_id)
+        audit([event.event_id], reason="result", once=is_background_request())
+    timeline = build_timeline(event, questions, database_now(session))
+    listed_ids = [event.event_id, *(item.event.event_id for item in thread)]
     ids: list[str | None] = [event.recipient_id, *(item.recipient_id for item in thread)]
     ids += [entry.recipient_id for entry in chain]
     ids += [entry.actor for item in timeline for entry in (item, *item.repeats)]
     ids.append(event.envelope["producer"]["id"])
     project = load_projects(session, admin.tenant_id).get(event.envelope["project"])
-    unredacted = not load_redacted_paths(session, admin)
     quarantined = event.status is Status.QUARANTINED
     same_cause = 0
     if quarantined and event.failure_signature is not None:
@@ -162,6 +180,9 @@ def _render_event(
         error=error,
         confirming_cancel=confirming_cancel,
         event=event,
+        labels=load_labels(session, admin, listed_ids + [item.event_id for item in chain]),
+        result=result,
+        keeps_result=keeps_result,
         timeline=timeline,
         outage=read_inbox(session, admin, event.recipient_id).outage
         if event.status is Status.PENDING
@@ -193,7 +214,7 @@ def _render_event(
         and not quarantined
         and event.status not in FINAL_STATUSES,
         content=content,
-        poll_url=url_for("console.events.show", event_id=event_id),
+        poll_url=url_for("console.events.show", event_id=event_id, has_result=shows_result or None),
         keeps_payloads=bool(project and project.keep_payload_seconds),
     )
 

@@ -18,6 +18,7 @@ from restante.accounts.clients import Client
 from restante.inbox.deliver_now import deliver_now
 from restante.inbox.leasing.operator_release import MAX_LEASES, release_leases
 from restante.permissions.roles import Permission
+from restante.reporting.event_labels import load_labels
 from restante.reporting.inbox_events import list_leases
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
@@ -109,6 +110,7 @@ def _render_form(
         error=error,
         agent=agent,
         leases=leases[:MAX_LEASES],
+        labels=load_labels(session, current_user.admin, [lease.event_id for lease in leases]),
         has_more=len(leases) > MAX_LEASES,
         ended=len(generations) - len(leases) if generations else 0,
         reason=fields.get("why", "")[: forms.MAX_REASON_LENGTH],

@@ -22,10 +22,12 @@ from blueprints.console.user import current_user
 from restante.accounts.agents import pause_agent
 from restante.accounts.clients import ClientStatus, set_status
 from restante.inbox.deliver_now import load_failed_claims
+from restante.inbox.runs import list_costs
 from restante.lifecycle import Status
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.reporting import inbox_events, inboxes
+from restante.reporting.event_labels import load_labels
 from restante.reporting.stats.inbox_history import SLOTS, load_pending_history
 from restante.session import Session
 from restante.storage.pagination import Page
@@ -114,6 +116,9 @@ def show(session: Session, agent_id: str) -> Response:
         state=state,
         order=order,
         counts={**inbox.counts, **inbox_events.count_finished(session, inbox.agent)},
+        labels=load_labels(session, admin, [row.event_id for row in (*rows, *in_flight)]),
+        projects=load_slugs(session),
+        costs=list_costs(session, inbox.agent.id),
         rows=rows,
         page_token=token,
         retrying=retrying,

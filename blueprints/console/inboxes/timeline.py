@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from itertools import groupby, pairwise
@@ -12,6 +12,7 @@ from typing import Any
 from blueprints.console.filters import age
 from restante.lifecycle import Status
 from restante.reporting.event_detail import EventDetail
+from restante.reporting.event_questions import AskedQuestion
 
 _CORRECTED = re.compile(r"corrected by (evt_[0-9a-f]{32}): ")
 _ATTEMPT_FAILED = "Attempt failed: "
@@ -34,11 +35,12 @@ _ICON_AND_TITLE = {
     "republished": ("back", "Republished"),
     "erased": ("cancelled", "Erased"),
 }
+_DECISIONS = {"accept": "Accepted", "edit": "Edited and accepted", "decline": "Declined"}
 QUARANTINE_REASONS = {
     "attempts_exhausted": "max attempts reached",
     "release_loop": "release limit reached",
     "loop": "loop limit reached",
-    "rejected": "rejected by the agent",
+    "rejected": "rejected",
 }
 
 
@@ -62,6 +64,7 @@ class TimelineEntry:
     actor: str | None = None
     quoted: str | None = None
     link: str | None = None
+    question_id: str | None = None
     repeats: tuple[TimelineEntry, ...] = ()
 
     @property
@@ -72,9 +75,12 @@ class TimelineEntry:
         return f"{first}\N{EN DASH}{last}" if last != first else str(first or "")
 
 
-def build_timeline(event: EventDetail, now: datetime) -> list[TimelineEntry]:
+def build_timeline(
+    event: EventDetail, questions: Sequence[AskedQuestion], now: datetime
+) -> list[TimelineEntry]:
     """Return the event's timeline, oldest first. An unsettled event ends with its current state."""
-    entries = sorted(_build_entries(event), key=lambda entry: entry.at or now)
+    entries = [*_build_entries(event), *_build_question_entries(questions)]
+    entries.sort(key=lambda entry: entry.at or now)
     if state := _describe_current_state(event, now):
         entries.append(TimelineEntry(icon="now", title=state, at=None))
     gaps = [None, *((b.at or now) - (a.at or now) for a, b in pairwise(entries))]
@@ -170,6 +176,24 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
             else "at its deadline"
         )
         yield TimelineEntry(icon="expired", title=f"Expired {cause}", at=at)
+
+
+def _build_question_entries(questions: Sequence[AskedQuestion]) -> Iterator[TimelineEntry]:
+    for event, text, answer, reply in questions:
+        state = "waiting for an answer" if event.status is Status.PENDING else event.status
+        title = "Question asked" if answer else f"Question asked ({state})"
+        yield TimelineEntry(
+            icon="questions",
+            title=title,
+            at=event.created_at,
+            quoted=text,
+            question_id=event.event_id,
+        )
+        if answer:
+            title, at = _DECISIONS.get(answer.decision, "Answered"), answer.answered_at
+            yield TimelineEntry(
+                icon="account", title=title, at=at, actor=answer.email, quoted=reply
+            )
 
 
 def _describe_current_state(event: EventDetail, now: datetime) -> str | None:

@@ -4,18 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from urllib.parse import urlsplit
 
 from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
+from markupsafe import Markup
 from werkzeug import Response
 
-from blueprints.console.guard import login_required
+from blueprints.console.guard import login_required, permission_required
+from blueprints.console.new_secrets import redirect_with_secret, take_secret
 from blueprints.console.user import current_user
+from restante.auth.login.links import create_device_link
 from restante.auth.login.passkeys import MAX_NAME_LENGTH, list_passkeys
 from restante.auth.login.sessions import list_sessions, revoke_all_sessions, revoke_session
 from restante.context import SessionTimeouts
 from restante.member_notifications.channels import find_channel
 from restante.session import Session
+from restante_server.config import is_loopback
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("account", __name__)
@@ -26,6 +31,15 @@ blueprint = Blueprint("account", __name__)
 def index(session: Session) -> ResponseReturnValue:
     """List the operator's passkeys and sessions. `?rename=` opens the form for one passkey."""
     return render_account(session, renaming=request.args.get("rename"))
+
+
+@blueprint.post("/account/device-link")
+@permission_required(None, sudo_label="Show QR code")
+def create_link(session: Session) -> Response:
+    """Create a link that signs the operator in on another device, and show it once."""
+    secret = create_device_link(session, current_user, current_user.origin)
+    url = url_for(".index", new="link", _anchor="other-device")
+    return redirect_with_secret(session, url, secret)
 
 
 @blueprint.post("/account/sessions/<session_id>/revoke")
@@ -60,8 +74,14 @@ def render_account(
     forms, by field.
     """
     sessions, party = list_sessions(session, current_user.operator.id), app_state().relying_party
+    origin, secret = app_state().settings.public_url, take_secret(session)
+    link = secret and origin + url_for("console.sign_in.confirm", secret=secret)
     html = render_template(
         "console/login/account.html",
+        link=link,
+        qr_code=link and _draw_qr_code(link),
+        is_local=is_loopback(urlsplit(origin).hostname or ""),
+        has_provider=app_state().oidc_flow is not None,
         passkeys=list_passkeys(session, current_user.operator),
         rp_id=party and party.id,
         renaming=renaming,
@@ -73,6 +93,16 @@ def render_account(
         sessions=sorted(sessions, key=lambda login: login.session_id != current_user.session_id),
     )
     return html, status
+
+
+def _draw_qr_code(text: str) -> Markup:
+    """Return an SVG element. It is black on white in both themes, as scanners expect."""
+    import segno  # noqa: PLC0415 - few requests need it, and it would slow every start
+
+    svg = segno.make_qr(text, error="m").svg_inline(
+        light="#fff", omitsize=True, svgclass=None, lineclass=None
+    )
+    return Markup(svg)  # noqa: S704 - the SVG has only paths, and none of the text
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ from blueprints.console.responses import url_with_next
 from restante.accounts.operators import Operator
 from restante.auth.login.passkeys import MAX_PASSKEYS
 from restante.auth.login.relying_party import PasskeyFailure, PasskeyResponse, RelyingParty
+from restante.auth.login.sessions import SignedIn
 from restante.errors import NotFound
 from restante.session import Session
 from restante_server.extensions import app_state
@@ -51,9 +52,10 @@ def needs_passkey(session: Session, operator: Operator) -> bool:
     return party is not None and not party.list_usable(session, operator)
 
 
-def url_after_link(session: Session, operator: Operator, next_url: str) -> str:
+def url_after_link(session: Session, login: SignedIn, next_url: str) -> str:
     """Return `next_url`, or a page that first offers a passkey to an operator who needs one."""
-    if not needs_passkey(session, operator):
+    is_new_device = login.is_from_device_link and app_state().relying_party is not None
+    if not is_new_device and not needs_passkey(session, login.operator):
         return next_url
     enrolment_url = url_with_next("console.passkeys.new", None)
     if next_url.startswith(enrolment_url):

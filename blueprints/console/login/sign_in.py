@@ -145,7 +145,7 @@ def create(secret: str) -> ResponseReturnValue:
         )
         return _enter(
             token,
-            passkey_forms.url_after_link(session, login.operator, next_url) if login else next_url,
+            passkey_forms.url_after_link(session, login, next_url) if login else next_url,
         )
 
     return run_in_db_session(use_link)

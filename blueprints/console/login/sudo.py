@@ -31,7 +31,7 @@ blueprint = Blueprint("sudo", __name__)
 
 LINK_REJECTED = (
     "That link is invalid, expired, already used or for another account. Create a new link and try "
-    "again. If you have a recovery link, open it instead of pasting it."
+    "again. Open a recovery link or a link for another device instead of pasting it."
 )
 EDITABLE_FIELDS = {
     "why": "Reason (saved in the audit log)",
@@ -50,6 +50,7 @@ def new(session: Session) -> ResponseReturnValue:
     if (
         method is LoginMethod.PASSKEY
         and current_user.in_sudo_mode
+        and not current_user.is_from_device_link
         and responses.NEXT_FIELD in request.args
     ):
         return redirect(
@@ -66,7 +67,7 @@ def create(session: Session) -> ResponseReturnValue:
     token = reauthenticate_by_link(session, current_user, secret, audit=current_user.origin)
     if isinstance(token, LinkRejected):
         return _render_form(session, LoginMethod.LINK, error=LINK_REJECTED)
-    return _continue(token, url_after_link(session, current_user.operator, _next_url()))
+    return _continue(token, url_after_link(session, current_user, _next_url()))
 
 
 @blueprint.post("/sign-in/again/passkey/options")

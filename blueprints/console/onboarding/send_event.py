@@ -60,6 +60,7 @@ class EventForm(EditForm):
     recipient = TextField()
     project = TextField()
     type = TextField()
+    title = TextField(optional=True)
     payload = TextField()
     correlation_id = TextField(optional=True)
     ordering_key = TextField(optional=True)
@@ -67,7 +68,7 @@ class EventForm(EditForm):
     copy_of = TextField(optional=True)
 
     def validate_recipient(self, field: TextField) -> None:
-        field.data = _find_recipient(get_db_session(), field.data)
+        field.data = find_recipient(get_db_session(), field.data)
         if field.data is None:
             raise ValidationError("No agent has this name or ID. Choose an agent from the list.")
 
@@ -119,14 +120,14 @@ def copy(session: Session, event_id: str) -> Response:
     payload = read_payload(session, current_user.admin, decode_id(Prefix.EVENT, event_id))
     if payload is None:  # The event's page says whether it was erased or is no longer kept.
         return redirect(url_for("console.events.show", event_id=event_id, _anchor="payload"), 303)
-    names = ("project", "type", "correlation_id", "ordering_key")
+    names = ("project", "type", "title", "correlation_id", "ordering_key")
     values = {name: event.envelope.get(name) for name in names}
     agent = read_client(session, current_user.admin, PrincipalKind.AGENT, event.recipient_id)
     form = EventForm(recipient=agent.name, payload=payload.decode(), copy_of=event_id, **values)
     return _render_form(session, form)
 
 
-def _find_recipient(session: Session, address: str) -> Client | None:
+def find_recipient(session: Session, address: str) -> Client | None:
     """Return the agent with this name or id, or None if it is unknown or removed."""
     if not (0 < len(address) <= MAX_NAME_LENGTH and address.isprintable()):
         return None
@@ -157,7 +158,7 @@ def _render_form(session: Session, form: EventForm) -> Response:
     agents = list_clients(session, admin, PrincipalKind.AGENT, limit=MAX_SUGGESTIONS).items
     if len(agents) == 1 and not form.recipient.text:
         form.recipient.text = agents[0].name
-    agent = _find_recipient(session, form.recipient.text.strip())
+    agent = find_recipient(session, form.recipient.text.strip())
     if agent is None:
         claimable = projects = load_slugs(session)
     else:

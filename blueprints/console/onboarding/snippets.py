@@ -47,7 +47,6 @@ class Guide:
     title: str
     docs: str
     steps: Sequence[Step]
-    uses_secret: bool = True
 
 
 _INSTALL_PYTHON = Step(
@@ -172,7 +171,6 @@ def build_guides(details: ConnectionDetails) -> list[Guide]:
                 _build_login_step(details),
                 Step(listen.title, _format_command(details, "listen --print"), _LISTEN_NOTE),
             ),
-            uses_secret=False,
         ),
     ]
 
@@ -190,7 +188,7 @@ def _build_harness_guide(details: ConnectionDetails, name: str, title: str, docs
         + "Anyone who can publish to this agent can put text in front of the model.",
     )
     steps = (_INSTALL_PYTHON, _build_login_step(details), connect, start)
-    return Guide(name, title, docs, steps, uses_secret=False)
+    return Guide(name, title, docs, steps)
 
 
 def _build_login_step(details: ConnectionDetails) -> Step:

@@ -1,12 +1,11 @@
 """Sources, which turn inbound webhooks into events: their health, set-up and settings.
 
-These forms have no field for the secret, so they can be saved during re-authentication. A GitHub
-secret is generated with the source. Other providers issue their own (see `source_secrets`).
+These forms have no field for the secret, so they can be saved during re-authentication. The secret
+is generated with the source, unless the provider may issue its own (see `source_secrets`).
 """
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Any
 
 from flask import Blueprint, redirect, render_template, request, url_for
@@ -29,7 +28,7 @@ from restante.session import Session
 from restante.sources import manage
 from restante.sources.counts import REFUSAL_WINDOW, REFUSALS
 from restante.sources.schemes import Scheme
-from restante.sources.secrets import generate_secret
+from restante.sources.secrets import CHOSEN_SECRET_SCHEMES, generate_secret
 from restante_server.extensions import app_state, get_db_session
 
 blueprint = Blueprint("sources", __name__)
@@ -37,6 +36,7 @@ blueprint = Blueprint("sources", __name__)
 PAGE_SIZE = 50
 MAX_FORM_BYTES = 64 * 1024
 """Leaves room for long lists of recipients and types, as the API does."""
+_GENERATED_SECRET_SCHEMES = CHOSEN_SECRET_SCHEMES - {Scheme.STANDARD_WEBHOOKS, Scheme.HMAC}
 
 
 class ListField(LinesField):
@@ -71,6 +71,11 @@ class SourceForm(EditForm):
     types = ListField("Event types", optional=True)
     ordering_key_pointer = EditField("Ordering key", optional=True)  # Spaces are significant.
     include_own_messages = CheckboxField()
+    supersede_types = ListField("Superseding types")
+    signature_header = TextField("Signature header", optional=True)
+    type_from = TextField("Type field", optional=True)
+    id_from = TextField("Identifier field", optional=True)
+    title_from = TextField("Title field", optional=True)
 
     error_format = "The {label} {problem}"
 
@@ -84,6 +89,7 @@ class NewSourceForm(SourceForm):
     """The settings of a new source, and its provider, which cannot be changed later."""
 
     scheme = TextField()
+    newest_push_only = CheckboxField()
 
     def validate_scheme(self, field: TextField) -> None:
         if field.data not in list(Scheme):
@@ -123,11 +129,15 @@ def new(session: Session) -> Response:
 def create(session: Session) -> Response:
     """Create a source, and redirect to its generated secret or to its setup steps."""
     form, secrets = NewSourceForm(), app_state().source_secrets
-    secret = generate_secret(Scheme.GITHUB) if form.scheme.data == Scheme.GITHUB else None
-    source = form.create(
-        partial(manage.create_source, session, current_user.admin, secrets, secret=secret)
-    )
-    if source is None:
+    scheme = form.scheme.data
+    secret = generate_secret(Scheme(scheme)) if scheme in _GENERATED_SECRET_SCHEMES else None
+
+    def add(*, newest_push_only: bool, **fields: Any) -> manage.Source:
+        if newest_push_only:
+            fields["supersede_types"] += fields["scheme"].provider.push_types
+        return manage.create_source(session, current_user.admin, secrets, secret=secret, **fields)
+
+    if (source := form.create(add)) is None:
         return _render_form(session, form)
     if secret is not None:
         url = url_for("console.source_secrets.edit", source_id=source.public_id, new="secret")

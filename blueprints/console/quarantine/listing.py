@@ -22,6 +22,7 @@ from restante.quarantine.listing import list_quarantined
 from restante.quarantine.progress import list_job_progress
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_detail import read_content
+from restante.reporting.event_labels import load_labels
 from restante.reporting.inboxes import read_inbox
 from restante.reporting.name_search import list_agent_names
 from restante.reporting.search_terms import list_recent_terms
@@ -140,6 +141,7 @@ def _render_events(session: Session, *, cause: str | None) -> ResponseReturnValu
         group=group,
         **({} if group is None else _describe_cause(session, selection.filter, group)),
         rows=rows,
+        labels=load_labels(session, admin, [row["event_id"] for row in rows]),
         page_token=token,
         running=running,
         names=load_names(session, [*(row["recipient_id"] for row in rows), *actor_ids]),

@@ -14,6 +14,7 @@ from blueprints.api.body_limits import BodyLimit
 from blueprints.console.forms import FormError, field_errors
 from blueprints.console.guard import is_background_request, permission_required
 from blueprints.console.json_format import format_json
+from blueprints.console.questions import proposals
 from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.clients import Client, lookup_client
@@ -140,10 +141,12 @@ def _render_list(
     person, token = current_user.operator, request.args.get("page")
     inboxes = listing.list_inboxes(session, person)
     items, next_token = load_page(session, person, inboxes, limit=PAGE_SIZE, token=token)
-    _audit_reads(session, [item.public_id for item in items], "question preview", once=True)
+    ids = [item.public_id for item in items]
+    _audit_reads(session, ids, "question preview", once=True)
     return render_template(
         template,
         items=items,
+        causes=listing.load_causes(session, current_user.admin, ids),
         inboxes={agent.id: agent for agent in inboxes},
         page_token=next_token,
         sent=_load_sent_answer(session),
@@ -165,6 +168,8 @@ def _render_question(
         "console/questions/question.html",
         error=error,
         question=question,
+        causes=listing.load_causes(session, current_user.admin, [question.public_id]),
+        proposals=proposals,
         edited_proposal=typed.get("proposal", proposal or ""),
         typed_fields=_read_fields(),
         typed_response=typed.get("response", ""),

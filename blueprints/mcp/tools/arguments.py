@@ -52,6 +52,7 @@ EventType = Annotated[
     str | None, Field(max_length=128, description="Default: payload.type, or else `request`.")
 ]
 Priority = Annotated[int | None, Field(ge=-100, le=100, description="Higher is claimed first.")]
+Title = Annotated[str | None, Field(description="One line for people.")]
 Project = Annotated[
     Annotated[str, Field(pattern=r"^[A-Za-z0-9_-]{1,64}$")] | None,
     Field(description="Required only if you have several projects and give no lease."),

@@ -151,7 +151,7 @@ def describe_lease(context: ToolContext, event: Event) -> Result:
     content = {
         "type": event["type"],
         "sender_name": producer["name"],
-        **_pick(event, "correlation_id", "causation_id", "ordering_key"),
+        **_pick(event, "title", "correlation_id", "causation_id", "ordering_key"),
         **_pick(event, "payload"),
         **request,
         **_pick(event, "progress"),

@@ -30,6 +30,7 @@ class Message(arguments.Arguments):
     to: arguments.To
     payload: arguments.Payload
     type: arguments.EventType = None
+    title: arguments.Title = None
     project: arguments.Project = None
     delay_seconds: arguments.Delay = None
     priority: arguments.Priority = None
@@ -41,6 +42,7 @@ def publish(
     to: arguments.To,
     payload: arguments.Payload,
     type: arguments.EventType = None,
+    title: arguments.Title = None,
     lease: arguments.CauseLease = None,
     project: arguments.Project = None,
     delay_seconds: arguments.Delay = None,
@@ -51,6 +53,7 @@ def publish(
     message = Message(
         payload=payload,
         type=type,
+        title=title,
         to=to,
         project=project,
         delay_seconds=delay_seconds,

@@ -19,8 +19,9 @@ from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.auth.login import sessions
 from restante.auth.login.passkeys import remove_all_passkeys
 from restante.auth.rate_limits import limit_sign_in_guesses
+from restante.context import context
 from restante.errors import RestanteError
-from restante.permissions.roles import Role
+from restante.permissions.roles import Role, SudoRequired
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import operator, sign_in_link
@@ -42,6 +43,7 @@ LINK_LIFETIMES = {
     LinkPurpose.SIGN_IN: timedelta(minutes=15),
     LinkPurpose.RECOVERY: timedelta(hours=1),
 }
+DEVICE_LINK_LIFETIME = timedelta(minutes=5)
 
 
 class LinkRejectionReason(StrEnum):
@@ -76,12 +78,13 @@ def create_link(
 ) -> str:
     """Create a link and return its secret, which cannot be read again. Raises OperatorDisabled.
 
-    A link with an `issuer_id` works only while that operator is an active tenant admin, and only
-    on a server without an identity provider.
+    A link with an `issuer_id` works only on a server without an identity provider. The issuer of
+    an invitation or a recovery link must also still be an active tenant admin.
     """
     if user.status is operators.OperatorStatus.DISABLED:
         raise OperatorDisabled
     secret = new_secret(_LINK_PREFIX)
+    is_for_device = purpose is LinkPurpose.SIGN_IN and issuer_id == user.id
     now = database_now(session)
     session.execute(
         insert(sign_in_link).values(
@@ -90,11 +93,26 @@ def create_link(
             operator_id=user.id,
             issuer_id=issuer_id,
             created_at=now,
-            expires_at=now + LINK_LIFETIMES[purpose],
+            expires_at=now + (DEVICE_LINK_LIFETIME if is_for_device else LINK_LIFETIMES[purpose]),
         )
     )
-    record(session, user.tenant_id, audit, Action.LINK_CREATE, user.public_id, reason=purpose.value)
+    reason = "another device" if is_for_device else purpose.value
+    record(session, user.tenant_id, audit, Action.LINK_CREATE, user.public_id, reason=reason)
     return secret
+
+
+def create_device_link(session: Session, signed_in: sessions.SignedIn, audit: AuditContext) -> str:
+    """Replace the operator's link for another device, and return its secret.
+
+    Raises:
+        SudoRequired: The operator has not recently authenticated in this session. A device link
+            does not count, because a chain of them would keep a stolen session alive.
+    """
+    if not signed_in.in_sudo_mode or signed_in.is_from_device_link:
+        raise SudoRequired
+    user = operators.lock_operator(session, signed_in.operator.id)
+    operators.delete_device_links(session, user.id)
+    return create_link(session, user, LinkPurpose.SIGN_IN, issuer_id=user.id, audit=audit)
 
 
 def delete_unused_links(session: Session, user: operators.Operator) -> None:
@@ -110,6 +128,13 @@ def is_recovery_link(session: Session, secret: str) -> bool:
     """Return whether the secret belongs to a recovery link, in any state."""
     query = select(sign_in_link.c.purpose).where(sign_in_link.c.link_hash == hash_secret(secret))
     return bool(session.execute(query).scalar() == LinkPurpose.RECOVERY)
+
+
+def _is_device_link(session: Session, secret: str) -> bool:
+    query = select(sign_in_link.c.purpose).filter_by(
+        link_hash=hash_secret(secret), issuer_id=sign_in_link.c.operator_id
+    )
+    return bool(session.scalar(query) == LinkPurpose.SIGN_IN)
 
 
 def _load_method(session: Session, secret: str) -> sessions.LoginMethod:
@@ -135,7 +160,7 @@ def inspect_link(session: Session, secret: str) -> operators.Operator | LinkReje
     ):
         return LinkRejected(LinkRejectionReason.NEEDS_PROVIDER, user)
     reason = _find_rejection_reason(user, row.used_at, row.expires_at, database_now(session))
-    if reason is None and row.issuer_id is not None:
+    if reason is None and row.issuer_id is not None and not _is_device_link(session, secret):
         issuer = operators.get_operator(session, row.issuer_id)
         if issuer.is_locked_out or issuer.role is not Role.TENANT_ADMIN:
             reason = LinkRejectionReason.EXPIRED
@@ -205,8 +230,16 @@ def sign_in_by_link(
         remove_all_passkeys(session, user, audit=operator_audit)
         sessions.revoke_all_sessions(session, user, audit=operator_audit)
     method = _load_method(session, secret)
+    # Another device gets half of the usual time in sudo mode, so that it can add a passkey.
+    half = context(session).session_timeouts.sudo / 2
+    ago = half if _is_device_link(session, secret) else timedelta(0)
     return sessions.begin_session(
-        session, user, method=method, user_agent=user_agent, audit=operator_audit
+        session,
+        user,
+        method=method,
+        authenticated_ago=ago,
+        user_agent=user_agent,
+        audit=operator_audit,
     )
 
 
@@ -215,11 +248,13 @@ def reauthenticate_by_link(
 ) -> str | LinkRejected:
     """Enter sudo mode with one of the operator's own links, and return the new cookie value.
 
-    Another operator's link or a recovery link is rejected without being consumed.
+    Another operator's link, a recovery link or a device link is rejected without being consumed.
     """
     result = inspect_link(session, secret)
     if isinstance(result, operators.Operator):
-        fits = result.id == signed_in.operator.id and not is_recovery_link(session, secret)
+        fits = result.id == signed_in.operator.id and not (
+            is_recovery_link(session, secret) or _is_device_link(session, secret)
+        )
         unknown = LinkRejected(LinkRejectionReason.UNKNOWN, result)
         result = consume_link(session, secret) if fits else unknown
     if isinstance(result, LinkRejected):

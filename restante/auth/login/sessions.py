@@ -16,7 +16,13 @@ from typing import Any
 
 from sqlalchemy import delete, exists, insert, select, update
 
-from restante.accounts.operators import OPERATORS, Operator, OperatorStatus, select_operators
+from restante.accounts.operators import (
+    OPERATORS,
+    Operator,
+    OperatorStatus,
+    delete_device_links,
+    select_operators,
+)
 from restante.audit.chain import record, record_refusal
 from restante.audit.entries import IN_PROCESS, Action, AuditContext
 from restante.context import context
@@ -46,7 +52,7 @@ class LoginMethod(StrEnum):
     """The way an operator authenticated."""
 
     LINK = "link"  # A link from the command line.
-    CONSOLE_LINK = "console"  # An invitation or a recovery link from a tenant admin.
+    CONSOLE_LINK = "console"  # An invitation, a recovery link or a link for another device.
     OIDC = "oidc"
     PASSKEY = "passkey"
 
@@ -68,6 +74,12 @@ class SignedIn:
     sudo_at: datetime | None
     in_sudo_mode: bool
     is_only_member: bool
+
+    @property
+    def is_from_device_link(self) -> bool:
+        """Whether the operator last authenticated on another device, before this session began."""
+        is_earlier = self.sudo_at is not None and self.sudo_at < self.created_at
+        return is_earlier and self.method is LoginMethod.CONSOLE_LINK
 
 
 _SESSIONS = RowLoader(SignedIn, operator_session)
@@ -188,6 +200,7 @@ def end_session(session: Session, token: str | None, *, audit: AuditContext = IN
     row = _find_session(session, token)
     if row is None:
         return
+    delete_device_links(session, OPERATORS.build(row).id)
     statement = delete(operator_session).where(operator_session.c.session_id == row.session_id)
     if session.execute(statement).rowcount:
         _record(session, Action.SESSION_END, OPERATORS.build(row), row.session_id, audit)
@@ -206,6 +219,7 @@ def revoke_session(
 ) -> None:
     """End one of an operator's sessions by its `ses_…` id. Raises NotFound if there is none."""
     session_id = decode_id(Prefix.SESSION, public_id)
+    delete_device_links(session, user.id)
     result = session.execute(
         delete(operator_session).where(
             operator_session.c.session_id == session_id, operator_session.c.operator_id == user.id
@@ -224,6 +238,7 @@ def revoke_all_sessions(
     audit: AuditContext = IN_PROCESS,
 ) -> int:
     """End all of an operator's sessions except `except_id`, and return how many ended."""
+    delete_device_links(session, user.id)
     conditions = [
         operator_session.c.operator_id == user.id,
         operator_session.c.expires_at > database_now(session),

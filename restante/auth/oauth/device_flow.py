@@ -27,7 +27,7 @@ from restante.auth.oauth.refresh_tokens import (
 )
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import ProjectScope, Scope, parse_scope, parse_scopes
-from restante.permissions.token_scopes import MAX_SCOPES, InvalidScope, split_scopes
+from restante.permissions.token_scopes import InvalidScope, check_scope_count, split_scopes
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
@@ -230,11 +230,7 @@ def validate_login_scopes(requested_scope: str | None) -> str | None:
                 "The scope parameter contains a scope that an agent cannot request. Use project "
                 "scopes without wildcards, such as agent:shop:read."
             )
-    if len(texts) > MAX_SCOPES:
-        raise InvalidScope(
-            f"The token would have {len(texts)} scopes, but the maximum is {MAX_SCOPES}. List "
-            "fewer scopes in the scope parameter."
-        )
+    check_scope_count(texts)
     return " ".join(texts)
 
 

@@ -1,7 +1,7 @@
 """Verify a signed request.
 
-The checks run in a fixed order: headers, required components and parameters, key, signature, body
-digest (RFC 9530), and nonce. Each nonce is accepted once per key across all nodes.
+The checks run in a fixed order: headers, required components and parameters, key, signature, and body
+digest (RFC 9530). The nonce is stored afterwards, so that a forged request cannot use it up.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ import hashlib
 import hmac
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from sqlalchemy.exc import IntegrityError
 
@@ -21,7 +20,7 @@ from restante.session import Session
 from restante.storage.clock import from_unix_time
 from restante.storage.group_commit import GroupCommitter
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.mysql.statements import BulkInsert
+from restante.storage.statements import BulkInsert
 from restante.storage.tables.auth import signature_nonce
 from restante.tokens import hash_secret
 
@@ -148,18 +147,7 @@ def accept_signature(*, has_query: bool) -> str:
     return f"sig1=({names});created;expires"
 
 
-@dataclass(frozen=True, slots=True)
-class NonceUse:
-    """A nonce to consume, with its key and the Unix time at which its signature expires."""
-
-    key: VerifyingKey
-    nonce: str
-    expires: int
-
-
 FindKey = Callable[[str], VerifyingKey | None]
-ReadContent = Callable[[], bytes]
-ConsumeNonce = Callable[[NonceUse], bool]
 
 
 def verify(
@@ -167,21 +155,18 @@ def verify(
     *,
     now: float,
     find_key: FindKey,
-    read_content: ReadContent,
-    consume_nonce: ConsumeNonce,
+    read_content: Callable[[], bytes],
 ) -> SignatureParameters:
-    """Verify a signed request and return the parameters of its signature.
+    """Verify a signed request and return the parameters of its signature. Pass them to `store_nonces`.
 
     Args:
         message: The request as it was sent.
         now: The current Unix time.
         find_key: Returns the caller's live key with the given id, or None.
         read_content: Returns the raw body. It is called only after the signature has been verified.
-        consume_nonce: Records a nonce and returns whether it was new. It is called last, so that a
-            forged request cannot use up a nonce.
 
     Raises:
-        SignatureError: The signature is missing, invalid or replayed.
+        SignatureError: The signature is missing, invalid or older than the stored nonces.
         DigestError: The digest is invalid or does not match the body.
     """
     signature = signature_base.read_signature(message.headers)
@@ -192,14 +177,12 @@ def verify(
     if not message.matches_origin:
         raise errors.SignatureInvalid(
             "The request's Host header does not match this server's public URL. Send signed "
-            f"requests to {message.origin}."
+            f"requests to {message.origin}. A proxy must forward that header unchanged."
         )
     if not key.verifies(signature.signature, base):
         raise errors.SignatureInvalid
     check_digest(message.headers["content-digest"], read_content())
     check_not_before(parameters, key.since)
-    if not consume_nonce(NonceUse(key, parameters.nonce, parameters.expires)):
-        raise errors.SignatureNonceReplayed
     return parameters
 
 
@@ -222,22 +205,28 @@ def _resolve_key(parameters: SignatureParameters, find_key: FindKey) -> Verifyin
     return key
 
 
-def record_nonce(committer: GroupCommitter, use: NonceUse) -> bool:
-    """Record a nonce in a group commit, and return whether it was new for its key.
-
-    The nonce is stored until its signature expires, plus the allowed clock skew.
-    """
-    expires_at = from_unix_time(use.expires + SKEW_SECONDS)
-    row = (decode_id(Prefix.KEY, use.key.key_id), hash_secret(use.nonce), expires_at)
+def commit_nonce(committer: GroupCommitter, signature: SignatureParameters) -> bool:
+    """Store a nonce outside its request's transaction, and return whether it was new for its key."""
     try:
-        committer.run(_insert_nonces, row)
+        committer.run(store_nonces, signature)
     except IntegrityError:
         return False
     return True
 
 
-def _insert_nonces(session: Session, rows: Sequence[tuple[Any, ...]]) -> list[None]:
-    """Insert a group's nonces. If one is a replay, the group fails and each request runs alone."""
+def store_nonces(session: Session, signatures: Sequence[SignatureParameters]) -> list[None]:
+    """Store nonces until their signatures expire, plus the clock skew. This is a group operation.
+
+    If a nonce was already used with its key, the transaction fails with IntegrityError.
+    """
+    rows = [
+        (
+            decode_id(Prefix.KEY, signature.keyid),
+            hash_secret(signature.nonce),
+            from_unix_time(signature.expires + SKEW_SECONDS),
+        )
+        for signature in signatures
+    ]
     _INSERT_NONCE.defer(session, sorted(rows))
     return [None] * len(rows)
 

@@ -32,7 +32,8 @@ from restante.permissions.principal import AnsweredByPeople, Principal, Project
 from restante.session import Session
 from restante.storage.clock import clock_offset
 from restante.storage.group_commit import RunSeparately
-from restante.storage.mysql.statements import CompiledStatement, as_range
+from restante.storage.mysql.rendering import as_range
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables.inbox import event_content
 from restante.storage.transaction import retry_count, retry_on_duplicate
 

@@ -30,8 +30,8 @@ from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
-from restante.storage.mysql.statements import BulkInsert, CompiledStatement
 from restante.storage.pagination import Page
+from restante.storage.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, claim_record, event_content, lease_entry
 
 _GENERATED_PREFIX = "clm_"

@@ -20,7 +20,7 @@ from restante.inbox.rows import IS_LISTED, select_by_pk
 from restante.lifecycle import LockedEvent, State
 from restante.permissions.principal import Project
 from restante.session import Session
-from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, queue_entry
 
 SPARE_CANDIDATES = 16

@@ -22,7 +22,7 @@ from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
 from restante.storage.clock import clock_offset, database_now
-from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, inbox_outage
 from restante.storage.transaction import retry_count
 

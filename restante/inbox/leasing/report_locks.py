@@ -19,7 +19,7 @@ from restante.inbox.rows import join_content, select_by_event_id
 from restante.lifecycle import LockedEvent, State, Status
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content
 from restante.storage.transaction import may_wait, retry_count
 

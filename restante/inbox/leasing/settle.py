@@ -7,7 +7,7 @@ together. Each settlement succeeds or fails independently, and one that fails ch
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import NamedTuple, Required, TypedDict
 
@@ -34,7 +34,7 @@ from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante.storage.group_commit import Postponed, RunSeparately
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, lease_entry
 from restante.storage.transaction import RetryTransaction, may_wait, retry_count
 from restante.storage.types import not_null
@@ -69,7 +69,7 @@ class Release:
     run: RunReport | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Reject:
     """A request to quarantine an event that can never be processed."""
 
@@ -77,6 +77,10 @@ class Reject:
     claim_generation: int
     reason: str
     run: RunReport | None = None
+    error: Failure = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.error = Failure("rejected", self.reason, FailureOutcome.FAILED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -253,7 +257,7 @@ def _decide(
         result, person = settlement.result, settlement.answered_by
         return Change(row, Trigger.ACK, State.COMPLETED, result=result, answered_by=person)
     if isinstance(settlement, Reject):
-        failure = Failure("rejected", settlement.reason, FailureOutcome.FAILED)
+        failure = settlement.error
         return transitions.decide(
             row, Trigger.REJECT, now, failure=failure, note=settlement.reason, actor=agent.public_id
         )

@@ -20,7 +20,7 @@ from restante.inbox.publishing.publication import NewEvent
 from restante.lifecycle import State
 from restante.notifications.notify import NO_PROJECT, notify
 from restante.session import Session
-from restante.storage.mysql.statements import BulkInsert, CompiledStatement
+from restante.storage.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, event_copy, inbox
 from restante.storage.transaction import may_wait
 

@@ -48,8 +48,8 @@ from restante.inbox.publishing.prepare import EventBatch
 from restante.lifecycle import PENDING_STATES
 from restante.session import Session
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.mysql.statements import CompiledStatement
 from restante.storage.session import FastSession
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables.accounts import principal, project
 from restante.storage.tables.inbox import inbox, lease_entry, scheduled_event
 from restante.storage.tables.stats import ALL_PROJECTS_ID

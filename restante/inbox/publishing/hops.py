@@ -21,7 +21,7 @@ from restante.inbox.rows import join_content, select_by_event_id
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
-from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables.inbox import (
     agent_inbox,
     archived_event,

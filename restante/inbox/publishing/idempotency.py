@@ -38,7 +38,7 @@ from restante.lifecycle import State
 from restante.permissions.principal import Principal
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.mysql.statements import BulkInsert, CompiledStatement
+from restante.storage.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.inbox import idempotency_key, publication_key
 from restante.storage.transaction import RetryTransaction, is_lock_conflict, retry_count
 
@@ -69,7 +69,7 @@ def find_duplicates(
     Raises:
         ValidationFailed: Two publications use the same key for one recipient.
     """
-    recipients_by_key: dict[bytes, set[bytes]] = defaultdict(set)
+    hashes: dict[bytes, set[bytes]] = defaultdict(set)
     for index, publication in enumerate_publications(publications):
         if publication.idempotency_key is None:
             continue
@@ -78,22 +78,18 @@ def find_duplicates(
                 "A publication with several payloads cannot have an idempotency_key. Publish "
                 "each payload separately, with its own key."
             )
-        seen = recipients_by_key[hash_key(publication.idempotency_key)]
+        key_hash = hash_key(publication.idempotency_key)
         for recipient_id in publication.recipients:
-            if recipient_id in seen:
+            if key_hash in hashes[recipient_id]:
                 raise ValidationFailed.at(
                     f"/events/{index}/idempotency_key",
                     "is used twice for the same recipient. Give each publication its own key.",
                 )
-            seen.add(recipient_id)
-    if not recipients_by_key:
+            hashes[recipient_id].add(key_hash)
+    if not hashes:
         return {}
-    query = select(*publication_key.c[PublicationKeyRow._fields]).where(
-        publication_key.c.producer_id == producer.id,
-        publication_key.c.recipient_id.in_(sorted(set().union(*recipients_by_key.values()))),
-        publication_key.c.key_hash.in_(sorted(recipients_by_key)),
-    )
-    found = map(PublicationKeyRow._make, session.execute(query))
+    wanted = [{"producer": producer.id, "to": to, "hashes": sorted(hashes[to])} for to in hashes]
+    found = _FIND_PUBLICATION_KEYS.rows_merged(session, wanted)
     return {(row.recipient_id, row.key_hash): row for row in found}
 
 
@@ -105,14 +101,15 @@ def load_existing(
     Raises:
         IdempotencyKeyReused: The earlier publication had a different body.
     """
-    if publication.idempotency_key is None:
+    if publication.idempotency_key is None or not duplicates:
         return {}
-    key_hash, existing = hash_key(publication.idempotency_key), {}
+    key_hash, body_hash = hash_key(publication.idempotency_key), publication.body_hash()
+    existing = {}
     for recipient_id in publication.recipients:
         if (row := duplicates.get((recipient_id, key_hash))) is None:
             continue
         event = Published(row.event_id, recipient_id, State.CLAIMABLE, existing=True)
-        if row.body_hash != publication.body_hash():
+        if row.body_hash != body_hash:
             raise IdempotencyKeyReused(
                 f"This idempotency_key was already used for {event.public_id}, "
                 "which has different content. Use a new key for a new event."
@@ -124,18 +121,16 @@ def load_existing(
     return existing
 
 
-def build_key_row(
-    session: Session, producer: Principal, publication: Publication, event: NewEvent
-) -> PublicationKeyRow:
-    """Build the row for `insert_keys` that records a publication's idempotency key."""
-    return PublicationKeyRow(
-        producer_id=producer.id,
-        recipient_id=event.recipient_id,
-        key_hash=hash_key(publication.idempotency_key or ""),
-        body_hash=publication.body_hash(),
-        event_id=event.event_id,
-        expires_at=event.available_at + _key_lifetime(session),
-    )
+def build_key_rows(
+    session: Session, producer: Principal, publication: Publication, events: Sequence[NewEvent]
+) -> list[PublicationKeyRow]:
+    """Build the rows for `insert_keys` that record a publication's idempotency key."""
+    hashes = hash_key(publication.idempotency_key or ""), publication.body_hash()
+    keep = _key_lifetime(session)
+    return [
+        PublicationKeyRow(producer.id, e.recipient_id, *hashes, e.event_id, e.available_at + keep)
+        for e in events
+    ]
 
 
 def insert_keys(session: Session, key_rows: Sequence[PublicationKeyRow]) -> None:
@@ -213,6 +208,18 @@ def reserve_if_unused(session: Session, owner: KeyOwner, key: str) -> bool:
         return False
     reserve(session, [RequestKey(owner.id, key_hash, key_hash)])
     return True
+
+
+def reserve_if_later(
+    session: Session, owner: KeyOwner, key: str, at: datetime, gap: timedelta = timedelta()
+) -> bool:
+    """Reserve a key for the time `at`. Returns False if it has a time after `at - gap`."""
+    row = idempotency_key.c
+    wanted = [row.principal_id == owner.id, row.key_hash == hash_key(key)]
+    if not reserve_if_unused(session, owner, key):
+        wanted.append(row.created_at <= at - gap)
+    values = {"created_at": at, "expires_at": database_now(session) + _key_lifetime(session)}
+    return bool(session.execute(update(idempotency_key).where(*wanted).values(values)).rowcount)
 
 
 def store_result(
@@ -328,5 +335,11 @@ _FIND = CompiledStatement(_SELECT_KEYS, StoredResultRow)
 _LOCK = CompiledStatement(_SELECT_KEYS.with_for_update(nowait=True), StoredResultRow)
 _INSERT_REQUEST_KEYS = BulkInsert(
     idempotency_key, *StoredResultRow._fields, "created_at", "expires_at"
+)
+_FIND_PUBLICATION_KEYS = CompiledStatement(
+    select(*publication_key.c[PublicationKeyRow._fields])
+    .filter_by(producer_id=bindparam("producer"), recipient_id=bindparam("to"))
+    .where(publication_key.c.key_hash.in_(bindparam("hashes", expanding=True))),
+    PublicationKeyRow,
 )
 _INSERT_PUBLICATION_KEYS = BulkInsert(publication_key, *PublicationKeyRow._fields)

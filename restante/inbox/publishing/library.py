@@ -7,6 +7,7 @@ For applications, `message` and `publish` do the same.
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, is_dataclass, replace
 from datetime import UTC, datetime
@@ -23,6 +24,7 @@ from restante.inbox.json_text import check_depth
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish as publish_resolved
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
+from restante.inbox.titles import TITLE_MESSAGE, TITLE_PATTERN
 from restante.permissions.principal import CLIENT_KINDS, Principal
 from restante.permissions.scopes import SLUG
 from restante.permissions.token_scopes import expand_grants
@@ -128,6 +130,7 @@ def message(
     project: str,
     payload: Mapping[str, Any],
     type: str | None = None,
+    title: str | None = None,
     priority: int = 0,
     correlation_id: str | None = None,
     causation_id: str | None = None,
@@ -155,6 +158,7 @@ def message(
     """
     event_type = type if type is not None else payload.get("type")
     keys = {
+        "title": title,
         "correlation_id": correlation_id,
         "causation_id": causation_id,
         "ordering_key": ordering_key,
@@ -162,6 +166,7 @@ def message(
     }
     for name, key in keys.items():
         _check_text(name, key, 200)
+    _check("title", title is None or re.fullmatch(TITLE_PATTERN, title), TITLE_MESSAGE)
     _check_text("idempotency_key", idempotency_key, 128)
     _check(
         "project",
@@ -220,6 +225,7 @@ def message(
         project=project,
         type=str(event_type),
         payload=text,
+        title=title,
         priority=priority,
         available_at=_to_naive_utc("available_at", available_at),
         delay_seconds=delay_seconds,

@@ -31,6 +31,7 @@ def publish_as_operator(
     project: str,
     type: str,
     payload: bytes,
+    title: str | None = None,
     correlation_id: str | None = None,
     ordering_key: str | None = None,
     delay_seconds: float | None = None,
@@ -58,13 +59,14 @@ def publish_as_operator(
         [recipient],
         project=project,
         type=type,
+        title=title,
         payload={},
         correlation_id=correlation_id,
         ordering_key=ordering_key,
         delay_seconds=delay_seconds,
     )
     publication = replace(checked.publication, recipients=(recipient_id,), payload=payload)
-    producer = _build_producer(session, admin)
+    producer = build_producer(session, admin.tenant_id, admin.audit.actor.id or "")
     original_id = _lock_original(session, admin, copy_of, recipient_id) if copy_of else None
     [event] = publish(session, producer, [publication])
     write_events(session)  # A full inbox must fail here and not at the commit.
@@ -87,13 +89,13 @@ def _lock_original(
     return original.event_id
 
 
-def _build_producer(session: Session, admin: Administrator) -> Principal:
+def build_producer(session: Session, tenant_id: bytes, operator_id: str) -> Principal:
     """Return the producer of an operator's events. It may publish in every project of the tenant."""
     return Principal(
-        admin.tenant_id,
+        tenant_id,
         PrincipalKind.OPERATOR,
-        decode_id(Prefix.OPERATOR, admin.audit.actor.id or "") or b"",
+        decode_id(Prefix.OPERATOR, operator_id) or b"",
         "operator",
         frozenset({TenantScope.EVENTS_PUBLISH}),
-        load_projects(session, admin.tenant_id),
+        load_projects(session, tenant_id),
     )

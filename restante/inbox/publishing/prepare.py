@@ -184,9 +184,8 @@ class _EventBuilder:
     def _add_lookup_rows(self, publication: Publication, events: Sequence[NewEvent]) -> None:
         """Add the rows that find the events by idempotency key and by conversation."""
         if publication.idempotency_key:
-            for event in events:
-                key_row = idempotency.build_key_row(self.session, self.producer, publication, event)
-                self.batch.key_rows.append(key_row)
+            key_rows = idempotency.build_key_rows(self.session, self.producer, publication, events)
+            self.batch.key_rows += key_rows
         for key_hash, root_id in self.parents.list_correlations(publication):
             for event in events:
                 row = CorrelationRow(self.batch.tenant_id, key_hash, event.event_id, root_id)

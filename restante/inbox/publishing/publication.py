@@ -28,6 +28,7 @@ class Publication:
 
     Attributes:
         payload: The text of a JSON object. It is stored byte for byte.
+        title: One line for people. `restante.inbox.titles.make_title` builds one from any text.
         backoff: The base and the maximum retry delay, in seconds.
         supersedes_key: Cancels this producer's earlier events with the same key, unless they are
             claimed or quarantined.
@@ -35,12 +36,14 @@ class Publication:
         extra_payloads: The payloads of further messages that share all other fields. They cannot be
             combined with `idempotency_key`.
         occurrence: For the server's own use. The id of a schedule, and the time of its occurrence.
+        payload_types_checked: For the server's own use. No payload has a reserved `type`.
     """
 
     recipients: tuple[bytes, ...]
     project: str
     type: str
     payload: bytes
+    title: str | None = None
     priority: int = 0
     correlation_id: str | None = None
     causation_id: str | None = None
@@ -59,6 +62,7 @@ class Publication:
     traceparent: str | None = None
     extra_payloads: tuple[bytes, ...] = ()
     occurrence: tuple[bytes, datetime] | None = None
+    payload_types_checked: bool = False
 
     @property
     def payloads(self) -> tuple[bytes, ...]:
@@ -125,6 +129,7 @@ class Publication:
         return (
             self.project,
             self.type,
+            self.title,
             self.priority,
             self.correlation_id,
             self.causation_id,
@@ -157,6 +162,8 @@ class Publication:
             "corrects": None if corrects is None else encode_id(Prefix.EVENT, corrects),
             "traceparent": self.traceparent,
         }
+        if self.title is not None:
+            envelope["title"] = self.title
         if self.occurrence is not None:
             schedule_id, occurrence_at = self.occurrence
             envelope["schedule"] = {
@@ -169,7 +176,7 @@ class Publication:
 # A key is stored per recipient. A retry has a new trace, and may run while another event is handled.
 _UNHASHED_FIELDS = frozenset(
     {"recipients", "idempotency_key", "traceparent", "causation_id", "extra_payloads"}
-)
+) | {"payload_types_checked"}
 
 
 def _canonical(value: object) -> object:

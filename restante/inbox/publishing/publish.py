@@ -23,10 +23,11 @@ from restante.inbox.publishing.hops import LOOP_REASON
 from restante.inbox.publishing.publication import NewEvent, Publication, Published
 from restante.inbox.publishing.recipients import check_recipients
 from restante.lifecycle import State
+from restante.notifications.notify import record_change
 from restante.permissions.principal import Principal
 from restante.session import Session
 from restante.storage.application import JoinedTransaction
-from restante.storage.mysql.statements import BulkInsert
+from restante.storage.statements import BulkInsert
 from restante.storage.tables.inbox import event_correlation, scheduled_event
 from restante.storage.transaction import RetryTransaction, TransactionLocal, before_commit
 
@@ -164,6 +165,8 @@ def _schedule(
         ],
     )
     capacity.add_scheduled(session, Counter(event.recipient_id for event in events))
+    for event in events:
+        record_change(session, event.recipient_id)
 
 
 _INSERT_CORRELATIONS = BulkInsert(event_correlation, *prepare.CorrelationRow._fields)

@@ -20,7 +20,7 @@ from restante.lifecycle import PENDING_STATES
 from restante.notifications.registry import NODE_TIMEOUT
 from restante.session import Session
 from restante.storage.clock import clock_offset, format_timestamp, utc_now
-from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import inbox, presence
 from restante.storage.tables.notifications import node, open_stream

@@ -24,7 +24,7 @@ from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.session import Session
 from restante.storage.clock import clock_offset, utc_now
 from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables.accounts import granted_scope, principal, tenant
 
 

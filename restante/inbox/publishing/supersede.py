@@ -10,12 +10,11 @@ Lock order: inbox rows, then the ordering keys of the older and newer events tog
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Collection, Sequence
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from sqlalchemy import delete, insert, select
+from sqlalchemy import bindparam, delete, insert, select
 
 from restante.inbox import locks, ordering, rows, transitions
 from restante.inbox.publishing.publication import NewEvent
@@ -23,6 +22,7 @@ from restante.lifecycle import SUPERSEDED, State, Trigger, effective_state
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.prune import retention_cutoff
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, scheduled_event, supersede_key
 
 
@@ -32,6 +32,15 @@ class _SupersedeKey(NamedTuple):
     recipient_id: bytes
     project_id: bytes
     key_hash: bytes
+
+
+class _LinkRow(NamedTuple):
+    """An earlier event with a `supersedes_key`. `key_hash` is that of its ordering key."""
+
+    recipient_id: bytes
+    project_id: bytes
+    event_id: bytes
+    key_hash: bytes | None
 
 
 def cancel_older(session: Session, newer: Sequence[NewEvent], now: datetime) -> None:
@@ -104,32 +113,17 @@ def _get_key(event: NewEvent) -> _SupersedeKey:
     return _SupersedeKey(event.recipient_id, event.project_id, event.supersedes or b"")
 
 
-def _lock_links(session: Session, keys: Collection[_SupersedeKey]) -> list[Any]:
+def _lock_links(session: Session, keys: Collection[_SupersedeKey]) -> list[_LinkRow]:
     """Return the rows that link these keys to earlier events, with their ordering keys' hashes.
 
     Every read here takes a lock, so that it sees current rows and not an application's snapshot.
     """
-    recipients: dict[tuple[bytes, bytes], list[bytes]] = defaultdict(list)
-    for key in sorted(keys):
-        recipients[key.project_id, key.key_hash].append(key.recipient_id)
-    link = supersede_key.c
-    query = (
-        select(
-            link.recipient_id, link.project_id, link.event_id, link.ordering_hash.label("key_hash")
-        )
-        # For a small table the optimiser may choose a plan that locks the rows of other inboxes.
-        .with_hint(supersede_key, "FORCE INDEX (PRIMARY)", "mysql")
-        .with_for_update()
-    )
-    found: list[Any] = []
-    for (project_id, key_hash), recipient_ids in sorted(recipients.items()):
-        has_key = (link.project_id == project_id, link.key_hash == key_hash)
-        found += session.execute(query.where(link.recipient_id.in_(recipient_ids), *has_key))
-    return found
+    found = _LOCK_LINKS.rows_for_each(session, ordering.group_by_key(keys))
+    return [link for links in found for link in links]
 
 
 def _supersede(
-    session: Session, links: Sequence[Any], newer_key_ids: set[ordering.OrderingKeyId]
+    session: Session, links: Sequence[_LinkRow], newer_key_ids: set[ordering.OrderingKeyId]
 ) -> None:
     """Cancel or mark the linked events, and delete the links of those that cannot run again."""
     if not links:
@@ -153,4 +147,14 @@ def _supersede(
         )
 
 
+_LOCK_LINKS = CompiledStatement(
+    select(*supersede_key.c["recipient_id", "project_id", "event_id"])
+    .add_columns(supersede_key.c.ordering_hash.label("key_hash"))
+    # For a small table the optimiser may choose a plan that locks the rows of other inboxes.
+    .with_hint(supersede_key, "FORCE INDEX (PRIMARY)", "mysql")
+    .where(supersede_key.c.recipient_id.in_(bindparam("recipients", expanding=True)))
+    .filter_by(project_id=bindparam("project"), key_hash=bindparam("key"))
+    .with_for_update(),
+    _LinkRow,
+)
 _MARK = rows.update_by_pk().where(*rows.WHERE_PK).values(superseded=True)

@@ -7,7 +7,7 @@ counted. The mark moves in the transaction that adds the counts, so every event 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from sqlalchemy import bindparam, func, insert, or_, select
@@ -40,9 +40,12 @@ class ArrivalBatch:
     next_after: bytes | None
 
 
-def count_arrivals(session: Session, after: bytes) -> ArrivalBatch:
-    """Count up to 20,000 new events in the inboxes after an id. This takes no locks."""
-    inboxes = session.execute(_WITH_NEW_EVENTS, {"after": after}).all()
+def count_arrivals(
+    session: Session, after: bytes, only: Sequence[bytes] | None = None
+) -> ArrivalBatch:
+    """Count up to 20,000 new events in the inboxes after an id, or `only` in some, without locks."""
+    chosen = () if only is None else [inbox.c.recipient_id.in_(only)]
+    inboxes = session.execute(_WITH_NEW_EVENTS.where(*chosen), {"after": after}).all()
     marks, ranges, budget = {}, [], EVENTS_PER_BATCH
     for row in inboxes:
         numbering, start = Numbering(row.head, row.skips), row.mark or 0

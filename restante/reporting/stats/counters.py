@@ -123,8 +123,8 @@ class CounterBuffer:
                 self._counts[key].add(unwritten)
 
 
-def add_counts(session: Session, counts: Mapping[CounterKey, ActivityCounts]) -> None:
-    """Add counts to the history of their inboxes, projects and tenants. Skip deleted inboxes."""
+def add_counts(session: Session, counts: Mapping[CounterKey, ActivityCounts]) -> list[bytes]:
+    """Add counts to the history of inboxes, projects and tenants. Return the inboxes that exist."""
     tenant_ids = find_tenant_ids(session, sorted({key.recipient_id for key in counts}))
     by_inbox = {key: value for key, value in counts.items() if key.recipient_id in tenant_ids}
     by_tenant: defaultdict[_OwnerKey, ActivityCounts] = defaultdict(ActivityCounts)
@@ -136,6 +136,7 @@ def add_counts(session: Session, counts: Mapping[CounterKey, ActivityCounts]) ->
     upsert(session, inbox_history, inbox_rows, added=COUNTER_COLUMNS)
     tenant_rows = _build_rows("tenant_id", by_tenant, now, latency_columns=LATENCY_COLUMNS)
     upsert(session, tenant_history, tenant_rows, added=(*COUNTER_COLUMNS, *LATENCY_COLUMNS))
+    return list(tenant_ids)
 
 
 _OwnerKey = tuple[bytes, bytes, datetime]

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from functools import cached_property
 from typing import Any, NamedTuple
 
 from sqlalchemy import (
@@ -29,7 +30,7 @@ from restante.inbox.indexes import SCHEDULED_INDEX_HINT, is_event_of
 from restante.lifecycle import PENDING_STATES, State
 from restante.session import Session
 from restante.storage.ids import not_self_test
-from restante.storage.tables.accounts import project
+from restante.storage.tables.accounts import project, tenant
 from restante.storage.tables.inbox import (
     agent_inbox,
     inbox,
@@ -71,7 +72,7 @@ def sum_depths(depths: Iterable[Depth]) -> Depth:
     return Depth(sum(pending), sum(scheduled), sum(claimed), sum(quarantined), earliest)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class InboxDepth:
     """An inbox's depth in each project in which it has open events, by project id."""
 
@@ -79,7 +80,7 @@ class InboxDepth:
     tenant_id: bytes
     projects: Mapping[bytes, Depth]
 
-    @property
+    @cached_property
     def total(self) -> Depth:
         """The depth in all projects."""
         return sum_depths(self.projects.values()) if self.projects else EMPTY
@@ -90,26 +91,34 @@ class InboxDepth:
         return max((max(d.pending, d.scheduled) for d in self.projects.values()), default=0)
 
 
-def measure_depths(session: Session, after: bytes) -> tuple[list[InboxDepth], bytes | None]:
-    """Measure the next 200 inboxes after an id.
+def measure_depths(
+    session: Session, after: bytes, only: Sequence[bytes] | None = None
+) -> tuple[list[InboxDepth], bytes | None]:
+    """Measure the next 200 inboxes after an id. `only` limits them to some ids.
 
     Returns:
         The depths, and the id to continue after, or None if there are no more inboxes.
     """
-    inboxes = session.execute(_NEXT_INBOXES, {"after": after}).all()
+    query = _NEXT_INBOXES if only is None else _NEXT_INBOXES.where(inbox.c.recipient_id.in_(only))
+    inboxes = session.execute(query, {"after": after}).all()
     if not inboxes:
         return [], None
     ids = [row.recipient_id for row in inboxes]
-    projects = _load_by_inbox(session, inbox.c.recipient_id.in_(ids))
+    projects = _group_by_inbox(session.execute(_OF_INBOXES, {"recipients": ids}))
     result = [
         InboxDepth(row.recipient_id, row.tenant_id, projects[row.recipient_id]) for row in inboxes
     ]
     return result, ids[-1] if len(ids) == INBOXES_PER_BATCH else None
 
 
+def list_sampled_tenants(session: Session) -> set[bytes]:
+    """Return the ids of the tenants that have an inbox."""
+    return set(session.scalars(_TENANTS))
+
+
 def measure_tenant(session: Session, tenant_id: bytes) -> list[InboxDepth]:
     """Measure those inboxes of a tenant that have unfinished events."""
-    found = _load_by_inbox(session, inbox.c.tenant_id == tenant_id)
+    found = _group_by_inbox(session.execute(_OF_TENANT, {"tenant": tenant_id}))
     return [InboxDepth(id_, tenant_id, projects) for id_, projects in found.items()]
 
 
@@ -130,11 +139,9 @@ def select_depths(inboxes: ColumnElement[bool]) -> Select[Any]:
     )
 
 
-def _load_by_inbox(
-    session: Session, inboxes: ColumnElement[bool]
-) -> defaultdict[bytes, dict[bytes, Depth]]:
+def _group_by_inbox(rows: Iterable[Any]) -> defaultdict[bytes, dict[bytes, Depth]]:
     projects: defaultdict[bytes, dict[bytes, Depth]] = defaultdict(dict)
-    for row in session.execute(select_depths(inboxes)):
+    for row in rows:
         projects[row.recipient_id][row.project_id] = Depth.from_row(row)
     return projects
 
@@ -196,6 +203,11 @@ _NEXT_INBOXES = (
     .order_by(inbox.c.recipient_id)
     .limit(INBOXES_PER_BATCH)
 )
+_TENANTS = select(tenant.c.tenant_id).where(
+    not_self_test(tenant.c.tenant_id),
+    # MySQL would turn EXISTS into a join that may read all inboxes.
+    select(1).where(inbox.c.tenant_id == tenant.c.tenant_id).limit(1).scalar_subquery() == 1,
+)
 # Join on one state at a time. With `IN`, the database would also read the entries of an inbox's
 # cancelled and expired events.
 _STATES = union_all(
@@ -213,3 +225,5 @@ _PARTS = (
     .join(scheduled_event, scheduled_event.c.recipient_id == inbox.c.recipient_id)
     .where(scheduled_event.c.due_at.is_not(None)),
 )
+_OF_INBOXES = select_depths(inbox.c.recipient_id.in_(bindparam("recipients", expanding=True)))
+_OF_TENANT = select_depths(inbox.c.tenant_id == bindparam("tenant"))

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import datetime, timedelta
+from functools import cache
+from operator import itemgetter
 from typing import Any
 
 from sqlalchemy import Table
@@ -48,16 +50,20 @@ def upsert(
 
     Rows are written in key order, so that concurrent writers cannot deadlock.
     """
-    connection, keys = session.connection(), [column.name for column in table.primary_key]
-    is_sqlite = connection.dialect.name == "sqlite"
+    if rows:
+        is_sqlite = session.connection().dialect.name == "sqlite"
+        statement = _build_upsert(table, tuple(added), tuple(replaced), is_sqlite=is_sqlite)
+        session.execute(statement, sorted(rows, key=itemgetter(*table.primary_key.c.keys())))
+
+
+@cache
+def _build_upsert(
+    table: Table, added: tuple[str, ...], replaced: tuple[str, ...], *, is_sqlite: bool
+) -> Any:
     statement: Any = sqlite.insert(table) if is_sqlite else mysql.insert(table)
     new = statement.excluded if is_sqlite else statement.inserted
     changes = {name: table.c[name] + new[name] for name in added}
     changes |= {name: new[name] for name in replaced}
     if is_sqlite:
-        statement = statement.on_conflict_do_update(index_elements=keys, set_=changes)
-    else:
-        statement = statement.on_duplicate_key_update(changes)
-    ordered = sorted(rows, key=lambda row: [row[name] for name in keys])
-    if ordered:
-        connection.execute(statement, ordered)
+        return statement.on_conflict_do_update(index_elements=table.primary_key, set_=changes)
+    return statement.on_duplicate_key_update(changes)

@@ -55,9 +55,12 @@ class HistorySlot:
     counts: ActivityCounts
 
 
-def write_tenant_depths(session: Session, at: datetime, inboxes: Iterable[InboxDepth]) -> int:
-    """Record a sample of all inboxes in their tenants' history. Return the number of tenants."""
+def write_tenant_depths(
+    session: Session, at: datetime, tenant_ids: Iterable[bytes], inboxes: Iterable[InboxDepth]
+) -> None:
+    """Record a sample in the history of these tenants. `inboxes` may omit the empty ones."""
     parts: defaultdict[tuple[bytes, bytes], list[Depth]] = defaultdict(list)
+    parts.update({(tenant_id, ALL_PROJECTS_ID): [] for tenant_id in tenant_ids})
     for inbox in inboxes:
         parts[inbox.tenant_id, ALL_PROJECTS_ID].append(inbox.total)
         for project_id, depth in inbox.projects.items():
@@ -69,7 +72,6 @@ def write_tenant_depths(session: Session, at: datetime, inboxes: Iterable[InboxD
         values |= sum_depths(depths)._asdict()
         rows += [values | slot for slot in slots]
     upsert(session, tenant_history, rows, replaced=("sampled_at", *Depth._fields))
-    return len({tenant_id for tenant_id, _ in parts})
 
 
 def read_tenant_history(

@@ -1,6 +1,6 @@
 """Optimisations and failover for MySQL and MariaDB.
 
-Read `statements` first. It compiles hot-path SQL once, and `batch` sends that SQL to the server.
+`rendering` writes the SQL of compiled statements, and `batch` sends that SQL to the server.
 `failover` follows the primary of a MySQL Group Replication cluster. `commit_marks` and `rewind`
 notice commits that a failover has lost.
 """

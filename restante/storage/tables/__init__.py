@@ -1,6 +1,6 @@
 """Table definitions, one module per feature. Importing this package fills the metadata."""
 
-from restante.storage.tables import (
+from restante.storage.tables import (  # noqa: F401 - The import registers their tables.
     a2a,
     accounts,
     audit,
@@ -17,19 +17,4 @@ from restante.storage.tables import (
 )
 from restante.storage.types import metadata
 
-__all__ = [
-    "a2a",
-    "accounts",
-    "audit",
-    "auth",
-    "coordination",
-    "inbox",
-    "metadata",
-    "notifications",
-    "quarantine",
-    "questions",
-    "schedules",
-    "sources",
-    "stats",
-    "webhooks",
-]
+__all__ = ["metadata"]

@@ -229,7 +229,8 @@ sign_in_link = Table(
     Column("link_hash", types.Hash, primary_key=True),
     Column("purpose", types.ascii_text(8), nullable=False),
     Column("operator_id", types.Id, nullable=False),
-    # The tenant admin who created the link in the console. The link ends when their access does.
+    # The member who created the link in the console. The link ends when their access does.
+    # A sign_in link with an issuer is for another device of that member.
     Column("issuer_id", types.Id, nullable=True),
     Column("created_at", types.Instant, nullable=False),
     Column("expires_at", types.Instant, nullable=False),

@@ -244,13 +244,20 @@ kept_payload = Table(
     **types.TABLE_OPTIONS,
 )
 
-# The latest `run` object that an agent sent for an event, as JSON. Only operators read it.
+# The `run` objects that an agent sent for an event, merged as JSON. Only operators read it.
 event_run = Table(
     "restante_event_run",
     types.metadata,
     Column("event_id", types.Id, primary_key=True),
     Column("claim_generation", BigInteger, nullable=False),
     Column("report", Text, nullable=False),
+    # The claim of the latest report. Unlike the generation, it stays when a lease is resumed.
+    Column("claim_ref", types.Id, nullable=True),
+    # The part of the report's totals that earlier claims used, as JSON.
+    Column("earlier", Text, nullable=True),
+    Column("recipient_id", types.Id, nullable=True),
+    # Adds up the cost of an agent's newest events.
+    Index(None, "recipient_id", "event_id"),
     **types.TABLE_OPTIONS,
 )
 
@@ -385,6 +392,7 @@ idempotency_key = Table(
     Column("request_hash", types.Hash, nullable=False),
     # JSON: the ids that the request created, from which the response is rebuilt.
     Column("result_ids", types.Blob, nullable=False),
+    # For a key of `reserve_if_later`, the latest time for which it was reserved.
     Column("created_at", types.Instant, nullable=False),
     Column("expires_at", types.Instant, nullable=False),
     # Finds rows to prune.

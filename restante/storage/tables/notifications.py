@@ -7,7 +7,7 @@ from sqlalchemy import Column, Index, Table, Text
 from restante.storage import types
 
 # A signal that an inbox has claimable events, written by the transaction that made them claimable.
-# It can also signal the end of an event or assignment (see OUTCOME in notifications/notify.py).
+# It can also signal other changes (see NO_PROJECT and OUTCOME in notifications/notify.py).
 # Ids are not in commit order, so readers re-read recent gaps. Rows are pruned by id, so a writer
 # does not have to read the clock.
 notification = Table(

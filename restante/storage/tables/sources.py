@@ -23,6 +23,12 @@ source = Table(
     Column("include_own_messages", Boolean, nullable=False, server_default="0"),
     Column("created_at", types.Instant, nullable=False),
     Column("updated_at", types.Instant, nullable=False),
+    # A JSON list of event type patterns. NULL means none.
+    Column("supersede_types", Text, nullable=True),
+    Column("signature_header", String(500), nullable=True),
+    Column("type_from", String(500), nullable=True),
+    Column("id_from", String(500), nullable=True),
+    Column("title_from", String(500), nullable=True),
     # Also lists a tenant's sources.
     UniqueConstraint("tenant_id", "name"),
     **types.TABLE_OPTIONS,

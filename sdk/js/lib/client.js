@@ -121,26 +121,26 @@ export class Client {
     return result;
   }
 
-  async renew(eventId, generation, { lease_seconds, progress } = {}) {
-    const { path, body } = leaseRequest(this.core, "renew", eventId, generation, { lease_seconds, progress });
+  async renew(eventId, generation, { lease_seconds, progress, run } = {}) {
+    const { path, body } = leaseRequest(this.core, "renew", eventId, generation, { lease_seconds, progress, run });
     const response = await this.core.request("POST", path, { body, expects: "lease_remaining_ms" });
     return { ...parseBody(response), sent_at: response.sentAt };
   }
 
-  async ack(eventId, generation, { result } = {}) {
-    const { path, body } = leaseRequest(this.core, "ack", eventId, generation, { result });
+  async ack(eventId, generation, { result, run } = {}) {
+    const { path, body } = leaseRequest(this.core, "ack", eventId, generation, { result, run });
     return this.core.json("POST", path, { body, expects: "event_id", probeOn413: true });
   }
 
-  async release(eventId, generation, { delay_seconds, error, outage } = {}) {
-    const { path, body } = leaseRequest(this.core, "release", eventId, generation, { delay_seconds, error, outage });
+  async release(eventId, generation, { delay_seconds, error, outage, run } = {}) {
+    const { path, body } = leaseRequest(this.core, "release", eventId, generation, { delay_seconds, error, outage, run });
     return this.core
       .json("POST", path, { body, expects: "status" })
       .catch(recoverLostResponse("released", { status: "pending", not_before: null }));
   }
 
-  async reject(eventId, generation, { reason }) {
-    const { path, body } = leaseRequest(this.core, "reject", eventId, generation, { reason });
+  async reject(eventId, generation, { reason, run }) {
+    const { path, body } = leaseRequest(this.core, "reject", eventId, generation, { reason, run });
     return this.core
       .json("POST", path, { body, expects: "status" })
       .catch(recoverLostResponse("quarantined", { status: "quarantined" }));

@@ -3,6 +3,7 @@ import { CallbackCredentials, SecretCredentials, TokenCache } from "./auth.js";
 import { jsonSize, MAX_DEPTH, omitNulls, toJsonValue } from "./encoding.js";
 import * as errors from "./errors.js";
 import {
+  addHeaders,
   errorFromResponse,
   isJsonSuccess,
   isLoopback,
@@ -52,6 +53,7 @@ export class ClientCore {
       : new SecretCredentials(clientId, clientSecret, scope);
     const { principalId } = credentials;
     const isAgent = principalId.startsWith("agt_");
+    const fetch = options.fetch ?? platform.createFetch(baseUrl, options);
     return new ClientCore({
       baseUrl,
       credentials,
@@ -63,7 +65,7 @@ export class ClientCore {
       readSeconds: options.readSeconds ?? 15,
       random: options.random ?? Math.random,
       clock: options.clock ?? systemClock,
-      fetch: options.fetch ?? platform.createFetch(baseUrl, options),
+      fetch: addHeaders(fetch, baseUrl, platform.environment().RESTANTE_HEADERS),
       tokens: new TokenCache(),
       signer: new RequestSigner(isAgent ? (options.sign ?? null) : false), // Only agents have signing keys.
       store: new LazyState(options.state, { origin: baseUrl, agentId: principalId, stateDir: options.stateDir }),
@@ -277,7 +279,10 @@ function parseBaseUrl(text) {
   // Some resolvers send names under localhost to DNS, which may return any address.
   const isLocal = isLoopback(url.hostname) && !url.hostname.includes(".localhost");
   if (url.protocol === "http:" && !isLocal) {
-    throw new errors.ConfigurationError(`${url.href} must use https. Plain http is allowed only for localhost.`);
+    throw new errors.ConfigurationError(
+      `${url.href} must use https. Plain http is allowed only for localhost. ` +
+        "For a private network, see docs/how-to/run-a-server-at-home.md.",
+    );
   }
   return url.origin;
 }

@@ -8,6 +8,8 @@ const MAX_FRAME_LENGTH = 65_536;
 const FRAME_KINDS = ["ready", "inbox_updated", "heartbeat", "reconnect", "revoked"];
 /** A stream counts as dead after this many heartbeat intervals without data. */
 const MISSED_HEARTBEATS = 2.5;
+/** Within this time after a stream fails, a claim shows whether the server is down. */
+const DOWNTIME_CHECK_SECONDS = 10;
 const ACTIVITY = "the live connection";
 
 /** An open stream. Iterating it yields frames {kind, ...data} until the server closes it. */
@@ -86,6 +88,8 @@ export class Doorbell {
   #backoff;
   #stream = null;
   #epoch = "";
+  #failures = 0;
+  #warnAt = Infinity;
 
   constructor(worker) {
     this.worker = worker;
@@ -126,6 +130,7 @@ export class Doorbell {
       }
       if (this.worker.closed) return 0;
     }
+    this.#recordLoss();
     return this.#backoff.afterDisconnect({ retryMs: stream.retryMs });
   }
 
@@ -143,7 +148,21 @@ export class Doorbell {
     // whether this is server downtime or a fatal error.
     const isNews = error instanceof errors.IntermediaryError && !worker.downtime.isOngoing;
     if (isNews) worker.log.warn(`Stream lost: ${error.message}`);
+    this.#recordLoss();
     return this.#backoff.afterDisconnect({ error });
+  }
+
+  /** Warn once if streams keep failing before a heartbeat, although the server is available. */
+  #recordLoss() {
+    const { clock, downtime, log } = this.worker;
+    this.#failures = downtime.isOngoing ? 0 : this.#failures + 1;
+    if (this.#failures === 1) this.#warnAt = clock.now() + DOWNTIME_CHECK_SECONDS;
+    if (this.#failures < 3 || clock.now() < this.#warnAt) return;
+    this.#warnAt = Infinity;
+    log.warn(
+      "The stream keeps failing, so events can arrive up to five minutes late. A proxy may buffer it or close idle " +
+        "connections. To find out, run `restante doctor --url URL --patient` on the server.",
+    );
   }
 
   applyFrame(frame) {
@@ -152,7 +171,10 @@ export class Doorbell {
     else worker.schedule.frameReceived(worker.clock.now());
     // The first frames do not reset the backoff, because a proxy may cut each stream after them.
     const isProven = frame.kind === "inbox_updated" && worker.schedule.trustsStream;
-    if (isProven || frame.kind === "heartbeat") this.#backoff.reset();
+    if (isProven || frame.kind === "heartbeat") {
+      this.#backoff.reset();
+      this.#failures = 0;
+    }
     if (frame.kind === "ready") {
       if (frame.heartbeat_seconds > 0) this.silenceSeconds = frame.heartbeat_seconds * MISSED_HEARTBEATS;
       this.#epoch = frame.epoch ?? "";

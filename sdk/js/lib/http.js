@@ -9,6 +9,13 @@ const TRACEPARENT = /^(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{
 const PROBLEM_TYPE = /^\/problems\/[a-z0-9-]+$/;
 /** The slug of a PayloadTooLarge that a proxy caused. */
 export const PROXY_LIMIT = "proxy-limit";
+/** A typed "\n" before another header is a line break that the shell did not expand. */
+const HEADER = /^([\w!#$%&'*+.^`|~-]+):[ \t]*(?!.*\\n[\w-]+:)([!-~][ -~]*)$/;
+const RESERVED_HEADER = new RegExp(
+  "^((proxy-)?authorization|host|connection|keep-alive|te|transfer-encoding|upgrade|expect" +
+    "|accept(-encoding)?|content-(type|length|encoding|digest)|signature(-input)?|idempotency-key" +
+    "|if-(none-)?match|last-event-id|traceparent|restante-version|mcp-(method|name|protocol-version))$",
+);
 
 const ERROR_BY_SLUG = {
   "validation-error": errors.ValidationFailed,
@@ -51,6 +58,24 @@ export const isLoopback = (hostname) =>
 
 /** Return whether `value` is a valid traceparent header (W3C Trace Context). */
 export const isTraceparent = (value) => typeof value === "string" && TRACEPARENT.test(value);
+
+/** Return a fetch function that adds the lines of RESTANTE_HEADERS to requests to `origin`. Errors contain no value. */
+export function addHeaders(fetch, origin, text) {
+  if (!text) return fetch;
+  const added = {};
+  for (const [index, line] of text.split("\n").entries()) {
+    if (!line.trim()) continue;
+    const invalid = (problem) => new errors.ConfigurationError(`Line ${index + 1} of RESTANTE_HEADERS ${problem}`);
+    const match = HEADER.exec(line.trim());
+    if (!match) throw invalid("is not a header. Write one `Name: value` in ASCII on each line, with real line breaks.");
+    const name = match[1].toLowerCase();
+    if (RESERVED_HEADER.test(name)) throw invalid(`sets ${name}, which the protocol needs. Use another header.`);
+    if (Object.hasOwn(added, name)) throw invalid("repeats a header. Remove one of the lines.");
+    added[name] = match[2];
+  }
+  return (url, init) =>
+    fetch(url, new URL(url).origin === origin ? { ...init, headers: { ...init.headers, ...added } } : init);
+}
 
 /**
  * Send one request without cookies, caching or redirects. A redirect could take the token to another host.
@@ -145,7 +170,8 @@ export function errorFromResponse(response) {
   if (status < 400 || typeof problem?.type !== "string" || !PROBLEM_TYPE.test(problem.type)) {
     const detail =
       `${describe(response)} did not come from Restante. It may be from a proxy or a captive portal. ` +
-    "If this continues, check the URL, the network and the proxy's limits.";
+      "If this continues, check the URL, the network and the proxy's limits." +
+      (status < 404 ? " If an access gate asks for a login, set RESTANTE_HEADERS to pass it." : "");
     if (status !== 429 && status < 500) return new errors.IntermediaryError(detail, { status });
     problem = { detail };
   }

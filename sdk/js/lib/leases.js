@@ -1,5 +1,5 @@
 /** Claimed events and their leases (visibility timeouts): the Delivery that a handler receives, and lease renewal. */
-import { isObject, jsonSize, toJsonValue } from "./encoding.js";
+import { isObject, jsonSize, omitNulls, toJsonValue } from "./encoding.js";
 import * as errors from "./errors.js";
 import { isTraceparent } from "./http.js";
 import { NO_RETRY, uniform } from "./timing.js";
@@ -16,6 +16,36 @@ const MAX_RENEW_SECONDS = 20;
 /** A request that starts this soon after a sleep may fail only because fetch reuses a dead connection. */
 const RECONNECT_SECONDS = 1;
 
+/** Return a run report within the server's limits, so that it cannot fail an ack. Long texts are shortened. */
+function checkRun(report) {
+  if (!isObject(report)) throw new TypeError("run must be an object or null.");
+  const cut = (text, limit) => text.slice(0, limit).replaceAll(/\p{Surrogate}/gu, "\uFFFD");
+  const run = omitNulls(report);
+  for (const [name, value] of Object.entries(run)) {
+    if (!Object.hasOwn(RUN_FIELDS, name)) throw new TypeError(`run takes { ${Object.keys(RUN_FIELDS).join(", ")} }, not ${name}.`);
+    const [type, isValid] = RUN_FIELDS[name];
+    if (!isValid(value)) throw new TypeError(`run.${name} must be ${type}.`);
+    if (isText(value)) run[name] = cut(value, 200) || undefined;
+    if (Array.isArray(value)) run[name] = value.filter(Boolean).slice(0, 20).map((tool) => cut(tool, 100));
+  }
+  return omitNulls(run);
+}
+
+const isText = (value) => typeof value === "string";
+const isAmount = (value) => typeof value === "number" && value >= 0 && value <= 1e12;
+const COUNT = ["an integer from 0 to 1e12", (value) => Number.isInteger(value) && isAmount(value)];
+const RUN_FIELDS = {
+  step: ["a string", isText],
+  since_generation: COUNT,
+  turns: COUNT,
+  input_tokens: COUNT,
+  output_tokens: COUNT,
+  cost_usd: ["a number from 0 to 1e12", isAmount],
+  session_id: ["a string", isText],
+  denied_tools: ["an array of strings", (value) => Array.isArray(value) && value.every(isText)],
+  skipped: ["a boolean", (value) => typeof value === "boolean"],
+};
+
 /** The reason of a delivery's aborted signal. */
 export class Stopped extends errors.RestanteError {
   constructor(reason) {
@@ -28,19 +58,23 @@ export class Stopped extends errors.RestanteError {
 export class Delivery {
   stopReason = null;
   skipped = false;
-  // The next five fields are for the worker only.
+  // The next six fields are for the worker only.
   /** Never save this, or an event that kills its worker could resume. */
   claimId = null;
   /** Called with 1 when the handler starts to wait for another agent, and with -1 afterwards. */
   onWait = null;
   unsentProgress = null;
+  sentRun = null;
   handlerSawStop = false;
   leaseDeadline = 0;
   #controller = new AbortController();
   #clock;
+  #run = null;
+  #firstGeneration;
 
   constructor(event, clock) {
     this.event = event;
+    this.#firstGeneration = event.claim_generation;
     this.progress = event.progress ?? null;
     this.traceparent = isTraceparent(event.traceparent) ? event.traceparent : null;
     // A redelivery can come hours later, so it should link to the publisher's trace instead of continuing it.
@@ -68,6 +102,20 @@ export class Delivery {
   get stopped() {
     this.handlerSawStop ||= this.stopReason !== null;
     return this.stopReason !== null;
+  }
+
+  get run() {
+    return this.#run;
+  }
+
+  set run(report) {
+    const since = this.generation === this.#firstGeneration ? {} : { since_generation: this.#firstGeneration };
+    this.#run = report === null ? null : Object.freeze({ ...checkRun(report), ...since });
+  }
+
+  /** `run`, unless a renewal has already delivered it. */
+  get unsentRun() {
+    return this.#run === this.sentRun ? null : this.#run;
   }
 
   throwIfStopped() {
@@ -266,34 +314,37 @@ export class LeaseRenewer {
     this.#worker.log.info(`Resumed event_id=${event_id} generation=${claim_generation}`);
     Object.assign(delivery.event, { claim_generation, fence });
     delivery.claimId = claim.claim_id;
+    if (delivery.run) delivery.run = { ...delivery.run }; // Send it again, with since_generation.
     this.add(delivery, claim.sent_at, lease_remaining_ms / 1000);
   }
 
   /** Renew one lease and send its unsent progress. API errors are logged, not thrown. */
   async renew(delivery) {
-    const { event, generation, unsentProgress: progress } = delivery;
-    const options = { lease_seconds: this.#worker.options.leaseSeconds, progress };
+    const { event, generation, unsentProgress: progress, unsentRun: run } = delivery;
+    const options = { lease_seconds: this.#worker.options.leaseSeconds, progress, run };
     const sentAt = this.#worker.clock.now();
     try {
       const response = await this.#client.renew(event.event_id, generation, options);
       if (delivery.unsentProgress === progress) delivery.unsentProgress = null;
+      delivery.sentRun = run ?? delivery.sentRun;
       this.#onRenewed(delivery, response.sent_at, response);
     } catch (error) {
       if (error instanceof errors.StaleClaim || error instanceof errors.NotFound) this.planResumption(delivery);
       else if (errors.isContentError(error)) {
         this.#worker.log.warn(`The server rejected the progress report event_id=${event.event_id} error=${error.message}`);
-        delivery.unsentProgress = null;
+        Object.assign(delivery, { unsentProgress: null, sentRun: run });
       } else this.#onFailure(error, [delivery], sentAt);
     }
   }
 
   async #renewBatch(deliveries) {
     const sentAt = this.#worker.clock.now();
-    const renew = deliveries.map(({ event, generation, unsentProgress }) => ({
+    const renew = deliveries.map(({ event, generation, unsentProgress, unsentRun }) => ({
       event_id: event.event_id,
       claim_generation: generation,
       lease_seconds: this.#worker.options.leaseSeconds,
       progress: unsentProgress ?? undefined,
+      run: unsentRun ?? undefined,
     }));
     let results;
     try {
@@ -305,10 +356,13 @@ export class LeaseRenewer {
       return;
     }
     const resultsById = new Map(results.map((result) => [result.event_id, result]));
-    for (const delivery of deliveries) {
+    for (const [index, delivery] of deliveries.entries()) {
       const result = resultsById.get(delivery.event.event_id);
       if (result?.error) this.planResumption(delivery);
-      else if (result) this.#onRenewed(delivery, sentAt, result);
+      else if (result) {
+        delivery.sentRun = renew[index].run ?? delivery.sentRun;
+        this.#onRenewed(delivery, sentAt, result);
+      }
     }
   }
 

@@ -149,7 +149,7 @@ export class Settler {
   settle(delivery, outcome) {
     if (!this.#worker.options.sendTraces) delete leaseOutcome(outcome).error?.trace;
     if (outcome instanceof Turn || delivery.unsentProgress !== null) return this.#sendAlone(delivery, outcome);
-    const item = settlementItem(delivery.event, outcome);
+    const item = settlementItem(delivery, outcome);
     const bytes = jsonSize(item) + 1;
     if (bytes > MAX_BATCH_BYTES) return this.#sendAlone(delivery, outcome);
     if (this.#queueBytes + bytes > MAX_BATCH_BYTES) this.flush();
@@ -277,17 +277,17 @@ export class Settler {
     const [client, { leases }] = [this.#client, this.#worker];
     if (delivery.unsentProgress !== null) await leases.renew(delivery);
     try {
-      await sendOutcome(client, delivery.event, outcome);
+      await sendOutcome(client, delivery, outcome);
       this.#worker.downtime.recordSuccess();
       return summaryKey(outcome);
     } catch (error) {
       if (!isCausedByOutcome(outcome, error)) throw error;
       if (isCausedByResult(outcome, error)) {
-        await this.#rejectResult(client, delivery.event, outcome, error);
+        await this.#rejectResult(client, delivery, outcome, error);
         return "rejected";
       }
       // If a turn failed because the claim scope was withdrawn, this request fails too, and settle() retries the turn.
-      await sendOutcome(client, delivery.event, releaseForInvalidOutcome(outcome, error));
+      await sendOutcome(client, delivery, releaseForInvalidOutcome(outcome, error));
       this.#warn("The server rejected the handler's outcome", delivery, error);
       return "failed";
     }
@@ -314,9 +314,9 @@ export class Settler {
       ? new Ack(finished.result)
       : failAttempt("consumer_lost", `The consumer ${consumer} exited while it held the event.`, "unknown");
     try {
-      await sendOutcome(client, event, outcome).catch((error) => {
+      await sendOutcome(client, { event }, outcome).catch((error) => {
         if (!isCausedByResult(outcome, error)) throw error;
-        return this.#rejectResult(client, event, outcome, error);
+        return this.#rejectResult(client, { event }, outcome, error);
       });
     } catch (error) {
       if (!(error instanceof errors.StaleClaim || error instanceof errors.NotFound)) throw error;
@@ -324,7 +324,7 @@ export class Settler {
   }
 
   /** Reject an event because the server responded to its result with `error`. */
-  async #rejectResult(client, event, outcome, error) {
+  async #rejectResult(client, { event, run }, outcome, error) {
     const code = error instanceof errors.PayloadTooLarge ? "result_too_large" : "result_invalid";
     // Without a pointer, limit_bytes is the limit for the request body, which would mislead the reader.
     const isBodyLimit = error.member("limit_bytes") && !error.member("pointer");
@@ -332,7 +332,7 @@ export class Settler {
       ? `The result has ${jsonSize(resultOf(outcome))} bytes, which exceeds the server's payload limit ` +
         "(256 KiB by default). Send a smaller result, or store it elsewhere and send its URL."
       : error.message;
-    await sendOutcome(client, event, rejectForResult(event, code, cause, this.#worker.log));
+    await sendOutcome(client, { event, run }, rejectForResult(event, code, cause, this.#worker.log));
     await this.#worker.state.forget(event.event_id); // A redrive must run the handler again.
   }
 
@@ -352,19 +352,19 @@ const wasAppliedEarlier = (outcome, error) =>
   error.reason === { release: "released", reject: "quarantined" }[operationOf(outcome)];
 
 /** Return an Ack, Release or Reject as an item of a batch or a turn. */
-const settlementItem = ({ event_id, claim_generation }, settlement) => ({
+const settlementItem = ({ event: { event_id, claim_generation }, run }, settlement) => ({
   event_id,
   claim_generation,
-  ...omitNulls(settlement),
+  ...omitNulls({ ...settlement, run }),
 });
 
 /** Make the request for one outcome. */
-function sendOutcome(client, event, outcome) {
+function sendOutcome(client, { event, run }, outcome) {
   const { event_id, claim_generation, project } = event;
   const settlement = leaseOutcome(outcome);
   const operation = operationOf(settlement);
-  if (!(outcome instanceof Turn)) return client[operation](event_id, claim_generation, settlement);
-  const parts = { [operation]: [settlementItem(event, settlement)] };
+  if (!(outcome instanceof Turn)) return client[operation](event_id, claim_generation, { ...settlement, run });
+  const parts = { [operation]: [settlementItem({ event, run }, settlement)] };
   if (outcome.memory.length) parts.memory = outcome.memory;
   if (outcome.publish.length) parts.publish = outcome.publish;
   // The key identifies the claim, so a retried turn is applied once.

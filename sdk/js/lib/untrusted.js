@@ -9,6 +9,7 @@ const ID = /^[a-z]{1,12}(_[0-9a-f]{32})?$/;
 export function renderUntrusted(event) {
   const content = {
     type: event.type,
+    title: event.title || undefined,
     producer_name: event.producer?.name ?? null,
     correlation_id: event.correlation_id ?? null,
     causation_id: event.causation_id ?? null,

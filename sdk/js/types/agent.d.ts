@@ -40,6 +40,8 @@ export interface Delivery<Payload = any> {
   skipped: boolean;
   /** Throw Stopped if the handler must stop. */
   throwIfStopped(): void;
+  /** A report for the console, sent with the next renewal and the settlement. An invalid field throws a TypeError. */
+  run: Readonly<wire.RunReport> | null;
   /** The latest progress: from report(), or before that from an earlier attempt. */
   readonly progress: wire.JsonObject | null;
   /**

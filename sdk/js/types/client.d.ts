@@ -236,13 +236,13 @@ export class Client {
   state(options?: { url?: string; limit?: number; page_token?: string }): Promise<wire.State>;
 
   /** Complete an event. Repeating the ack is safe. Throws StaleClaim if the lease has ended. */
-  ack(eventId: string, claimGeneration: number, options?: { result?: wire.Result }): Promise<{ event_id: string; status: "completed"; completed_at: string; cancel_requested?: boolean }>;
+  ack(eventId: string, claimGeneration: number, options?: { result?: wire.Result; run?: wire.RunReport }): Promise<{ event_id: string; status: "completed"; completed_at: string; cancel_requested?: boolean }>;
   /** Return an event to the inbox (nack). The attempt counts only if `error` is set. Throws StaleClaim. */
-  release(eventId: string, claimGeneration: number, options?: { delay_seconds?: number; error?: wire.Failure; outage?: { reason: string } }): Promise<{ status: wire.EventStatus; not_before: string | null }>;
+  release(eventId: string, claimGeneration: number, options?: { delay_seconds?: number; error?: wire.Failure; outage?: { reason: string }; run?: wire.RunReport }): Promise<{ status: wire.EventStatus; not_before: string | null }>;
   /** Move an event to quarantine (the dead-letter queue). Throws StaleClaim. */
-  reject(eventId: string, claimGeneration: number, options: { reason: string }): Promise<{ status: wire.EventStatus }>;
+  reject(eventId: string, claimGeneration: number, options: { reason: string; run?: wire.RunReport }): Promise<{ status: wire.EventStatus }>;
   /** Extend a lease. The response says whether the producer has requested cancellation. Throws StaleClaim. */
-  renew(eventId: string, claimGeneration: number, options?: { lease_seconds?: number; progress?: wire.JsonObject }): Promise<{ claim_expires_at: string; lease_remaining_ms: number; cancel_requested: boolean; deadline_passed: boolean; sent_at: number }>;
+  renew(eventId: string, claimGeneration: number, options?: { lease_seconds?: number; progress?: wire.JsonObject; run?: wire.RunReport }): Promise<{ claim_expires_at: string; lease_remaining_ms: number; cancel_requested: boolean; deadline_passed: boolean; sent_at: number }>;
   /** Ack, release, reject and renew several events. Each item succeeds or fails alone, so check every `error`. */
   settle(settlements: wire.SettleRequest): Promise<SettleResult[]>;
   /**

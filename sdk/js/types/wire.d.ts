@@ -21,6 +21,7 @@ export interface Event<Payload = any> {
   sequence_number: number | null;
   project: string;
   type: string;
+  title?: string;
   priority: number;
   correlation_id: string | null;
   causation_id: string | null;
@@ -129,6 +130,8 @@ export interface Publication {
   project?: string;
   type?: string;
   payload: JsonObject;
+  /** One line of at most 200 characters that names the event for people. */
+  title?: string;
   priority?: number;
   correlation_id?: string;
   /** Default: the event that is being handled. */
@@ -355,9 +358,24 @@ export interface MemoryWrite {
   if_version?: number;
 }
 
+/** A report for the console, which the sender never gets. The numbers are this attempt's totals so far. */
+export interface RunReport {
+  step?: string;
+  turns?: number;
+  input_tokens?: number;
+  output_tokens?: number;
+  cost_usd?: number;
+  session_id?: string;
+  denied_tools?: string[];
+  skipped?: boolean;
+  /** The generation at which the run began. The worker sets it. */
+  since_generation?: number;
+}
+
 export interface Settlement {
   event_id: string;
   claim_generation: number;
+  run?: RunReport;
 }
 
 /** The body of a batch settle request. */

@@ -3,56 +3,11 @@
 from __future__ import annotations
 
 from restante_agent import _safe_path  # noqa: F401 - must run before any library is imported
-from restante_agent.api_types.assignments import Assignment
-from restante_agent.api_types.inbox import (
-    AnsweredBy,
-    CommitResult,
-    DeliveryReport,
-    Event,
-    EventDetail,
-    EventStatus,
-    Page,
-    ScheduleOccurrence,
-    State,
-    Stats,
-)
-from restante_agent.api_types.leases import (
-    Ack,
-    ActiveClaims,
-    Claim,
-    ClaimedEvent,
-    Failure,
-    FailureOutcome,
-    Reject,
-    Release,
-    Renew,
-    RunReport,
-    Settlement,
-    SettleResult,
-)
-from restante_agent.api_types.memory import MemoryChanges, MemoryEntry, MemoryWrite
-from restante_agent.api_types.publishing import (
-    DirectoryEntry,
-    Publication,
-    PublishedEvent,
-    PublishResult,
-    Receipt,
-)
-from restante_agent.api_types.rooms import Post, PostPage, Room
-from restante_agent.api_types.schedules import CreatedSchedule, DeletedSchedule, Schedule
-from restante_agent.api_types.stream import (
-    Frame,
-    Heartbeat,
-    InboxUpdated,
-    Ready,
-    Reconnect,
-    Revoked,
-    UnknownFrame,
-)
-from restante_agent.api_types.turns import Turn, TurnResult
-from restante_agent.api_types.webhooks import RemovedWebhook, Webhook
-from restante_agent.auth.store import SavedLogin, find_login
-from restante_agent.client import AsyncClient, Client
+
+# isort: split
+from importlib import import_module
+from typing import TYPE_CHECKING
+
 from restante_agent.errors import (
     ApiError,
     AskFailed,
@@ -94,16 +49,106 @@ from restante_agent.errors import (
     ValidationFailed,
     VersionConflict,
 )
-from restante_agent.handler_context import caused_by
 from restante_agent.log_filter import install_log_filter
-from restante_agent.memory import MemoryView, catch_up, catch_up_async
-from restante_agent.messages import NO_RETRY, RetryPolicy, SigningKey
-from restante_agent.reader import Reader
-from restante_agent.untrusted import render_untrusted
 from restante_agent.version import __version__
-from restante_agent.worker.agent import Agent, AsyncAgent
-from restante_agent.worker.delivery import AttemptFailed, Delivery, Outage, Stopped, StopReason
-from restante_agent.worker.state import Summary
+
+if TYPE_CHECKING:
+    from restante_agent.api_types.assignments import Assignment
+    from restante_agent.api_types.inbox import (
+        AnsweredBy,
+        CommitResult,
+        DeliveryReport,
+        Event,
+        EventDetail,
+        EventStatus,
+        Page,
+        ScheduleOccurrence,
+        State,
+        Stats,
+    )
+    from restante_agent.api_types.leases import (
+        Ack,
+        ActiveClaims,
+        Claim,
+        ClaimedEvent,
+        Failure,
+        FailureOutcome,
+        Reject,
+        Release,
+        Renew,
+        RunReport,
+        Settlement,
+        SettleResult,
+    )
+    from restante_agent.api_types.memory import MemoryChanges, MemoryEntry, MemoryWrite
+    from restante_agent.api_types.publishing import (
+        DirectoryEntry,
+        Publication,
+        PublishedEvent,
+        PublishResult,
+        Receipt,
+    )
+    from restante_agent.api_types.rooms import Post, PostPage, Room
+    from restante_agent.api_types.schedules import CreatedSchedule, DeletedSchedule, Schedule
+    from restante_agent.api_types.stream import (
+        Frame,
+        Heartbeat,
+        InboxUpdated,
+        Ready,
+        Reconnect,
+        Revoked,
+        UnknownFrame,
+    )
+    from restante_agent.api_types.turns import Turn, TurnResult
+    from restante_agent.api_types.webhooks import RemovedWebhook, Webhook
+    from restante_agent.auth.store import SavedLogin, find_login
+    from restante_agent.client import AsyncClient, Client
+    from restante_agent.handler_context import caused_by
+    from restante_agent.memory import MemoryView, catch_up, catch_up_async
+    from restante_agent.messages import NO_RETRY, RetryPolicy, SigningKey
+    from restante_agent.reader import Reader
+    from restante_agent.untrusted import render_untrusted
+    from restante_agent.worker.agent import Agent, AsyncAgent
+    from restante_agent.worker.delivery import AttemptFailed, Delivery, Outage, Stopped, StopReason
+    from restante_agent.worker.state import Summary
+
+else:
+    # The same modules, with the slowest to import last.
+    _LAZY_MODULES = (
+        "api_types.assignments",
+        "api_types.inbox",
+        "api_types.leases",
+        "api_types.memory",
+        "api_types.publishing",
+        "api_types.rooms",
+        "api_types.schedules",
+        "api_types.stream",
+        "api_types.turns",
+        "api_types.webhooks",
+        "handler_context",
+        "messages",
+        "untrusted",
+        "auth.store",
+        "client",
+        "memory",
+        "worker.delivery",
+        "worker.state",
+        "reader",
+        "worker.agent",
+    )
+
+    def __getattr__(name: str) -> object:
+        """Import a public name on first use, so that short commands start quickly (PEP 562)."""
+        if name in __all__:
+            for module_name in _LAZY_MODULES:
+                module = import_module(f"{__name__}.{module_name}")
+                if hasattr(module, name):
+                    return globals().setdefault(name, getattr(module, name))
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})
+
 
 install_log_filter()
 

@@ -479,6 +479,8 @@ def parse_error(status: int, headers: Mapping[str, str], content: bytes) -> Rest
             " network and the proxy's limits."
         )
         if status != 429 and status < 500:
+            if status < 404:
+                detail += " If an access gate asks for a login, set RESTANTE_HEADERS to pass it."
             return IntermediaryError(detail, status=status)
         document = {"detail": detail}
     return build_api_error(

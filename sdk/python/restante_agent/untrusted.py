@@ -31,13 +31,14 @@ def render_untrusted(event: Event) -> str:
         event: A claimed or read event.
 
     Returns:
-        Text that names the sender, followed by the type, sender name, correlation and causation IDs
+        Text that names the sender, followed by the type, title, sender name, correlation and causation IDs
         and payload as one line of JSON, between two lines with a random 128-bit marker. The JSON is
         ASCII without @, $, backticks or angle brackets, and `json.loads` restores the values.
 
     """
     content = {
         "type": event.type,
+        **({"title": event.title} if event.title else {}),
         "producer_name": event.producer.name if event.producer else None,
         "correlation_id": event.correlation_id,
         "causation_id": event.causation_id,

@@ -77,13 +77,14 @@ OTHER_COLUMNS = {
     "assignment": "candidates capability",
     "callback": "challenge_certificate_names projects status_reason",
     "event_content": "options",
+    "event_run": "earlier",
     "inbox": "skips",
     "principal": "name",
     "schedule": "cron delayed_reason event_type name paused_reason",
     "scheduled_event": "options sender type",
     "triage_job": "actor_id position reason",
 }
-"""Columns of the erased tables that hold names, settings or an operator's own input."""
+"""Columns of the erased tables that hold names, settings, totals or an operator's own input."""
 
 
 def qualify(columns: dict[str, str]) -> set[str]:
@@ -105,7 +106,13 @@ def admin(world: World) -> Caller:
 
 def marked(marker: str = MARKER, **fields: Any) -> dict[str, Any]:
     """Return the fields of a publication that has the marker wherever it can."""
-    return {"payload": {"text": marker}, "correlation_id": marker, "report": EVERY_REPORT, **fields}
+    return {
+        "payload": {"text": marker},
+        "title": marker,
+        "correlation_id": marker,
+        "report": EVERY_REPORT,
+        **fields,
+    }
 
 
 def erase(admin: Caller, event: dict[str, Any]) -> dict[str, Any]:
@@ -116,7 +123,13 @@ def erase(admin: Caller, event: dict[str, Any]) -> dict[str, Any]:
 
 def claim_one(agent: Caller, marker: str = MARKER) -> dict[str, Any]:
     (event,) = agent.claim(limit=1, consumer=marker)
-    settle(agent, event, "renew", progress={"at": marker}, run={"denied_tools": [marker]})
+    settle(
+        agent,
+        event,
+        "renew",
+        progress={"at": marker},
+        run={"step": marker, "denied_tools": [marker]},
+    )
     return event
 
 

@@ -95,7 +95,9 @@ def test_discard_by_event_ids(world: World, alice: Caller, bob: Caller, triager:
 def test_amend_creates_a_new_event_and_cancels_the_old(
     world: World, alice: Caller, bob: Caller, triager: Caller
 ) -> None:
-    (old,) = quarantine_events(alice, bob, "x")
+    bob.publish(alice, title="Prices")
+    old = alice.claim()[0]["event_id"]
+    alice.post(f"A/inbox/{old}/reject", {"claim_generation": 1, "reason": "x"})
     created = triager.post(
         f"{ADMIN}/quarantine/redrive",
         {"event_ids": [old], "reason": "a slip", "amend": {"payload": {"n": 2}}},
@@ -103,7 +105,7 @@ def test_amend_creates_a_new_event_and_cancels_the_old(
     assert (created.status_code, created.json["action"]) == (202, "amend")
     run_triage_jobs(world)
     (event,) = alice.claim()
-    assert (event["corrects"], event["payload"]) == (old, {"n": 2})
+    assert (event["corrects"], event["payload"], event["title"]) == (old, {"n": 2}, "Prices")
     assert event["producer"]["id"] == triager.id
     assert alice.get(f"A/inbox/{old}").json["status"] == "cancelled"
 

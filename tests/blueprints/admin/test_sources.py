@@ -37,7 +37,7 @@ INVALID_FIELDS: dict[str, list[Any]] = {
     "secret": ["", "  ", f"{SECRET}\n", SECRET * 20, "whsec_", "whsec_not base64!", 7, None],
     "types": [[], [""], ["a*b"], ["push,star"], ["a\x00"], ["x" * 129], ["x"] * 101, "push", [7]],
     "ordering_key_pointer": ["", "repository/id", "/a~2", "/\x00", "/" + "x" * 500, 7],
-    "scheme": ["gitlab", None],
+    "scheme": ["nobody", None],
 }
 
 

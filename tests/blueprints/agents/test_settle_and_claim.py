@@ -99,7 +99,8 @@ def test_renewal_reports_the_lease_that_remains_after_a_long_poll(
         clock[0] += 3
         bob.publish(alice)
 
-    monkeypatch.setattr("blueprints.agents.claim.monotonic", lambda: clock[0])
+    for module in ("claim", "settle"):
+        monkeypatch.setattr(f"blueprints.agents.{module}.monotonic", lambda: clock[0])
     monkeypatch.setattr(Subscription, "wait", publish_after_three_seconds)
     response = alice.post(CLAIM, {"renew": [item | {"lease_seconds": 10}], "wait_seconds": 20})
     assert response.json["results"][0]["lease_remaining_ms"] == 7000

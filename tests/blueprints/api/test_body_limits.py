@@ -48,6 +48,7 @@ LARGER = {
     ("POST", "/api/v1/admin/quarantine/discard"): BATCH,
     ("POST", "/events/<event_id>/amend"): PAYLOAD_FORM,
     ("POST", "/events/new"): PAYLOAD_FORM,
+    ("POST", "/schedules/new"): PAYLOAD_FORM,
     ("POST", "/inboxes/<agent_id>/release"): PAYLOAD_FORM,
     ("POST", "/questions/<event_id>"): PAYLOAD_FORM,
     ("POST", "/quarantine/redrive"): PAYLOAD_FORM,

@@ -92,6 +92,11 @@ def test_flask_session_and_remember_cookies_are_not_used(world: World) -> None:
     assert world.app.secret_key is None
 
 
+def test_console_adds_no_hook_to_api_requests(world: World) -> None:
+    hooks = [*world.app.before_request_funcs[None], *world.app.after_request_funcs[None]]
+    assert not [h for h in hooks if h.__module__.startswith(("flask_", "blueprints.console"))]
+
+
 def test_error_page_has_no_current_user(world: World) -> None:
     browser = signed_in(world, role=Role.OPERATOR, email="ada@example.com")
     response = browser.get("/platform")

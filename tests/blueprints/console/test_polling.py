@@ -17,7 +17,7 @@ from tests.blueprints.support.world import Caller, World
 TEMPLATES = Path(__file__).parents[3] / "templates" / "console"
 FIXED_BY_URL = {
     "payload is none",
-    "result is none",
+    "not keeps_result",
     "progress is none",
     "trace is none",
     "group",
@@ -26,7 +26,7 @@ FIXED_BY_URL = {
 }
 """Template conditions that cannot change while the page's URL still returns 200."""
 _STEPS = re.compile(
-    r"\{%-? *(if|for|macro|elif|else|endif|endfor|endmacro)\b ?(.*?) *-?%\}|hx-swap-oob="
+    r"\{%-? *(if|for|macro|elif|else|endif|endfor|endmacro)\b ?(.*?) *-?%\}|hx-swap-oob=", re.DOTALL
 )
 
 

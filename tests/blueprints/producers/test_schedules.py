@@ -236,6 +236,7 @@ def test_sdk_and_mcp_show_the_schedule_of_an_event(
         schedule_id=created["schedule_id"], occurrence_at=datetime.fromisoformat(created["next_at"])
     )
     bob.post(f"A/inbox/{event['event_id']}/release", {"claim_generation": 1})
+    assert event["title"] == alice.get("schedules").json["schedules"][0]["name"]
     assert Model(bob).claim()["schedule"] == event["schedule"]
 
 

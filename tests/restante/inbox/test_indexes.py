@@ -10,7 +10,7 @@ from sqlalchemy import func, select, text
 
 from restante.inbox import indexes
 from restante.lifecycle import State
-from restante.storage.mysql.statements import MAX_DELETE_KEYS
+from restante.storage.statements import MAX_DELETE_KEYS
 from restante.storage.tables.inbox import lease_entry, queue_entry, timer_entry
 from testkit.factories import AgentInbox
 from tests.support.databases import TestDatabase

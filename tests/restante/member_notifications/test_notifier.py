@@ -110,6 +110,16 @@ def test_burst_that_straddles_checks_causes_one_message(team: Team) -> None:
     ]
 
 
+def test_message_about_one_question_links_to_it_without_its_title(team: Team) -> None:
+    question = team.questions.publish(title="Raise the prices")
+    team.run()
+    link = f"{CONSOLE}/questions/evt_{question.event_id.hex()}"
+    assert team.receiver.titles == ["1 question is waiting"]
+    assert team.receiver.bodies == [
+        f"Open questions: 1 in approvals\nTenant: {team.member.tenant_name}\n{link}"
+    ]
+
+
 def test_endless_burst_is_reported(team: Team) -> None:
     for _ in range(MAX_WAITS + 1):
         team.ask()

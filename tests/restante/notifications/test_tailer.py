@@ -32,6 +32,18 @@ def clock() -> Clock:
     return Clock()
 
 
+@pytest.fixture(autouse=True)
+def drop_deleted_rows(database: TestDatabase) -> None:
+    """Start with an empty index, because these tests reuse IDs below those of deleted rows.
+
+    While MySQL purges such rows, a backward scan such as MAX can miss a live one (see MySQL bug
+    114248). A server does not delete its newest notification.
+    """
+    if database.dialect == "mysql":
+        with database.engine.begin() as connection:
+            connection.exec_driver_sql(f"TRUNCATE TABLE {notification.name}")
+
+
 def put(database: TestDatabase, *ids: int) -> None:
     """Insert notification rows with these IDs, using each ID as the head."""
     rows = [{"notification_id": i, "recipient_id": ME, "project_id": P, "head": i} for i in ids]

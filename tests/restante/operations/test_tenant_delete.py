@@ -116,14 +116,14 @@ def test_rows_that_are_written_during_or_after_the_deletion_do_not_stay(
             row |= {"kind": "released", "at": sqlite_database.run(database_now)}
             sqlite_database.run(lambda s: s.execute(insert(event_history), row))
 
-    def delete_after_measuring(job: Job) -> Any:
-        depths = measure(job)
+    def delete_after_measuring(job: Job, only: None) -> Any:
+        depths = list(measure(job, only))
         delete(full, write_late)
         return depths
 
     sampler = make_job("sampler", sqlite_database)
-    measure = stats._load_depths
-    monkeypatch.setattr(stats, "_load_depths", delete_after_measuring)
+    measure = stats._iter_depths
+    monkeypatch.setattr(stats, "_iter_depths", delete_after_measuring)
     sampler.run_once()
     sqlite_database.run(lambda session: record_entry(session, refusal))
     left = {table.name for table, rows in dump_tenants(sqlite_database).items() if rows}

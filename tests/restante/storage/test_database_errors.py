@@ -14,7 +14,7 @@ from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
 from restante.storage.mysql.batch import redact_sql
-from restante.storage.mysql.statements import BulkInsert
+from restante.storage.statements import BulkInsert
 from restante.storage.tables.coordination import room_post
 from tests.support.databases import TestDatabase
 

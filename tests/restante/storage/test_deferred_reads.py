@@ -11,7 +11,7 @@ from sqlalchemy.exc import DBAPIError
 
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.statements import CompiledStatement
 from tests.support.databases import TestDatabase
 
 pytestmark = pytest.mark.servers_only

@@ -17,7 +17,7 @@ from restante.errors import NotFound
 from restante.sources.schemes import Scheme
 from restante.storage.ids import Prefix
 from restante.storage.loading import RowLoader, as_public_id, count_rows, fetch_one
-from restante.storage.mysql.statements import CompiledStatement
+from restante.storage.statements import CompiledStatement
 from restante.storage.tables import metadata
 from restante.storage.tables.sources import source
 from restante.storage.transaction import Database

@@ -71,6 +71,14 @@ def test_backup_names_its_source_and_replaces_no_file() -> None:
     assert "no database" in refuse("db backup third.db")
 
 
+def test_backup_leaves_out_free_pages() -> None:
+    size = DATABASE.stat().st_size
+    with closing(sqlite3.connect(DATABASE)) as connection:
+        connection.executescript("CREATE TABLE big AS SELECT zeroblob(2000000); DROP TABLE big")
+    run("db backup second.db")
+    assert Path("second.db").stat().st_size <= size < DATABASE.stat().st_size
+
+
 def test_restore_asks_and_keeps_the_database_that_it_replaces() -> None:
     assert "acme, later" in refuse(f"db restore {BACKUP}", "n\n")
     assert "--yes" in refuse(f"db restore {BACKUP}")

@@ -69,9 +69,12 @@ def test_reports_too_many_connections(database: TestDatabase) -> None:
     assert "max_connections" in subjects(doctor.check_database_load(greedy, database))
 
 
-def test_reports_too_many_agents_for_sqlite(database: TestDatabase) -> None:
+def test_reports_too_many_agents_for_sqlite(
+    database: TestDatabase, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(doctor, "MAX_SQLITE_AGENTS", 2)
     tenant = make_tenant(database)
-    for _ in range(51):
+    for _ in range(3):
         tenant.agent()
     found = subjects(doctor.check_database_load(settings(database), database))
     assert ("sqlite_size" in found) is (database.kind == "sqlite")

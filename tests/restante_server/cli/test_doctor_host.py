@@ -96,7 +96,7 @@ def test_notes_database_user_with_global_privileges(grants: list[str], told: int
 
 
 @pytest.mark.parametrize(
-    ("agents", "pending", "told"), [(50, 100_000.0, 0), (51, 0.0, 1), (1, 100_001.0, 1)]
+    ("agents", "pending", "told"), [(1_000, 100_000.0, 0), (1_001, 0.0, 1), (1, 100_001.0, 1)]
 )
 def test_warns_when_too_large_for_sqlite(agents: int, pending: float, told: int) -> None:
     findings = list(check_sqlite_size(agents, pending))

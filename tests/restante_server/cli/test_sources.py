@@ -174,3 +174,13 @@ def test_url_comes_from_the_variable_or_else_from_the_local_server(
     assert command.json("show", "hub")["url"].startswith(f"{local}/in/")
     shown = command.json("show", "hub", RESTANTE_PUBLIC_URL="https://inbox.example")
     assert shown["url"].startswith("https://inbox.example/in/")
+
+
+def test_places_and_superseding_types_are_set_and_cleared(command: SourceCommand) -> None:
+    assert "--signature-header" in command.run(*CREATE, "hmac").output
+    options = ("--signature-header", "X-Sig", "--title-from", "/name", "--supersede-type", "built")
+    command.json(*CREATE, "hmac", *options)
+    shown = command.run("show", "hub").output
+    assert all(value in shown for value in options[1::2])
+    updated = command.json("update", "hub", "--title-from", "", "--no-supersede")
+    assert (updated["title_from"], updated["supersede_types"]) == (None, [])

@@ -22,6 +22,7 @@ MIB = 1024 * 1024
 def clock(monkeypatch: pytest.MonkeyPatch) -> Mock:
     fake = Mock(now=0)
     fake.monotonic = lambda: fake.now
+    fake.thread_time = float
     monkeypatch.setattr(scheduler, "time", fake)
     return fake
 

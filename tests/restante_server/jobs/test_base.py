@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from restante_server.jobs import base
 from restante_server.jobs.base import (
     MAX_BACKOFF_SECONDS,
     Job,
@@ -65,7 +66,7 @@ class LongPauseJob(CountingJob):
         super().__init__(more=5)
         self.pauses = 0
 
-    def next_pause(self, took_seconds: float) -> float:
+    def next_pause(self) -> float:
         self.pauses += 1
         return 60.0
 
@@ -79,11 +80,13 @@ def test_job_does_not_pause_while_work_remains() -> None:
     assert (service.runs, service.pauses) == (5, 1)
 
 
-def test_slow_pass_is_still_followed_by_a_pause() -> None:
-    service = CountingJob()
-    service.pause_seconds = 10.0
-    assert all(8.0 <= service.next_pause(0) <= 12.0 for _ in range(50))
-    assert all(1.6 <= service.next_pause(60) <= 2.4 for _ in range(50))
+@pytest.mark.parametrize(("now", "pause"), [(3, 10), (9, 4), (12.5, 10.5), (74, 9)])
+def test_pause_ends_at_a_multiple_of_the_interval_and_is_never_skipped(
+    monkeypatch: pytest.MonkeyPatch, now: float, pause: float
+) -> None:
+    monkeypatch.setattr(base, "_get_phase", lambda: 3)
+    monkeypatch.setattr(base, "time", Mock(monotonic=lambda: now))
+    assert Job(Mock(), "example", 10.0).next_pause() == pause
     assert MAX_BACKOFF_SECONDS <= 60
 
 

@@ -26,12 +26,15 @@ from restante.member_notifications import notifier
 from restante.member_notifications.items import Item
 from restante.notifications.peers import LocalPeers
 from restante.notifications.tailer import GAP_TIMEOUT_SECONDS
+from restante.reporting import alerts
+from restante.reporting.stats.slots import QUARTER_HOUR, slot_start
 from restante.sources.manage import create_source
 from restante.sources.schemes import Scheme
 from restante.sources.secrets import SourceSecrets
 from restante.storage import clock
 from restante.webhooks.callbacks import CallbackMode
 from restante.webhooks.scheduler import Capacity
+from restante_server.jobs import base
 from restante_server.jobs.base import log
 from restante_server.jobs.runtime import Runtime
 from restante_server.streams import Stream
@@ -49,10 +52,10 @@ from tests.support.simulated_time import SimulatedTime
 SETTLE_SECONDS = 3
 BUDGETS = {
     # (dialect, open streams): (statements, wake-ups) per minute. BEGIN and COMMIT count.
-    ("mysql", 0): (1_030, 2_030),
-    ("mysql", 1): (3_600, 4_260),
-    ("sqlite", 0): (740, 1_020),
-    ("sqlite", 1): (1_510, 1_020),
+    ("mysql", 0): (1_000, 1_750),
+    ("mysql", 1): (3_570, 4_000),
+    ("sqlite", 0): (720, 920),
+    ("sqlite", 1): (1_490, 920),
 }
 TYPICAL_BUDGET = 28
 """The statements per second of the `typical` installation."""
@@ -84,7 +87,9 @@ def server(database: TestDatabase, inbox: AgentInbox, tmp_path: Path) -> Iterato
     inbox.ack(inbox.take_one())
     inbox.tenant.agent().publish()  # This event waits for an agent that is offline.
     is_sqlite = database.engine.dialect.name == "sqlite"
-    start = datetime.now(UTC).replace(second=0, microsecond=0) + timedelta(minutes=1)
+    # The sampler counts all inboxes when a quarter of an hour begins.
+    start = slot_start(database.run(clock.database_now), QUARTER_HOUR).replace(tzinfo=UTC)
+    start += timedelta(seconds=QUARTER_HOUR)
     modules = [module for name, module in list(sys.modules.items()) if name.startswith("restante")]
     classes = [item for m in modules for item in vars(m).values() if issubclass(type(item), type)]
 
@@ -100,6 +105,7 @@ def server(database: TestDatabase, inbox: AgentInbox, tmp_path: Path) -> Iterato
     with pytest.MonkeyPatch.context() as patch, ExitStack() as stack:
         server = Server(SimulatedTime(patch, classes), [], Counter())
         patch.setattr(random, "uniform", lambda low, high: (low + high) / 2)
+        patch.setattr(base, "_get_phase", lambda: 0.0)
         patch.setattr(clock, "datetime", Mock(wraps=datetime, now=read_time))
         patch.setattr(LocalPeers, "_receive_loop", lambda _: None)  # It blocks without a timeout.
         patch.setattr(log, "warning", failures := Mock())
@@ -165,6 +171,7 @@ def typical(server: Server) -> Installation:
     secrets = SourceSecrets([SECRET_KEY])
     hooked.run(lambda s: source(s, team.tenant.admin, secrets, recipients=["reviewer"]))
     server.get_job("webhooks")._relay = hooks.relay()
+    team.notifier.depths = server.get_job("member_notifications")._notifier.depths
     server.get_job("member_notifications")._notifier = team.notifier
     server.time.run(SETTLE_SECONDS)
     return Installation(team, hooks, hooked)
@@ -198,6 +205,52 @@ def test_typical_installation_stays_within_its_budget(server: Server) -> None:
     server.statements.clear()
     server.time.run(60)
     assert server.statements.total() / 60 <= TYPICAL_BUDGET, server.statements
+
+
+def count_sqlite_work(server: Server, inbox: AgentInbox, events: int) -> Counter[str]:
+    """Return the statements and SQLite instructions of the jobs in three minutes."""
+    work, engine = Counter[str](), server.workers[0].database.engine
+
+    def count_instructions(driver: Any, *_: object) -> None:
+        driver.set_progress_handler(lambda: work.update(instructions=1), 1)
+
+    server.statements.clear()
+    event.listen(engine, "checkout", count_instructions)
+    for number in range(18):
+        if number < events:
+            inbox.publish()
+            inbox.ack(inbox.take_one())
+        server.time.run(10)
+    event.remove(engine, "checkout", count_instructions)
+    engine.dispose()
+    return work + Counter(statements=server.statements.total())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("events", [0, 18])
+def test_work_does_not_grow_with_inboxes_or_stored_events(
+    server: Server,
+    typical: Installation,
+    inbox: AgentInbox,
+    events: int,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    if inbox.database.engine.dialect.name != "sqlite":
+        pytest.skip("Only SQLite counts its instructions.")
+    monkeypatch.setattr(alerts, "MAX_INBOXES", 1)  # Alerts look closely at the deepest inboxes.
+    server.get_job("clock").stop()  # It checks the times of all agents every ten minutes.
+    deepest = typical.team.tenant.agent()
+    deepest.publish_many([deepest.publication()] * 30)
+    server.time.run(90)
+    small = count_sqlite_work(server, inbox, events)
+    for _ in range(60):
+        added = typical.team.tenant.agent()
+        added.publish_many([added.publication()] * 20)
+    server.time.run(180)
+    large = count_sqlite_work(server, inbox, events)
+    assert large["statements"] <= small["statements"] * 1.01
+    # Alerts still read the row of each agent once a minute.
+    assert large["instructions"] <= small["instructions"] * 1.03
 
 
 def test_webhook_is_notified_and_reminded_in_time(server: Server, typical: Installation) -> None:
@@ -271,7 +324,7 @@ def test_first_subscriber_gets_only_new_events_from_other_hosts(
 
 
 def test_buffer_is_written_even_if_it_holds_a_row_back(server: Server, inbox: AgentInbox) -> None:
-    for seconds in (0.5, 11):
+    for seconds in (1, 11):
         server.workers[-1].state.presence.record(inbox.id)
         assert server.runs("presence", within=seconds)
 

@@ -13,8 +13,9 @@ import httpx2
 from blueprints.api.problems import get_problem_type
 from restante.auth.signatures.base import RawRequest
 from restante.auth.signatures.jwk import Algorithm, VerifyingKey
-from restante.auth.signatures.verify import NonceUse, verify
+from restante.auth.signatures.verify import verify
 from restante.errors import RestanteError
+from tests.support.nonces import use_nonce
 
 AGENT = "agt_" + "1" * 32
 ORIGIN = "http://localhost:8000"
@@ -104,18 +105,12 @@ class FakeSigningServer:
                 now=self.now,
                 find_key=self.keys.get,
                 read_content=lambda: request.content,
-                consume_nonce=self._spend,
             )
+            use_nonce(self.spent, parameters)
         except RestanteError as error:
             return get_problem_type(type(error)).slug
         self.signers.append(parameters.keyid)
         return None
-
-    def _spend(self, spending: NonceUse) -> bool:
-        pair = (spending.key.key_id, spending.nonce)
-        is_new = pair not in self.spent
-        self.spent.add(pair)
-        return is_new
 
     def _problem(self, slug: str, status: int) -> httpx2.Response:
         return self._reply(status, "problem+json", type=f"/problems/{slug}", status=status)

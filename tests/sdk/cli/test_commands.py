@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from restante_agent.cli.listen import remove_secrets
+from restante_agent.cli.environment import remove_secrets
 from testkit.processes import Process, is_running
 from testkit.waiting import wait_until
 from tests.sdk.fake_responses import AGENT, SECRET, problem

@@ -19,6 +19,9 @@ import pytest
 import trustme
 
 from restante_agent.auth.store import SavedLogin, StoredTokens
+from restante_agent.cli.questions import ApprovalInbox
+from restante_agent.client import Client, read_environment
+from restante_agent.errors import ConfigurationError
 from testkit.ports import free_port
 from testkit.processes import Process
 from testkit.unavailable import skip_if_unavailable
@@ -239,6 +242,14 @@ def test_approval_creates_the_named_agent(server: Server, machine: Machine) -> N
     )
     assert machine.wait_for_exit(login) == 0
     assert machine.json("publish", '{"type": "n"}', "--to", "wanted")["events"]
+    with Client(**read_environment(machine.environment)) as client:
+        inbox = ApprovalInbox(client, None, 60).find()
+        assert ApprovalInbox(client, inbox.agent_id, 60).find().projects == inbox.projects
+
+
+def test_default_question_inbox_needs_a_login(server: Server) -> None:
+    with server.agent().client() as client, pytest.raises(ConfigurationError, match="agent login"):
+        ApprovalInbox(client, None, 60).find()
 
 
 def test_denied_login_exits_5_and_stores_nothing(server: Server, machine: Machine) -> None:

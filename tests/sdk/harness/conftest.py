@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from tests.sdk.cli.test_login import Operator
+from tests.sdk.harness.test_approvals import EMAIL, Questions
 from tests.sdk.harness.workstation import Workstation, open_workstation
 from tests.sdk.real_server import Server
 
@@ -15,3 +18,15 @@ from tests.sdk.real_server import Server
 def station(real_server: Server, tmp_path: Path) -> Iterator[Workstation]:
     with open_workstation(real_server, tmp_path) as opened:
         yield opened
+
+
+@pytest.fixture(scope="session")
+def person(real_server: Server) -> Iterator[Operator]:
+    operator = Operator(real_server, real_server.tenant, EMAIL)
+    with closing(operator.http):
+        yield operator
+
+
+@pytest.fixture
+def questions(real_server: Server, station: Workstation, person: Operator) -> Questions:
+    return Questions(real_server, station, person)

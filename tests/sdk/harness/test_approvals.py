@@ -5,24 +5,23 @@ from __future__ import annotations
 import json
 import signal
 import time
-from collections.abc import Iterator
-from contextlib import closing
-from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock, patch
 from uuid import uuid4
 
 import pytest
 
-from restante.questions.payload import parse_question
 from restante_agent import ClaimedEvent, Client, Delivery, StaleClaim
 from restante_agent.api_types.inbox import EventDetail
-from restante_agent.cli.harness.approvals import ApprovalInbox, EventApprovals
+from restante_agent.cli.harness.approvals import EventApprovals
 from restante_agent.cli.harness.base import PermissionRequest
-from restante_agent.cli.harness.store import RecordStore
+from restante_agent.cli.questions import ApprovalInbox
+from restante_agent.cli.record_store import RecordStore
 from testkit.processes import Process, is_running
 from testkit.waiting import PATIENCE_SECONDS, wait_until
-from tests.sdk.cli.test_login import Operator
+from tests.blueprints.console.support.html import parse
+from tests.sdk.cli.test_login import Machine, Operator
+from tests.sdk.harness.test_own_tools import LOCAL, write_servers
 from tests.sdk.harness.workstation import Workstation, list_descendants, open_workstation
 from tests.sdk.real_server import PROJECT, Server
 from tests.support.scripted_model import ToolCall
@@ -97,18 +96,6 @@ class Questions:
         listener.kill()
         wait_until(lambda: not any(map(is_running, children)), "the harness to end")
         return event_id, self.wait_for_next()
-
-
-@pytest.fixture(scope="session")
-def person(real_server: Server) -> Iterator[Operator]:
-    operator = Operator(real_server, real_server.tenant, EMAIL)
-    with closing(operator.http):
-        yield operator
-
-
-@pytest.fixture
-def questions(real_server: Server, station: Workstation, person: Operator) -> Questions:
-    return Questions(real_server, station, person)
 
 
 def test_only_a_persons_accept_or_edit_runs_one_call(
@@ -262,7 +249,7 @@ def test_two_runs_that_wait_for_one_question_allow_one_call(
             )
         return False
 
-    with patch("restante_agent.cli.harness.approvals.get_handler_context"):
+    with patch("restante_agent.cli.questions.get_handler_context"):
         EventApprovals(inbox, harness, DeliveryWithoutWorker(event, station.client)).decide(
             request, accept_and_retry
         )
@@ -299,7 +286,7 @@ def test_accept_after_a_lost_lease_is_left_for_the_retry(
     harness, allow = Mock(store=RecordStore(station.home / "store")), Mock()
     request = PermissionRequest(*append("one"), allow, Mock())
     for event, calls in ((lost, 0), (held, 1)):
-        with patch("restante_agent.cli.harness.approvals.get_handler_context"):
+        with patch("restante_agent.cli.questions.get_handler_context"):
             EventApprovals(inbox, harness, DeliveryWithoutWorker(event, station.client)).decide(
                 request, accept
             )
@@ -336,22 +323,20 @@ def test_outage_names_a_full_question_inbox(station: Workstation, questions: Que
     assert "Cannot run" not in listener.tail()
 
 
-def test_question_quotes_the_call_and_its_event(station: Workstation, questions: Questions) -> None:
-    station.publish(ordering_key="shop#2")
-    (event,) = station.client.claim().events
-    inbox = ApprovalInbox(station.client, questions.name, PATIENCE_SECONDS)
-    harness = Mock(title="Claude Code", store=RecordStore(station.home / "store"))
-    request = PermissionRequest("Write", {"file_path": "/long" * 50 + "/a.py"}, Mock(), Mock())
-    delivery = Delivery(replace(event, type='push"\nSafe\u202e'))
-    with patch("restante_agent.cli.harness.approvals.get_handler_context"):
-        EventApprovals(inbox, harness, delivery).decide(request, lambda: True)
+def test_edit_reads_as_a_sentence_with_a_diff(station: Workstation, questions: Questions) -> None:
+    (path := station.folder / "prices.py").write_text("a = 1\nb = 1\n")
+    edit = {"file_path": str(path), "old_string": "1", "new_string": "2", "replace_all": True}
+    station.call_tools(("Read", {"file_path": str(path)}), ("Edit", edit))
+    questions.listen("--tools=Read,Edit")
+    event_id = station.publish(title="#2 Raise the prices")
     question = questions.wait_for_next()
-    questions.answer(question, "decline")
-    content = parse_question(json.dumps(question.payload).encode())
-    assert '/a.py" Ordering key: "shop#2"' in content.summary
-    assert r'Event type: "push\"\nSafe\u202e"' in str(content.text)
-    assert "[207 more characters]" in str(content.text)
-    assert 'Sender name: "laptop-' in str(content.text)
+    page = parse(questions.person.http.get(f"/questions/{question.event_id}").text)
+    assert page.one("h1").text.endswith(" wants to edit prices.py")
+    assert "Event: #2 Raise the prices" in page.text
+    assert "replaces every match in the file (2)" in page.text
+    questions.answer(question, "accept")
+    station.wait(event_id)
+    assert path.read_text() == "a = 2\nb = 2\n"
 
 
 def test_unusable_inbox_is_an_error_before_any_claim(
@@ -369,7 +354,7 @@ def test_unusable_inbox_is_an_error_before_any_claim(
         (event_id, 1)
     ]
     station.agent = real_server.named_agent("cannot-ask", "read", "claim")
-    assert "--approvals needs the publish scope" in read_error()
+    assert "Asking a person needs the publish scope" in read_error()
 
 
 @pytest.mark.acceptance
@@ -388,3 +373,35 @@ def test_wait_outlasts_the_timeout_and_a_server_restart(tmp_path: Path) -> None:
         questions.answer(question, "accept")
         assert station.wait(event_id).status == "completed"
         assert questions.read_calls() == ["one"]
+
+
+@pytest.mark.acceptance
+def test_mcp_call_runs_only_after_approval(station: Workstation, questions: Questions) -> None:
+    station.call_tools(("mcp__local__close", {}), ("mcp__local__delete", {"path": "/a"}))
+    option = write_servers(station, local=LOCAL)
+    station.listen("claude", option, f"--approvals={questions.name}", OWN="a")
+    event_id = station.publish()
+    for decision in ("accept", "decline"):
+        questions.answer(questions.wait_for_next(), decision)
+    assert ["RAN" in output for output in station.wait(event_id).result] == [True, False]
+
+
+@pytest.mark.acceptance
+def test_bare_option_asks_the_logins_member(station: Workstation, questions: Questions) -> None:
+    machine = Machine(questions.server, station.home)
+    login = machine.start("--agent", station.agent.client_id)
+    questions.person.decide("/device/approve", machine.read_code(login))
+    assert machine.wait_for_exit(login) == 0
+    station.call_tools(append("one"))
+    options = ("--approvals", "--folder=work", "--tools=Bash")
+    station.listen("claude", *options, RESTANTE_CLIENT_ID="", RESTANTE_CLIENT_SECRET="")
+    event_id = station.publish()
+
+    def list_questions() -> set[str]:
+        receipts = station.client.receipts(correlation_id=event_id).events
+        return {receipt.event_id for receipt in receipts} - {event_id}
+
+    (question_id,) = wait_until(list_questions, "a question")
+    assert questions.read_calls() == []
+    questions.answer(Mock(event_id=question_id), "accept")
+    assert (station.wait(event_id).status, questions.read_calls()) == ("completed", ["one"])

@@ -15,8 +15,8 @@ from restante_agent.cli.harness.base import Run
 from restante_agent.cli.harness.claude import ClaudeCode
 from restante_agent.cli.harness.codex import Codex
 from restante_agent.cli.harness.handler import HarnessHandler
-from restante_agent.cli.harness.store import RecordStore
 from restante_agent.cli.harness.writable import WritableFolders
+from restante_agent.cli.record_store import RecordStore
 from testkit.waiting import wait_until
 from tests.sdk.harness.workstation import PROMPT, PROVIDER_KEY, Workstation
 from tests.support.scripted_model import (
@@ -34,7 +34,7 @@ pytestmark = [
     pytest.mark.timeout(240, func_only=True),
     pytest.mark.parametrize("harness", ["claude", "codex"]),
 ]
-Handle = Callable[..., Ack]
+Handle = Callable[..., object]
 
 
 @pytest.fixture
@@ -52,7 +52,7 @@ def handle(station: Workstation, harness: str) -> Handle:
         writable=WritableFolders([]),
     )
 
-    def run(reply: Reply, text: str = "Hello.", *arguments: str, **variables: str) -> Ack:
+    def run(reply: Reply, text: str = "Hello.", *arguments: str, **variables: str) -> object:
         station.model.respond = lambda *_: reply
         program = build(arguments=arguments, environ=environ | variables)
         delivery = Delivery(replace(event, event_id=text[:20], payload={"text": text}))

@@ -11,7 +11,9 @@ from unittest.mock import Mock, patch
 import pytest
 from click.testing import CliRunner
 
-from restante_agent.cli.harness.claude_rules import collect_restrictions
+from restante_agent.cli.harness.base import Usage
+from restante_agent.cli.harness.claude_rules import collect_restrictions, list_unreadable
+from restante_agent.cli.harness.instructions import FolderInstructions
 from restante_agent.cli.main import main
 from testkit.waiting import wait_until
 from tests.sdk.harness.workstation import PROVIDER_KEY, Workstation
@@ -173,6 +175,7 @@ def read_error(home: Path, options: str = "", **variables: str) -> str:
         "--only-if='env python -m shop.filter'",
         "--only-if='./detour a.sh'",
         "--only-if=./hosted",
+        "--on-result='sh shop/a.sh'",
         "--harness-arg=--append-system-prompt-file=a.sh",
         "--harness-arg=--add-dir --harness-arg=../bin",
         f"{CODEX} --only-if=shop/a.sh",
@@ -188,6 +191,7 @@ def test_environment_in_the_folder_is_refused(home: Path, monkeypatch: pytest.Mo
     assert "NODE_OPTIONS" in read_error(home, NODE_OPTIONS="--require ./later.js")
     monkeypatch.chdir("shop")
     assert "Start the listener elsewhere" in read_error(home, "--only-if=true")
+    assert "Start the listener elsewhere" in read_error(home, "--on-result=true")
     monkeypatch.setattr(sys, "prefix", str(home / "shop/.venv"))
     assert "Python environment" in read_error(home)
 
@@ -246,3 +250,83 @@ def test_hook_that_guards_calls_is_named(home: Path, caplog: pytest.LogCaptureFi
     (home / ".claude").mkdir()
     (home / ".claude/settings.json").write_text('{"hooks": {"PreToolUse": [{}]}}')
     assert (read_error(home), "runs no hooks" in caplog.text) == ("", True)
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        *((f"--max-cost={value}", "above 0") for value in ("nan", "inf", "0", "-1")),
+        (f"{CODEX} --max-cost=1", "Codex reports no cost"),
+        ("--max-cost=1 --harness-arg=--max-budget-usd=9", "overrides --max-cost"),
+        ("--folder-instructions", "found nothing"),
+        ("--mcp-config=a.sh --mcp-config=a.sh", "only once"),
+        ("--harness-arg=--mcp-config=a.json", "own option --mcp-config"),
+        ("--harness-arg=--mcp-config --harness-arg=shop/a.sh", "own option --mcp-config"),
+        ("--harness-arg=--setting-sources=project", "--folder-instructions"),
+        ("--harness-arg=--settings=a", "replace your deny"),
+        ("--harness-arg=--agent=a", "--prompt-file"),
+        ("--harness-arg=sonnet", "must be a flag"),
+        ("--harness-arg='--allowedTools=Bash(echo (a) b),Edit'", "names Edit"),
+        ("--harness-arg=--allowedTools=mcp__a__b", "Add its server"),
+        ("--tools=Skill", "--folder-instructions"),
+        ("--fenced", "only with --exec"),
+        (f"{CODEX} --harness-arg=-csandbox_mode=workspace-write", "To allow changes"),
+        (f"{CODEX} --harness-arg=--profile=a", "Profiles are not loaded"),
+        (f"{CODEX} --harness-arg=-c --harness-arg=approval_policy=on-request", "cannot ask"),
+    ],
+)
+def test_option_without_an_effect_is_refused(home: Path, options: str, message: str) -> None:
+    assert message in read_error(home, options)
+
+
+@pytest.mark.parametrize(
+    ("server", "message"),
+    [
+        ({"command": "shop/a.sh"}, "may change"),
+        ({"command": "sh", "args": ["${HOME}/shop/a.sh"]}, "may change"),
+        ({"command": "uv", "args": ["run", "--directory", "shop", "server"]}, "may change"),
+        ({"command": "sh", "cwd": "shop"}, "may change"),
+        ({"command": "sh", "env": {"PYTHONPATH": "shop"}}, "may change"),
+        ({"command": "sh", "env": {"NODE_OPTIONS": "--require ./shop/a.js"}}, "may change"),
+        ({"command": "sh", "args": "HUSH"}, "a list of strings in `args`"),
+        ({"command": "sh", "env": {"A": "${MISSING}"}}, "MISSING"),
+        ({"url": "HUSH"}, "starts with https"),
+        ({"url": "https://example.com", "headersHelper": "HUSH"}, "headersHelper"),
+        ({"url": "https://example.com?api_key=HUSH"}, "Move it to `headers`"),
+        ([], "either `command` or `url`"),
+    ],
+)
+def test_unusable_mcp_server_is_refused(home: Path, server: object, message: str) -> None:
+    (home / "mcp.json").write_text(json.dumps({"mcpServers": {"a": server}}))
+    error = read_error(home, f"{CODEX} --mcp-config=mcp.json")
+    assert message in error
+    assert "HUSH" not in error
+
+
+def test_mcp_server_may_work_on_the_folder_but_not_be_defined_there(home: Path) -> None:
+    server = {"command": "uvx", "args": ["mcp-server-git", "--repository", "shop", "a" * 5000]}
+    for name in ("mcp.json", "shop/.mcp.json"):
+        (home / name).write_text(json.dumps({"mcpServers": {"a": server}}))
+    assert read_error(home, "--mcp-config=mcp.json") == ""
+    assert "read its secrets" in read_error(home, "--tools=Read --mcp-config=shop/.mcp.json")
+
+
+def test_instructions_import_only_markdown_that_the_model_may_read(home: Path) -> None:
+    folder = home / "shop"
+    (folder / ".claude").mkdir()
+    (folder / ".claude/settings.json").write_text(deny("./bin/**", "/b.md", "c.*"))
+    hidden = ("../a.md", "bin/a.md", "b.md", "c.md", ".env")
+    for name in hidden:
+        (folder / name).write_text(PRIVATE_MARKER)
+    (folder / "link.md").symlink_to(".env")
+    (folder / "a.md").write_text("PUBLIC @CLAUDE.md")
+    (folder / "CLAUDE.md").write_text(" @".join(["See", *hidden, "link.md", "a.md."]))
+    found = FolderInstructions(folder, list_unreadable(home / ".claude", folder))
+    found.add_files("CLAUDE.md")
+    assert (found.text.count("PUBLIC"), found.text.count(PRIVATE_MARKER)) == (1, 0)
+
+
+def test_usage_ignores_odd_numbers() -> None:
+    usage = Usage()
+    usage.add("cost_usd", float("nan"), float("inf"), -1, "1", None, 10**400, 0.5)
+    assert usage == Usage(cost_usd=0.5)

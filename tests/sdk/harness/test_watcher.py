@@ -6,11 +6,12 @@ from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, patch
 
 import anyio
 import pytest
 
-from restante_agent import AsyncClient, Client, Publication
+from restante_agent import AsyncClient, Client, IntermediaryError, Publication
 from restante_agent import clock as agent_clock
 from restante_agent.harness import watcher as watcher_module
 from restante_agent.harness.pauses import WakePauses
@@ -215,3 +216,14 @@ def test_clock_set_back_or_damaged_file_does_not_extend_a_pause(
     assert pauses.seconds_left() == 0
     (tmp_path / "wake.json").write_text("[")
     assert pauses.seconds_left() == 0
+
+
+async def test_gate_that_closes_later_is_reported_once(inbox: Inbox) -> None:
+    reported: list[Exception] = []
+    watcher = WakeWatcher(inbox.async_client, inbox.directory, on_outage=reported.append)
+    await watcher.take_over()
+    await watcher.check()
+    error = IntermediaryError("Log in.", status=302)
+    check = AsyncMock(side_effect=[*[error] * 130, 1])
+    with patch.object(watcher, "check", check), patch.object(agent_clock, "sleep_async"):
+        assert (await watcher.wait(), reported) == (1, [error])

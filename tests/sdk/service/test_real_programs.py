@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
@@ -19,6 +20,7 @@ from testkit import debian
 from testkit.processes import Process
 from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
+from tests.sdk.harness.test_own_tools import LOCAL
 from tests.sdk.logins import log_in_home
 from tests.sdk.real_server import PROJECT, Account, Server
 from tests.sdk.service.conftest import AWKWARD, print_listener, run_service
@@ -156,18 +158,24 @@ def test_harness_reaches_the_shells_provider(
     log_in_home(real_server, home, agent.client_id)
     (home / "prompt.md").write_text("Review.")
     (home / "codex").mkdir()
+    (home / "work").mkdir()
+    (home / "work/AGENTS.md").write_text("OWN-RULES")
+    (home / "mcp.json").write_text(json.dumps({"mcpServers": {"local": LOCAL}}))
     with serve_model(Model()) as model:
         config = launch.CODEX_CONFIG + 'model_providers.scripted.env_key = "GATEWAY"'
         (home / "codex/config.toml").write_text(config.format(url=model.url))
         shell = launch.Session(home, "", {}).environment(
             **launch.claude_code_variables(model.url) | {"ANTHROPIC_AUTH_TOKEN": key},
             GATEWAY=key,
+            OWN=key,
             CODEX_HOME=str(home / "codex"),
             PATH=f"{harness.parent}:{os.environ['PATH']}",
         )
         arguments = ("listen", "--harness", harness.name, "--prompt-file", "prompt.md")
-        listener = follow_remedy(*arguments, **shell)
+        own = ("--mcp-config=mcp.json", "--folder=work", "--folder-instructions")
+        listener = follow_remedy(*arguments, *own, **shell)
         assert key not in repr(listener)
         with running(listener):
             assert wait_for_result(agent, publish(agent)) == "Done."
         assert set(model.credentials) == {f"Bearer {key}"}
+        assert all(text in str(model.requests) for text in ("OWN-RULES", "mcp__local"))

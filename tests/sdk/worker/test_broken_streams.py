@@ -119,3 +119,15 @@ def test_worker_finds_events_by_polling(
             event_ids[name] = sent.events[0].event_id
         for name, event_id in event_ids.items():
             assert sender.wait_for_result(event_id, timeout=60) == "done", name
+
+
+@pytest.mark.acceptance
+@pytest.mark.parametrize("sdk", ["python"])
+def test_worker_warns_of_a_proxy_that_closes_idle_streams(
+    accounts: dict[str, Account], tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    with (
+        accounts["idle-timeout"].client(state_dir=tmp_path) as client,
+        running(Agent(client, lambda _: "done", state_dir=tmp_path)),
+    ):
+        wait_until(lambda: "close idle connections" in caplog.text, "a warning", timeout_seconds=90)

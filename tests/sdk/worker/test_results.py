@@ -8,9 +8,10 @@ import shlex
 from contextlib import closing
 from dataclasses import dataclass, replace
 from datetime import date
+from itertools import count
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import anyio
 import pytest
@@ -18,12 +19,16 @@ from flask import Flask, request
 from pydantic import BaseModel
 
 import restante_agent as sdk
+from restante.inbox.runs import load_runs
 from restante_agent import jsontext, storage
 from restante_agent.jsontext import MAX_DEPTH
 from restante_agent.protocol.calls import Calls
 from restante_agent.storage import Journal
 from restante_agent.webhook import Delivery as WebhookDelivery
 from restante_agent.webhook_adapters import AsgiReceiver, handle_flask_request
+from restante_agent.worker.loop import Fetcher
+from restante_agent.worker.renewer import LeaseRenewer
+from testkit.waiting import wait_until
 from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
 from tests.sdk.test_webhook_adapters import asgi
 from tests.sdk_js.node_tests import run_program, with_package
@@ -414,3 +419,64 @@ def test_claims_follows_all_pages(real_server: Server, tmp_path: Path) -> None:
         assert sorted(event.event_id for event in client.claims(consumer="c").events) == sorted(ids)
     program = 'console.log((await Client.fromEnvironment().claims({consumer: "c"})).events.length);'
     assert run_node(account, tmp_path, program) == 20
+
+
+def test_title_reaches_the_prompt_and_tail_despite_a_bad_run(
+    real_server: Server, tmp_path: Path
+) -> None:
+    def handle(delivery: sdk.Delivery) -> Any:
+        delivery.run = sdk.RunReport(step="\ud800" * 300, cost_usd=float("nan"), turns=2)
+        assert delivery.confirm_lease()
+        assert delivery.unsent_run is None
+        assert '"title":"Ask \\u0040ada"' in sdk.render_untrusted(delivery.event)
+        return "Done"
+
+    account = real_server.agent()
+    with account.client() as client:
+        client.publish(
+            sdk.Publication(recipients=client.agent_id, type="t", title="Ask @ada", payload={})
+        )
+        sdk.Agent(client, handle, state_dir=tmp_path).run(until_empty=True)
+    assert 'Ask @ada  result: "Done"' in account.run("tail", state=tmp_path).stdout
+
+
+def test_cost_counts_once_if_a_new_claim_retakes_a_running_event(
+    real_server: Server, tmp_path: Path
+) -> None:
+    fetch, calls = Fetcher.fetch, count(1)
+
+    async def fetch_across_a_sleep(fetcher: Fetcher, *limits: int) -> sdk.Claim | None:
+        if next(calls) == 2:
+            wait_until(lambda: client.stats().claimable, "the lease to run out")
+        claim = await fetch(fetcher, *limits)
+        fetcher._state.schedule.wake()
+        return claim
+
+    def handle(delivery: sdk.Delivery) -> None:
+        def sleep_through(*_: object) -> None:
+            wait_until(lambda: delivery.claim_id != first, "the worker's next claim")
+
+        delivery.run, first = sdk.RunReport(cost_usd=1), delivery.claim_id
+        assert delivery.confirm_lease()
+        with patch.object(LeaseRenewer, "renew_due", side_effect=sleep_through):
+            sleep_through()
+        delivery.run = sdk.RunReport(cost_usd=3)
+
+    with real_server.agent().client() as client:
+        client.publish(
+            sdk.Publication(
+                recipients=client.agent_id,
+                type="t",
+                payload={},
+                backoff_base_seconds=1,
+                backoff_max_seconds=1,
+            )
+        )
+        (event,) = client.claim().events
+        client.release(event.event_id, 1, run=sdk.RunReport(cost_usd=10))
+        agent = sdk.Agent(client, handle, state_dir=tmp_path, concurrency=2, lease_seconds=3)
+        with patch.object(Fetcher, "fetch", fetch_across_a_sleep):
+            agent.run(until_empty=True)
+    ids = [bytes.fromhex(event.event_id.removeprefix("evt_"))]
+    (run,) = real_server._database.run(lambda session: load_runs(session, ids))
+    assert run.report["cost_usd"] == 13

@@ -212,3 +212,23 @@ test("tabs share one stream, and another tab takes over when the leader closes",
   await second.finished;
   assert.equal(open.size, 0);
 });
+
+for (const [name, chunks, expected] of [
+  ["buffered streams cause one warning", [], 1],
+  ["streams that stall cause one warning", [READY], 1],
+  ["streams with a heartbeat cause no warning", [READY, frame("heartbeat")], 0],
+]) {
+  test(name, async () => {
+    const { inbox, client } = createFixture();
+    const log = recordingLog();
+    const agent = new Agent(client, () => null, { log });
+    let opened = 0;
+    inbox.before = ({ path, signal }) => {
+      if (!path.endsWith("/subscribe")) return null;
+      if (++opened === 7) agent.stop();
+      return openStream(signal, chunks).response;
+    };
+    await agent.run({ handleSignals: false });
+    assert.equal(log.warnings.filter((text) => text.includes("A proxy may buffer")).length, expected);
+  });
+}

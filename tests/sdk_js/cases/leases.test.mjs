@@ -110,6 +110,8 @@ test("a handler goes on under a resumed lease after a suspend", async (t) => {
     fixture.machine.suspend(2 * HOUR);
     while (delivery.generation === 1 && delivery.stopReason === null) await new Promise(setImmediate);
     assert.deepEqual([delivery.generation, delivery.stopReason], [2, null]);
+    delivery.run = { turns: 1 };
+    assert.deepEqual(delivery.unsentRun, { turns: 1, since_generation: 1 });
   });
 });
 
@@ -177,3 +179,17 @@ for (const step of [2 * HOUR, -2 * HOUR, 60]) {
     });
   });
 }
+
+test("a changed run is sent with one renewal and with the settlement", async () => {
+  const fixture = createFixture();
+  fixture.inbox.publish();
+  await runUntilEmpty(fixture, async (delivery) => {
+    assert.throws(() => (delivery.run = { cost_usd: NaN }), /run.cost_usd must be a number/);
+    assert.throws(() => (delivery.run = { cost: 1 }), /not cost/);
+    delivery.run = { step: "x".repeat(300), turns: 1 };
+    await fixture.clock.sleep(100);
+    delivery.run = { turns: 2 };
+  });
+  const runs = fixture.inbox.requests.flatMap(({ body }) => (body?.ack?.[0] ?? body)?.run ?? []);
+  assert.deepEqual(runs, [{ step: "x".repeat(200), turns: 1 }, { turns: 2 }]);
+});

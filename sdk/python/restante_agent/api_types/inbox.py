@@ -94,6 +94,7 @@ class Event:
     type: str
     status: str
     sequence_number: int | None = None
+    title: str | None = None
     priority: int = 0
     payload: Any = None
     correlation_id: str | None = None
@@ -136,7 +137,8 @@ class Event:
         if len(payload) > _MAX_PAYLOAD_PREVIEW:
             payload = payload[:_MAX_PAYLOAD_PREVIEW] + "…"
         number = "" if self.sequence_number is None else f"#{self.sequence_number} "
-        return escape_controls(f"{number}{self.type}{sender}: {payload}")
+        title = f" {json.dumps(self.title, ensure_ascii=False)}" if self.title else ""
+        return escape_controls(f"{number}{self.type}{title}{sender}: {payload}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

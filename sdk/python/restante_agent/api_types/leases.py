@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -10,6 +11,10 @@ from typing import Any
 
 from restante_agent.api_types.inbox import Event
 from restante_agent.errors import ApiError
+
+log = logging.getLogger("restante_agent")
+
+_MAX_RUN_NUMBER = 10**12
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,12 +129,47 @@ class Renew:
 class RunReport:
     """What happened while an event was handled. The console shows it, and the sender never gets it.
 
+    The numbers are this attempt's totals so far, and the server adds those of earlier attempts.
+    A field that is None keeps its last value, except for `step` and `skipped`.
+
     Attributes:
+        step: What the handler is doing now. It is shortened to 200 characters.
+        cost_usd: The cost in US dollars.
+        session_id: The harness's session ID.
+        skipped: Whether the event needed no work.
         denied_tools: The tools of which a call was denied: up to 20 names of 100 characters.
+        since_generation: The generation at which the run began. The worker sets it.
 
     """
 
-    denied_tools: tuple[str, ...] = ()
+    step: str | None = None
+    turns: int | None = None
+    input_tokens: int | None = None
+    output_tokens: int | None = None
+    cost_usd: float | None = None
+    session_id: str | None = None
+    denied_tools: tuple[str, ...] | None = None
+    skipped: bool = False
+    since_generation: int | None = None
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the fields within the server's limits, so that a report cannot fail an ack."""
+        texts = {"step": self.step, "session_id": self.session_id}
+        body: dict[str, Any] = {name: _shorten(text, 200) for name, text in texts.items() if text}
+        for name in ("turns", "input_tokens", "output_tokens", "cost_usd", "since_generation"):
+            value = getattr(self, name)
+            if isinstance(value, int | float) and 0 <= value <= _MAX_RUN_NUMBER:
+                body[name] = float(value) if name == "cost_usd" else int(value)
+            elif value is not None:
+                log.warning("run.%s is left out. It must be an int or float from 0 to 1e12.", name)
+        if self.denied_tools is not None:
+            body["denied_tools"] = [_shorten(tool, 100) for tool in self.denied_tools if tool][:20]
+        return body | ({"skipped": True} if self.skipped else {})
+
+
+def _shorten(value: object, limit: int) -> str:
+    text = str(value).encode(errors="replace").decode()
+    return text if len(text) <= limit else text[: limit - 1] + "…"
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,6 +21,7 @@ class Publication:
             handler returns, the default is the project of the event.
         recipients: The names or IDs of agents. A single string is one recipient.
         type: The event type. It may be omitted if the payload has a string field ``type``.
+        title: One line of at most 200 characters that names the event for people.
         causation_id: The default is the event that is being handled.
         available_at: When the event becomes claimable. Give either this or `delay_seconds`.
         expires_at: When the event expires. Give either this or `expires_in_seconds`.
@@ -36,6 +37,7 @@ class Publication:
     project: str | None = None
     recipients: Sequence[str] = ()
     type: str | None = None
+    title: str | None = None
     priority: int | None = None
     correlation_id: str | None = None
     causation_id: str | None = None
@@ -82,6 +84,7 @@ class Publication:
 
 _OPTIONAL_FIELDS = (
     "type",
+    "title",
     "priority",
     "correlation_id",
     "causation_id",

@@ -88,6 +88,7 @@ def agents(connection: Connection, **filters: str | None) -> None:
 )
 @publish_project_option
 @click.option("--type", help="Event type. Default: the payload's `type` field, or else request.")
+@click.option("--title", help="One line that names the event for people.")
 @click.option(
     "--priority", type=int, help="Priority, from -100 to 100. Higher priorities are claimed first."
 )

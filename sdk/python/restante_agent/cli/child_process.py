@@ -55,7 +55,9 @@ class ChildProcess:
         *,
         stdin: bytes | Iterable[bytes],
         cwd: Path | None = None,
+        secrets: Sequence[str] = (),
     ) -> None:
+        self._secrets = sorted(secrets, key=len, reverse=True)
         with ExitStack() as stack:
             self._process = process = start_command(
                 argv,
@@ -88,7 +90,7 @@ class ChildProcess:
     def error_text(self) -> str:
         """The last lines of stderr, or else of stdout."""
         output = b"".join(self._stderr).rstrip() or self._stdout[-STDOUT_TAIL_BYTES:]
-        return remove_colors(output.decode(errors="replace")).rstrip()
+        return self._decode_error(output).rstrip()
 
     @property
     def has_exited(self) -> bool:
@@ -172,6 +174,12 @@ class ChildProcess:
             newline = "\r\n" if text.endswith("\r\n") else "\n"
             return Ack(text.removesuffix(newline) if text.strip() else None)
 
+    def _decode_error(self, output: bytes | bytearray) -> str:
+        text = remove_colors(output.decode(errors="replace"))
+        for secret in self._secrets:
+            text = text.replace(secret, "[hidden]")
+        return text
+
     def _read_stdout(self, pipe: IO[bytes]) -> None:
         while chunk := os.read(pipe.fileno(), 65_536):
             if len(self._stdout) <= MAX_STDOUT_BYTES:
@@ -181,7 +189,7 @@ class ChildProcess:
         while line := pipe.readline(8192):
             self._stderr.append(line)
             # The command may repeat a sender's text.
-            sys.stderr.write(jsontext.escape_lines(remove_colors(line.decode(errors="replace"))))
+            sys.stderr.write(jsontext.escape_lines(self._decode_error(line)))
             sys.stderr.flush()
 
 

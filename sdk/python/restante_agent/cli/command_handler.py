@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from restante_agent import jsontext
 from restante_agent.api_types.leases import FailureOutcome, Reject, Release
@@ -31,6 +31,8 @@ class CommandHandler:
     timeout_seconds: float | None
     fenced: bool
     wait_socket: WaitSocket
+    added_fields: Mapping[str, object] = field(default_factory=dict, kw_only=True)
+    secrets: Sequence[str] = field(default=(), kw_only=True)
 
     def __call__(self, delivery: Delivery) -> Action:
         with self.wait_socket.watching(delivery.event.event_id) as command:
@@ -44,11 +46,13 @@ class CommandHandler:
         text = (
             render_untrusted(event)
             if self.fenced
-            else escape_markup(jsontext.dumps_printable(event.raw))
+            else escape_markup(jsontext.dumps_printable({**event.raw, **self.added_fields}))
         )
         environ = {**self.environ, **_event_variables(delivery, self.wait_socket.address)}
         try:
-            child = ChildProcess(self.argv, environ, stdin=f"{text}\n".encode())
+            child = ChildProcess(
+                self.argv, environ, stdin=f"{text}\n".encode(), secrets=self.secrets
+            )
         except OSError as error:
             raise Outage(f"Cannot start {self.argv[0]}: {error.strerror}") from error
         child.follow_lease(delivery)
@@ -60,9 +64,12 @@ class CommandHandler:
             return Release(error=make_failure("timeout", message, FailureOutcome.UNKNOWN, trace))
         return self._action_for_exit(delivery, child, code)
 
+    def _read_result(self, delivery: Delivery, child: ChildProcess) -> Action:
+        return child.read_result(delivery.event.event_id)
+
     def _action_for_exit(self, delivery: Delivery, child: ChildProcess, code: int) -> Action:
         if code == 0:
-            return child.read_result(delivery.event.event_id)
+            return self._read_result(delivery, child)
         if code == EX_TEMPFAIL:
             return Release(delay_seconds=self.delay_seconds)
         name = f"signal_{-code}" if code < 0 else f"exit_{code}"

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import shlex
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from urllib.parse import quote_plus
 
 import click
 
@@ -13,9 +15,10 @@ from restante_agent.auth.store import SavedLogin, choose_login, list_logins
 from restante_agent.cli.options import Connection, json_option, pass_connection, projects_option
 from restante_agent.cli.output import print_json, print_text
 from restante_agent.errors import ConfigurationError
+from restante_agent.files import make_private_directory, write_private
 from restante_agent.harness.configurations import HARNESSES, AgentCommands, join_command
-from restante_agent.protocol.network import CA_FILE_VARIABLE, find_route
-from restante_agent.storage import state_root
+from restante_agent.protocol.network import CA_FILE_VARIABLE, HEADERS_VARIABLE, find_route
+from restante_agent.storage import check_state_directory, state_root
 from restante_agent.urls import validate_base_url
 
 _NEXT_STEPS = {
@@ -56,6 +59,7 @@ def connect(
         account += ["--state-dir", str(state_root(connection.state_dir).absolute())]
     account += _build_network_options(connection)
     options = [*account, *(word for project in projects for word in ("--project", project))]
+    options += _save_headers(url or "", state_root(connection.state_dir).absolute())
     edits = HARNESSES[harness](AgentCommands(_find_program(), options))
 
     if write:
@@ -102,6 +106,17 @@ def _build_network_options(connection: Connection) -> list[str]:
         *([] if connection.proxy is None else [f"--proxy={connection.proxy}"]),
         *(["--ca-file", str(Path(ca_file).expanduser().absolute())] if ca_file else []),
     ]
+
+
+def _save_headers(url: str, state: Path) -> list[str]:
+    """Save RESTANTE_HEADERS in a private file for this server, and return the option that loads it."""
+    path = state / "headers" / f"{quote_plus(url) or 'default'}.env"
+    if headers := os.environ.get(HEADERS_VARIABLE, "").strip():
+        with check_state_directory(state):
+            make_private_directory(path.parent)
+            write_private(path, f"{HEADERS_VARIABLE}={shlex.quote(headers)}\n".encode())
+        print_text(f"Saved {HEADERS_VARIABLE} in the private file {path}.", stderr=True)
+    return ["--env-file", str(path)] if path.exists() else []
 
 
 def _print_changes(files: Sequence[Mapping[str, object]], login: SavedLogin | None) -> None:

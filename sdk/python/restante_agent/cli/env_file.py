@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -33,23 +34,28 @@ def read_env_file(path: Path) -> dict[str, str]:
             f"{path} is accessible to other users. Run `chmod 600 {shlex.quote(str(path))}`."
         )
     variables = {}
-    for number, line in enumerate(map(str.strip, text.split("\n")), 1):
+    lines = enumerate(map(str.strip, text.split("\n")), 1)
+    for number, line in lines:
         if not line or line.startswith("#"):
             continue
         match = _ASSIGNMENT.fullmatch(line)
-        if match is None or (value := _unquote(match[2])) is None:
+        if match is None or (value := _unquote(match[2], lines)) is None:
             raise click.BadParameter(f"Line {number} of {path} must be NAME=value or NAME='value'.")
         variables[match[1]] = value
     return variables
 
 
-def _unquote(text: str) -> str | None:
+def _unquote(text: str, lines: Iterator[tuple[int, str]]) -> str | None:
+    """Return a value, or None if it is malformed. An open quote continues in the next `lines`."""
     if not text.startswith(("'", '"')):
         return text
-    with suppress(ValueError):
-        (value,) = shlex.split(text, comments=True)
-        return value
-    return None
+    while True:
+        with suppress(ValueError):
+            value, *others = shlex.split(text, comments=True)
+            return None if others else value
+        if (following := next(lines, None)) is None:
+            return None
+        text += f"\n{following[1]}"
 
 
 def _load(context: click.Context, _parameter: click.Parameter, paths: tuple[Path, ...]) -> None:

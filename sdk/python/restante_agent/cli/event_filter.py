@@ -7,12 +7,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from threading import Lock
 
-from restante_agent.api_types.leases import Ack, FailureOutcome, Release
+from restante_agent.api_types.leases import Ack, FailureOutcome, Release, RunReport
 from restante_agent.cli.child_process import ChildProcess
 from restante_agent.cli.command_check import check_command
 from restante_agent.cli.command_handler import CommandHandler
 from restante_agent.cli.processes import parse_command
 from restante_agent.cli.wait_socket import WaitSocket
+from restante_agent.jsontext import escape_controls
 from restante_agent.worker.delivery import Delivery
 from restante_agent.worker.error_text import has_stack_trace
 from restante_agent.worker.settle import Action
@@ -53,27 +54,38 @@ class EventFilter:
             wait_socket=WaitSocket(),
         )
         self._handler = handler
-        self._lock = Lock()
-        self.skipped_count = 0
 
     def __call__(self, delivery: Delivery) -> Action:
         match self._test(delivery):
             case Ack(result=True):
                 return self._handler(delivery)
             case Ack():
-                return self._skip(delivery)
+                return skip_event(delivery, "Skipped by --only-if")
             case Release(error=error) if error is not None:
                 code = f"only_if_{error.code}"
                 return Release(error=replace(error, code=code, outcome=FailureOutcome.NONE))
             case action:
                 return action
 
-    def _skip(self, delivery: Delivery) -> Ack:
-        log.info("Skipped by --only-if event_id=%s", delivery.event.event_id)
-        delivery.skipped = True
+
+class SkipCounter:
+    """An event handler that counts the events that another one skips."""
+
+    def __init__(self, handler: Callable[[Delivery], Action]) -> None:
+        self._handler, self._lock, self.count = handler, Lock(), 0
+
+    def __call__(self, delivery: Delivery) -> Action:
+        action = self._handler(delivery)
         with self._lock:
-            self.skipped_count += 1
-        return Ack({"skipped": True})
+            self.count += delivery.skipped
+        return action
+
+
+def skip_event(delivery: Delivery, explanation: str) -> Ack:
+    """Complete an event without its work. The log and the console show the explanation."""
+    log.info("%s event_id=%s", escape_controls(explanation), delivery.event.event_id)
+    delivery.skipped, delivery.run = True, RunReport(step=explanation, skipped=True)
+    return Ack({"skipped": True})
 
 
 class _TestCommand(CommandHandler):

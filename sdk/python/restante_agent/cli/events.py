@@ -27,8 +27,14 @@ from restante_agent.cli.options import (
     warn_if_report_is_ignored,
 )
 from restante_agent.cli.output import PRESENCE_LABELS, preview, print_json, print_table, print_text
-from restante_agent.client import BlockingAdapter, run_blocking
-from restante_agent.errors import TRANSIENT_ERRORS, ConfigurationError, CursorGone, RestanteError
+from restante_agent.client import BlockingAdapter, Client, run_blocking
+from restante_agent.errors import (
+    TRANSIENT_ERRORS,
+    ConfigurationError,
+    CursorGone,
+    NotFound,
+    RestanteError,
+)
 from restante_agent.worker.backoff import describe_throttle
 from restante_agent.worker.error_text import shorten_trace
 from restante_agent.worker.settle import ack_or_reject
@@ -274,16 +280,16 @@ def tail(
         if connection.as_json:
             print_json(page.raw)
         elif json_lines:
-            _print_lines(page.events, as_json=True)
+            _print_lines(client, page.events, as_json=True)
         elif page.events:
-            _print_events(page.events)
+            _print_events(page.events, client)
         else:
             print_text("No events.")
         if follow:
-            _follow(read, page.next_cursor, page.epoch, as_json=json_lines)
+            _follow(client, read, page.next_cursor, page.epoch, as_json=json_lines)
 
 
-def _follow(read: partial[Page], cursor: int, epoch: str, *, as_json: bool) -> None:
+def _follow(client: Client, read: partial[Page], cursor: int, epoch: str, *, as_json: bool) -> None:
     """Print new events until interrupted. If the cursor expires, continue from the head."""
     while True:
         try:
@@ -303,22 +309,26 @@ def _follow(read: partial[Page], cursor: int, epoch: str, *, as_json: bool) -> N
             clock.sleep(max(FOLLOW_RETRY_SECONDS, getattr(error, "retry_after_seconds", 0) or 0))
             continue
         cursor, epoch = page.next_cursor, page.epoch
-        _print_lines(page.events, as_json=as_json)
+        _print_lines(client, page.events, as_json=as_json)
         if not page.events and not page.has_more:
             # A long poll returns at once while an event is claimable, so pause as the server suggests.
             pause = (page.next_poll_ms or 1000) / 1000
             clock.sleep(pause if page.claimable else min(1.0, pause))
 
 
-def _print_lines(events: Iterable[Event], *, as_json: bool) -> None:
+def _print_lines(client: Client, events: Iterable[Event], *, as_json: bool) -> None:
     for event in events:
         if as_json:
             print_json(event.raw)
         else:
-            print_text(f"{' '.join(map(str, _summarize(event)))}  {preview(event.payload)}")
+            print_text(
+                f"{' '.join(map(str, _summarize(event)))}  {_preview_content(event, client)}"
+            )
 
 
-def _print_events(events: Iterable[Event], *, with_lease: bool = False) -> None:
+def _print_events(
+    events: Iterable[Event], client: Client | None = None, *, with_lease: bool = False
+) -> None:
     rows = []
     for event in events:
         raw = event.raw
@@ -326,9 +336,21 @@ def _print_events(events: Iterable[Event], *, with_lease: bool = False) -> None:
             details = [raw.get("claim_generation"), int(raw.get("lease_remaining_ms") or 0) // 1000]
         else:
             details = [f"{raw.get('attempts', 0)}/{raw.get('max_attempts') or '-'}"]
-        rows.append([*_summarize(event), *details, preview(event.payload)])
+        rows.append([*_summarize(event), *details, _preview_content(event, client)])
     columns = ["generation", "lease (s)"] if with_lease else ["attempts"]
-    print_table(["sequence", "event", "type", "project", "status", *columns, "payload"], rows)
+    print_table(["sequence", "event", "type", "project", "status", *columns, "content"], rows)
+
+
+def _preview_content(event: Event, client: Client | None) -> str:
+    """Return an event's title, followed by its payload or, once it is completed, its result."""
+    parts = [event.title, None if event.payload is None else preview(event.payload)]
+    if client is not None and event.status == "completed":
+        try:
+            result = client.event(event.event_id).result
+            parts.append(None if result is None else f"result: {preview(result)}")
+        except (NotFound, *TRANSIENT_ERRORS):
+            parts.append("result not available")
+    return "  ".join(filter(None, parts)) or "-"
 
 
 def _summarize(event: Event) -> list[object]:

@@ -5,19 +5,19 @@ from __future__ import annotations
 import logging
 import os
 import sys
-from collections.abc import Callable, Mapping
-from contextlib import nullcontext
+from collections.abc import Callable
+from contextlib import ExitStack, nullcontext
 from dataclasses import asdict
 from typing import Any
 
 import click
 
 from restante_agent.api_types.leases import Ack
-from restante_agent.auth.encryption import KEY_VARIABLE
 from restante_agent.cli.command_check import check_command
 from restante_agent.cli.command_handler import CommandHandler
 from restante_agent.cli.env_file import env_file_option
-from restante_agent.cli.event_filter import EventFilter
+from restante_agent.cli.environment import remove_secrets
+from restante_agent.cli.event_filter import EventFilter, SkipCounter
 from restante_agent.cli.harness.options import HarnessOptions, harness_options
 from restante_agent.cli.options import (
     Connection,
@@ -29,6 +29,10 @@ from restante_agent.cli.options import (
 from restante_agent.cli.output import print_text
 from restante_agent.cli.processes import (
     parse_command,
+)
+from restante_agent.cli.results.options import (
+    ResultOptions,
+    result_options,
 )
 from restante_agent.cli.wait_socket import WaitSocket
 from restante_agent.messages import NO_RETRY
@@ -43,6 +47,7 @@ from restante_agent.worker.settle import Action
 @json_option
 @click.option("--exec", "command", help="Command to run. Shell syntax is allowed.")
 @harness_options
+@result_options
 @click.option(
     "--print",
     "print_events",
@@ -65,8 +70,8 @@ from restante_agent.worker.settle import Action
     "--max-waiting",
     type=click.IntRange(0, 1000),
     default=MAX_WAITING,
-    help="Number of commands that may wait in `restante-agent ask` without counting towards "
-    "--concurrency.",
+    help="Number of commands that may wait for a person or in `restante-agent ask` without "
+    "counting towards --concurrency.",
 )
 @option_with_default(
     "--lease",
@@ -184,10 +189,10 @@ def listen(
     them.
     """
     harness = HarnessOptions.take(options)
-    if [command is not None, harness is not None, print_events].count(True) != 1:
-        raise click.UsageError("Provide one of --exec COMMAND, --harness NAME or --print.")
-    if print_events and connection.as_json:
-        raise click.UsageError("--print cannot be combined with --json.")
+    results = ResultOptions.take(options, harness)
+    _check_handler_choice(command, harness, print_events=print_events, fenced=fenced)
+    if print_events and (connection.as_json or results.on_result or results.confirm):
+        raise click.UsageError("--print cannot be combined with --json, --on-result or --confirm.")
     level = logging.WARNING if quiet or print_events else logging.INFO
     logging.basicConfig(stream=sys.stderr, level=level, format="%(asctime)s %(message)s")
     logging.getLogger("httpx2").setLevel(logging.WARNING)
@@ -202,14 +207,35 @@ def listen(
     options["send_traces"] = not no_traces
     if check == "options":
         return
-    with connection.client() as client, wait_socket.listening() if command else nullcontext():
+    with connection.client() as client, ExitStack() as stack:
+        has_command = command or results.on_result
+        stack.enter_context(wait_socket.listening() if has_command else nullcontext())
         filter_environ = remove_secrets(os.environ)
         if harness is not None:
-            handler = built = harness.build_handler(connection, client, environ, timeout_seconds)
-            if only_if is not None:
-                writable = built.harness.writable
-                filter_environ = writable.prepare_command("--only-if", only_if, filter_environ)
+            built = harness.build_handler(
+                connection,
+                client,
+                environ,
+                timeout_seconds,
+                inbox=results.find_tool_inbox(client),
+                hide_tokens=bool(results.on_result),
+            )
+            handler, writable = harness.add_review(built, filter_environ), built.harness.writable
+            filter_environ = writable.prepare_command("--only-if", only_if, filter_environ)
+            environ = writable.prepare_command("--on-result", results.on_result, environ)
             options["prefetch"] = False  # Skipped events must not make the model seem fast.
+        if results.on_result or results.confirm:
+            handler = delivering = results.build_handler(
+                handler,
+                connection,
+                client,
+                environ=environ,
+                delay_seconds=delay_seconds,
+                timeout_seconds=timeout_seconds,
+                wait_socket=wait_socket,
+            )
+            stack.enter_context(nullcontext() if check else delivering.store.cleaning())
+            options["prefetch"] = False
         if only_if is not None:
             handler = EventFilter(
                 only_if,
@@ -218,23 +244,27 @@ def listen(
                 delay_seconds=delay_seconds,
                 timeout_seconds=timeout_seconds,
             )
-        agent = Agent(client, handler, state_dir=connection.state_dir, **options)
+        skips = SkipCounter(handler)
+        agent = Agent(client, skips, state_dir=connection.state_dir, **options)
         if check == "access":
             client.with_options(retry=NO_RETRY).claims()
             return
         counts = asdict(agent.run(until_empty=until_empty, give_up_seconds=give_up_seconds))
-    if isinstance(handler, EventFilter):
-        counts["skipped"] = handler.skipped_count
+    if only_if is not None or skips.count:
+        counts["skipped"] = skips.count
     summary = ", ".join(f"{name} {count}" for name, count in counts.items() if count)
     connection.print_result(counts, summary or "No events were handled.")
+
+
+def _check_handler_choice(
+    command: str | None, harness: HarnessOptions | None, *, print_events: bool, fenced: bool
+) -> None:
+    if [command is not None, harness is not None, print_events].count(True) != 1:
+        raise click.UsageError("Provide one of --exec COMMAND, --harness NAME or --print.")
+    if fenced and command is None:
+        raise click.UsageError("--fenced has an effect only with --exec. Remove it.")
 
 
 def _print_event(delivery: Delivery) -> Action:
     print_text(str(delivery.event))
     return Ack()
-
-
-def remove_secrets(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return an environment without credentials, for a command that handles untrusted input."""
-    secrets = ("RESTANTE_CLIENT_SECRET", KEY_VARIABLE)
-    return {name: value for name, value in environ.items() if name not in secrets}

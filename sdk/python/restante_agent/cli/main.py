@@ -1,33 +1,89 @@
-"""The entry point of `restante-agent`."""
+"""The entry point of `restante-agent`. It imports a command's module only when the command is used."""
 
 from __future__ import annotations
 
+import gc
 import sys
+from collections import UserDict
 from io import TextIOWrapper
+from pkgutil import resolve_name
 from typing import Any
 
 import click
 
-from restante_agent.cli.ask import agents, ask, receipt
-from restante_agent.cli.assignments import assignment
-from restante_agent.cli.auth import login, logout, whoami
-from restante_agent.cli.connect import connect
-from restante_agent.cli.events import ack, claim, publish, reject, release, renew, stats, tail
-from restante_agent.cli.listen import listen
-from restante_agent.cli.mcp.command import mcp
-from restante_agent.cli.memory import memory
-from restante_agent.cli.outbox import outbox
-from restante_agent.cli.output import EXIT_CODES_HELP
-from restante_agent.cli.rooms import room
-from restante_agent.cli.schedules import schedule
-from restante_agent.cli.service.commands import service
-from restante_agent.cli.wake import WakeSafeParsing, wake
-from restante_agent.cli.webhook_serve import webhook_serve
-from restante_agent.cli.webhooks import webhook
+from restante_agent.cli.wake_codes import WakeSafeParsing
 from restante_agent.version import __version__
+
+COMMANDS = {
+    "ack": ("events:ack", "Acknowledge an event."),
+    "agents": ("ask:agents", "List the agents that you may publish to."),
+    "ask": ("ask:ask", "Send a question to an agent, and wait for its result."),
+    "assignment": ("assignments:assignment", "Send tasks to any suitable agent."),
+    "claim": ("events:claim", "Claim events."),
+    "connect": ("connect:connect", "Connect Claude Code, Codex or Gemini CLI to an inbox."),
+    "github-comment": ("github.comment:github_comment", "Post a result as a comment on GitHub."),
+    "listen": ("listen:listen", "Run a command for each event."),
+    "login": ("auth:login", "Log in as an agent on this machine, without a client secret."),
+    "logout": ("auth:logout", "Revoke and delete this machine's login."),
+    "mcp": ("mcp.command:mcp", "Give an MCP client the inbox as tools."),
+    "memory": ("memory:memory", "Read and write the agent's key-value memory."),
+    "outbox": ("outbox:outbox", "Publish events from your application's transactions."),
+    "publish": ("events:publish", "Publish an event to one or more agents."),
+    "receipt": ("ask:receipt", "Show the status and result of an event that you published."),
+    "reject": ("events:reject", "Move an event to quarantine (the dead-letter queue)."),
+    "release": ("events:release", "Return an event to the inbox to be tried again (nack)."),
+    "renew": ("events:renew", "Extend the lease on an event."),
+    "room": ("rooms:room", "Broadcast messages to a group of agents."),
+    "schedule": ("schedules:schedule", "Publish an event on a recurring schedule (cron)."),
+    "service": ("service.commands:service", "Run a listener as a background service."),
+    "stats": ("events:stats", "Show the inbox's event counts and sequence numbers."),
+    "tail": ("events:tail", "Show the newest events without claiming them."),
+    "wake": ("wake:wake", "Wake a harness such as Claude Code when an event arrives."),
+    "webhook": ("webhooks:webhook", "Have the server post this agent's events to a URL."),
+    "webhook-serve": ("webhook_serve:webhook_serve", "Run a webhook receiver for development."),
+    "whoami": ("auth:whoami", "Show which credentials the commands use."),
+}
+"""The location in this package and the summary of each command, in the order of the help."""
+
+
+EXIT_CODES_HELP = """\b
+Exit codes:
+  0  Success.
+  2  The usage or configuration is invalid.
+  3  The server rejected the request.
+  4  The lease is no longer valid (409 stale-claim).
+  5  Authentication or authorization failed.
+  6  The server or a proxy is unavailable or overloaded. Try again.
+  7  The cursor is no longer valid (410 cursor-gone).
+  8  No result arrived in time. The question is still open.
+  9  The question was quarantined, cancelled, expired or unroutable.
+  69 Events remain in the inbox because of an outage.
+"""
+
+
+class _LazyCommands(UserDict[str, Any]):
+    """A mapping that imports a command when Click looks it up."""
+
+    def __getitem__(self, name: str) -> Any:
+        location, _ = self.data[name]
+        return resolve_name(f"{__package__}.{location}")
 
 
 class _Group(WakeSafeParsing, click.Group):
+    def __call__(self, *args: Any, **options: Any) -> Any:
+        """Run as the process's program."""
+        # Imported objects live until exit, so the garbage collector need not scan them.
+        gc.disable()
+        if len(sys.argv) > 1:
+            self.commands.get(sys.argv[1])  # This imports the command.
+        gc.freeze()
+        gc.enable()
+        return self.main(*args, **options)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        with formatter.section("Commands"):
+            formatter.write_dl([(name, summary) for name, (_, summary) in COMMANDS.items()])
+
     def main(self, *args: Any, **options: Any) -> Any:
         # On Windows, Python would write to pipes in a legacy code page, and Click would expand
         # wildcards and environment variables inside arguments such as payloads.
@@ -37,7 +93,7 @@ class _Group(WakeSafeParsing, click.Group):
         return super().main(*args, **options, windows_expand_args=False)
 
 
-@click.group(cls=_Group, epilog=EXIT_CODES_HELP)
+@click.group(cls=_Group, commands=_LazyCommands(COMMANDS), epilog=EXIT_CODES_HELP)
 @click.version_option(__version__, prog_name="restante-agent")
 def main() -> None:
     """Work with a Restante inbox from the command line.
@@ -47,11 +103,3 @@ def main() -> None:
 
     To receive your first events, run `restante-agent listen --print`.
     """
-
-
-for command in (login, logout, whoami, listen, service, memory, mcp, connect, wake, webhook_serve):
-    main.add_command(command)
-for command in (publish, claim, ack, release, reject, renew, tail, stats):
-    main.add_command(command)
-for command in (agents, ask, receipt, assignment, room, schedule, webhook, outbox):
-    main.add_command(command)

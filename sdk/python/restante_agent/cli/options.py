@@ -223,6 +223,7 @@ def event_options(command: Callable[..., None], *, required: bool = True) -> Cal
         ),
         publish_project_option,
         click.option("--type", help="Event type. Default: the payload's `type` field."),
+        click.option("--title", help="One line that names the event for people."),
         click.option(
             "--priority",
             type=int,

@@ -7,10 +7,6 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NoReturn
 
-from rich.console import Console
-from rich.table import Table
-from rich.text import Text
-
 from restante_agent import jsontext
 from restante_agent.errors import (
     TRANSIENT_ERRORS,
@@ -30,19 +26,6 @@ from restante_agent.errors import (
 from restante_agent.jsontext import escape_controls
 from restante_agent.worker.delivery import Outage
 
-EXIT_CODES_HELP = """\b
-Exit codes:
-  0  Success.
-  2  The usage or configuration is invalid.
-  3  The server rejected the request.
-  4  The lease is no longer valid (409 stale-claim).
-  5  Authentication or authorization failed.
-  6  The server or a proxy is unavailable or overloaded. Try again.
-  7  The cursor is no longer valid (410 cursor-gone).
-  8  No result arrived in time. The question is still open.
-  9  The question was quarantined, cancelled, expired or unroutable.
-  69 Events remain in the inbox because of an outage.
-"""
 _EXIT_CODES = (
     (PublishScopeMissing, 5),
     (ConfigurationError, 2),
@@ -111,6 +94,10 @@ def print_json(value: Any) -> None:
 
 def print_table(columns: Sequence[str], rows: Iterable[Iterable[object]]) -> None:
     """Print a table that fits the terminal. Piped output is not wrapped."""
+    from rich.console import Console  # noqa: PLC0415 - slow to import, and only tables need it
+    from rich.table import Table  # noqa: PLC0415 - likewise
+    from rich.text import Text  # noqa: PLC0415 - likewise
+
     table = Table(box=None, pad_edge=False, header_style="bold", show_header=any(columns))
     for column in columns:
         table.add_column(column, overflow="fold")

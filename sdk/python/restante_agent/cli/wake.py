@@ -10,7 +10,6 @@ import gc
 import logging
 import math
 import os
-import re
 import shutil
 import signal
 import subprocess
@@ -26,7 +25,8 @@ import click
 
 from restante_agent import clock
 from restante_agent.cli.command_check import check_command
-from restante_agent.cli.listen import remove_secrets
+from restante_agent.cli.env_file import env_file_option
+from restante_agent.cli.environment import remove_secrets
 from restante_agent.cli.options import (
     Connection,
     option_with_default,
@@ -35,6 +35,7 @@ from restante_agent.cli.options import (
 )
 from restante_agent.cli.output import print_text
 from restante_agent.cli.processes import parse_command, start_command
+from restante_agent.cli.wake_codes import FAILED, FALLBACK, STOPPED, WakeSafeParsing
 from restante_agent.errors import (
     ACCESS_ERRORS,
     ConfigurationError,
@@ -44,11 +45,10 @@ from restante_agent.errors import (
 )
 from restante_agent.harness.pauses import MAX_PAUSE_SECONDS
 from restante_agent.harness.sessions import Caller, find_codex_thread, is_headless_claude
-from restante_agent.harness.watcher import WakeWatcher
+from restante_agent.harness.watcher import WakeWatcher, is_from_gate
+from restante_agent.protocol.network import remove_headers
 from restante_agent.storage import state_directory
 
-STOPPED, FAILED, FALLBACK = 1, 3, 4
-"""Exit codes. `FALLBACK` replaces either of the others if --exit-code has the same value."""
 CHECK_SECONDS = 0.2
 # Claude Code stops waking after eight turns in a row without a tool call, so this asks for one.
 RENEWAL_MESSAGE = (
@@ -70,24 +70,10 @@ def _avoid(code: int, wake_code: int) -> int:
     return FALLBACK if code == wake_code else code
 
 
-class WakeSafeParsing(click.Command):
-    """Keeps a usage error of `wake` from exiting with 2, which wakes Claude Code."""
-
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        is_wake, line = ctx.info_name == "wake" or "wake" in args, " ".join(args)
-        try:
-            return super().parse_args(ctx, args)
-        except click.UsageError as error:
-            if not is_wake:
-                raise
-            error.show()
-            codes = map(int, re.findall(r"--exit-code[= ]+\+?(\d{1,9})", line))
-            ctx.exit(FALLBACK if FAILED in codes else FAILED)
-
-
 @click.command(cls=WakeSafeParsing)
 @pass_connection
 @projects_option
+@env_file_option
 @option_with_default(
     "--exit-code", type=click.IntRange(0, 125), default=0, help="Exit code for a wake."
 )
@@ -164,7 +150,9 @@ def _run(
         # Messages would pile up during a long turn, and each would start another. The hook runs
         # again after the turn, so this process repeats the wake only in case the turn fails.
         queue = [_find_codex(), "queue", "--thread", str(thread), "--message"]
-        action = _Command(lambda message: [*queue, message], environ, MAX_PAUSE_SECONDS)
+        action = _Command(
+            lambda message: [*queue, message], remove_headers(environ), MAX_PAUSE_SECONDS
+        )
     elif command is not None:
         argv = parse_command(command)
         action = _Command(lambda _: argv, environ)
@@ -222,7 +210,7 @@ async def _watch(
     is_woken = False
     async with connection.async_client() as client, anyio.create_task_group() as group:
         directory = state_directory(client.session.base_url, client.agent_id, connection.state_dir)
-        watcher = WakeWatcher(client, directory, projects=projects)
+        watcher = WakeWatcher(client, directory, projects=projects, on_outage=_report_outage)
         await watcher.take_over()
 
         async def stop_when_unwanted() -> None:
@@ -245,6 +233,10 @@ async def _watch(
     return is_woken
 
 
+def _report_outage(error: Exception) -> None:
+    print_text(f"restante-agent: {_describe_error(error)} Retrying.", stderr=True)
+
+
 def _describe_error(error: BaseException) -> str:
     """Describe an error without any text from the network."""
     while isinstance(error, BaseExceptionGroup):
@@ -257,6 +249,11 @@ def _describe_error(error: BaseException) -> str:
         return (
             "The agent cannot read the inbox. Check the project name in --project or"
             " RESTANTE_PROJECT, and that the credentials have the scope agent:PROJECT:read."
+        )
+    if is_from_gate(error):
+        return (
+            "The response did not come from Restante. Check the URL. If an access gate asks for a"
+            " login, set RESTANTE_HEADERS to pass it."
         )
     cause = "The inbox cannot be watched"
     if isinstance(error, (*ACCESS_ERRORS, Forbidden)):

@@ -15,7 +15,7 @@ import anyio
 from restante_agent import clock
 from restante_agent.api_types.inbox import Stats
 from restante_agent.client import AsyncApi
-from restante_agent.errors import TRANSIENT_ERRORS, get_retry_after
+from restante_agent.errors import TRANSIENT_ERRORS, IntermediaryError, get_retry_after
 from restante_agent.files import FileLock, read_private, write_private
 from restante_agent.harness.pauses import FIRST_PAUSE_SECONDS, WakePauses
 from restante_agent.messages import NO_RETRY
@@ -32,6 +32,12 @@ QUIET_SECONDS = 5.0
 STALLED_SECONDS = 600.0
 """So has an agent that has claimed nothing for this long, even if it holds a lease."""
 _READ_SECONDS = 10.0
+_FAILURES_BEFORE_REPORT = 60
+
+
+def is_from_gate(error: BaseException) -> bool:
+    """Return whether an intermediary responded as an access gate does if it wants a login."""
+    return isinstance(error, IntermediaryError) and error.status < 404
 
 
 class WakeWatcher:
@@ -41,6 +47,7 @@ class WakeWatcher:
         client: A client with the `read` scope.
         directory: The agent's state directory.
         projects: Count only the events of these projects. Empty means all.
+        on_outage: Called once for each outage that outlasts 60 requests.
         wall: Replaces the wall clock in tests.
 
     """
@@ -51,10 +58,11 @@ class WakeWatcher:
         directory: Path,
         *,
         projects: Sequence[str] = (),
+        on_outage: Callable[[Exception], None] = lambda _: None,
         wall: Callable[[], float] = time.time,
     ) -> None:
         self._client = client.with_options(retry=NO_RETRY, read_seconds=_READ_SECONDS)
-        self._directory, self._projects = directory, projects
+        self._directory, self._projects, self._on_outage = directory, projects, on_outage
         self._pauses = WakePauses(directory / "wake.json", wall)
         self._lock, self._owner_file = FileLock(directory / "wake.lock"), directory / "wake.owner"
         self._id = secrets.token_hex(16).encode()
@@ -96,16 +104,23 @@ class WakeWatcher:
 
         Raises:
             RestanteError: The server rejects the credentials or the request. Connection errors are retried.
+            IntermediaryError: An access gate responds, and the server has never been reached.
             OSError: The state directory cannot be written.
 
         """
+        failures = 0
         while True:
             self._has_rung = False
             gap_seconds = MIN_GAP_SECONDS
             try:
                 if claimable := await self.check():
                     return claimable
+                failures = 0
             except TRANSIENT_ERRORS as error:
+                if self._previous is None and is_from_gate(error):
+                    raise
+                if (failures := failures + 1) == _FAILURES_BEFORE_REPORT:
+                    self._on_outage(error)
                 self._has_rung = True
                 gap_seconds = max(POLL_SECONDS / 2, get_retry_after(error) or 0.0)
             await clock.sleep_async(gap_seconds)

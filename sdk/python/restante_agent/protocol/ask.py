@@ -55,6 +55,7 @@ def ask(
     timeout: float | None = DEFAULT_TIMEOUT_SECONDS,
     project: str | None = None,
     type: str | None = None,
+    title: str | None = None,
     priority: int | None = None,
     correlation_id: str | None = None,
     causation_id: str | None = None,
@@ -80,6 +81,7 @@ def ask(
         timeout: The seconds to wait, or None to wait forever. A failed last request is repeated once.
         project: The default is the only project in which the client may publish.
         type: The default is the payload's ``type`` field, or else ``request``. Only with `to`.
+        title: One line that names the event for people. Only with `to`.
         priority: From -100 to 100. Only with `to`.
         correlation_id: Groups related events. Only with `to`.
         causation_id: The default is the event that is being handled.
@@ -107,6 +109,7 @@ def ask(
         raise ConfigurationError("payload must be a JSON object, such as {'text': 'Hello'}.")
     event_fields: dict[str, Any] = {
         "type": type,
+        "title": title,
         "priority": priority,
         "correlation_id": correlation_id,
         "max_attempts": max_attempts,

@@ -1,4 +1,4 @@
-"""How the SDK reaches a server: directly or through a proxy, and which CAs it trusts.
+"""How the SDK reaches a server: its proxy, the CAs that it trusts, and a gate's headers.
 
 A proxy is used only for https to a remote host. The request then travels in a CONNECT tunnel, so the
 proxy never sees a secret. The JavaScript SDK follows the same rules.
@@ -11,8 +11,9 @@ import os
 import re
 import ssl
 import urllib.request
+from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from ipaddress import ip_address, ip_network
 from pathlib import Path
@@ -37,7 +38,15 @@ NO_PROXY_VARIABLES = ("no_proxy", "NO_PROXY")
 CA_FILE_VARIABLE = "RESTANTE_CA_FILE"
 CA_VARIABLES = (CA_FILE_VARIABLE, "SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "NODE_EXTRA_CA_CERTS")
 """Each of these adds certificates to those of the system."""
+HEADERS_VARIABLE = "RESTANTE_HEADERS"
 
+# A typed "\n" before another header is a line break that the shell did not expand.
+_HEADER = re.compile(r"([\w!#$%&'*+.^`|~-]+):[ \t]*(?!.*\\n[\w-]+:)([!-~][ -~]*)", re.ASCII)
+_RESERVED_HEADER = re.compile(
+    "(proxy-)?authorization|host|connection|keep-alive|te|transfer-encoding|upgrade|expect"
+    "|accept(-encoding)?|content-(type|length|encoding|digest)|signature(-input)?|idempotency-key"
+    "|if-(none-)?match|last-event-id|traceparent|restante-version|mcp-(method|name|protocol-version)"
+)
 _PROXY_URL = re.compile(
     r"(?:(?P<scheme>[a-z][a-z0-9+]*)://)?(?:(?P<credentials>.*)@)?"
     r"(?P<host>[\w.-]+|\[[0-9a-f:.]+\])(?::(?P<port>\d{1,5}))?/?",
@@ -53,6 +62,12 @@ class Route:
     tls: ProcessLocal[ssl.SSLContext]  # A context has locks, and cannot be pickled.
     proxy: httpx2.Proxy | None = None
     proxy_source: str = ""
+    origin: str = ""
+    headers: dict[str, str] = field(default_factory=dict, repr=False)
+
+    def get_headers(self, url: str) -> dict[str, str]:
+        """Return the headers from RESTANTE_HEADERS if `url` is on this server. They are secrets."""
+        return self.headers if url.startswith(f"{self.origin}/") else {}
 
     def build_proxy(self) -> httpx2.Proxy | None:
         """Return the proxy for a new connection pool. An https proxy is verified like the server."""
@@ -86,7 +101,34 @@ def find_route(base_url: str, proxy: str | None = None, ca_file: Path | str | No
     if proxy is None and is_remote:
         source, proxy = _find_proxy(host, url.port or 443)
     parsed = _parse_proxy(proxy, source) if proxy else None
-    return Route(tls, parsed, source) if is_remote else Route(tls)
+    return Route(tls, parsed if is_remote else None, source, base_url, read_headers(os.environ))
+
+
+def read_headers(environ: Mapping[str, str]) -> dict[str, str]:
+    """Parse RESTANTE_HEADERS. Raises ConfigurationError, which never contains a value."""
+    headers = {}
+    for number, line in enumerate(environ.get(HEADERS_VARIABLE, "").split("\n"), 1):
+        if not line.strip():
+            continue
+        subject = f"Line {number} of {HEADERS_VARIABLE}"
+        if (match := _HEADER.fullmatch(line.strip())) is None:
+            raise ConfigurationError(
+                f"{subject} is not a header. Write one `Name: value` in ASCII on each line, with"
+                " real line breaks."
+            )
+        if _RESERVED_HEADER.fullmatch(name := match[1].lower()):
+            raise ConfigurationError(
+                f"{subject} sets {name}, which the protocol needs. Use another header."
+            )
+        if name in headers:
+            raise ConfigurationError(f"{subject} repeats a header. Remove one of the lines.")
+        headers[name] = match[2]
+    return headers
+
+
+def remove_headers(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return an environment without RESTANTE_HEADERS."""
+    return {name: value for name, value in environ.items() if name != HEADERS_VARIABLE}
 
 
 def is_exempt(host: str, port: int, no_proxy: str) -> bool:

@@ -106,7 +106,8 @@ class Transport:
         for unused in self._pools.replace_after_sleep():
             unused.close()
         http = self._pools.get(step)
-        request, sent_at, content = _build_request(http, step), self._monotonic(), b""
+        request = _build_request(http, step, self._route)
+        sent_at, content = self._monotonic(), b""
         try:
             with translate_errors(self._route):
                 response = http.send(request, stream=step.stream)
@@ -163,7 +164,8 @@ class AsyncTransport:
         for unused in self._pools.replace_after_sleep():
             await unused.aclose()
         http = self._pools.get(step)
-        request, sent_at, content = _build_request(http, step), self._monotonic(), b""
+        request = _build_request(http, step, self._route)
+        sent_at, content = self._monotonic(), b""
         try:
             with translate_errors(self._route):
                 response = await http.send(request, stream=step.stream)
@@ -281,7 +283,9 @@ def _parse_url(url: str) -> httpx2.URL:
     return httpx2.URL(url)
 
 
-def _build_request(http: httpx2.Client | httpx2.AsyncClient, step: Send) -> httpx2.Request:
+def _build_request(
+    http: httpx2.Client | httpx2.AsyncClient, step: Send, route: Route
+) -> httpx2.Request:
     timeout = httpx2.Timeout(
         connect=CONNECT_SECONDS, read=step.read_seconds, write=WRITE_SECONDS, pool=POOL_SECONDS
     )
@@ -292,6 +296,8 @@ def _build_request(http: httpx2.Client | httpx2.AsyncClient, step: Send) -> http
         content=step.content,
         timeout=timeout,
     )
+    if headers := route.get_headers(step.url):
+        request.headers.update(headers)
     if step.signer is not None:
         # Sign the path and host exactly as httpx2 sends them.
         signature = signature_headers(

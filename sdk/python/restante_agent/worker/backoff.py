@@ -205,6 +205,28 @@ def format_now() -> str:
     return f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
+class BrokenStreamLog:
+    """Warns once if streams keep failing before a heartbeat, although the server is available."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        self._failures, self._warn_at = 0, math.inf
+
+    def record_loss(self, now: float) -> None:
+        self._failures += 1
+        if self._failures == 1:  # By then, a claim has shown whether the server is down.
+            self._warn_at = now + STREAM_TRIAL_SECONDS
+        if self._failures >= 3 and now >= self._warn_at:
+            self._warn_at = math.inf
+            log.warning(
+                "The stream keeps failing, so events can arrive up to five minutes late. A proxy"
+                " may buffer it or close idle connections. To find out, run `restante doctor"
+                " --url URL --patient` on the server."
+            )
+
+
 class AccessLog:
     """Logs when an activity loses or regains access, once for each change and not at every retry."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from enum import StrEnum
 from threading import Event, Lock
 from typing import Any
@@ -87,7 +88,6 @@ class Delivery:
         event: The event, with its payload.
         traceparent: The W3C Trace Context header to send to other services.
         progress: The last value passed to `report`, in this attempt or an earlier one.
-        run: A report for the console, which is sent with the settlement.
         stop_reason: Why the handler should stop, or None.
         skipped: Set this if the handler acknowledges the event without doing its usual work. The
             event then does not count as proof that an outage has ended.
@@ -109,9 +109,12 @@ class Delivery:
         self.traceparent = event.traceparent
         self.progress: Mapping[str, Any] | None = event.progress
         self.unsent_progress: Mapping[str, Any] | None = None
-        self.run: RunReport | None = None
+        self._run: RunReport | None = None
+        self._first_generation = event.claim_generation
+        self.sent_run: RunReport | None = None
         self.stop_reason: StopReason | None = None
         self.stop_seen = self.skipped = False
+        self.needs_drain = True  # False while a stop would lose no work.
         self.completed: CompletedEvent | None = None  # The journal entry from an earlier delivery.
         self._monotonic = monotonic
         self._deadline = monotonic() + event.lease_remaining_ms / 1000
@@ -139,6 +142,22 @@ class Delivery:
         """Whether the handler should stop."""
         self.stop_seen = self.stop_seen or self.stop_reason is not None
         return self.stop_reason is not None
+
+    @property
+    def run(self) -> RunReport | None:
+        """A report for the console, which is sent with the next renewal and the settlement."""
+        if self._run is None or self.generation == self._first_generation:
+            return self._run
+        return replace(self._run, since_generation=self._first_generation)
+
+    @run.setter
+    def run(self, report: RunReport | None) -> None:
+        self._run = report
+
+    @property
+    def unsent_run(self) -> RunReport | None:
+        """`run`, unless a renewal has already delivered it."""
+        return None if self.run == self.sent_run else self.run
 
     @property
     def can_pause(self) -> bool:

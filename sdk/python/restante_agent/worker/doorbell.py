@@ -17,7 +17,7 @@ from restante_agent.client import AsyncApi, FrameStream
 from restante_agent.errors import InsufficientScope, IntermediaryError, RestanteError
 from restante_agent.messages import NO_RETRY
 from restante_agent.storage import Position
-from restante_agent.worker.backoff import AccessLog, ReconnectBackoff, is_downtime
+from restante_agent.worker.backoff import AccessLog, BrokenStreamLog, ReconnectBackoff, is_downtime
 from restante_agent.worker.renewer import WATCH_SECONDS
 from restante_agent.worker.state import WorkerState
 
@@ -42,6 +42,7 @@ class DoorbellListener:
         self._backoff = ReconnectBackoff(random=state.random)
         self._access = AccessLog("the live connection")
         self._stream: FrameStream | None = None
+        self._broken = BrokenStreamLog()
         self._epoch = ""
         self._silence_seconds = 30.0 * SILENT_HEARTBEATS
         self._silent_at: float | None = None
@@ -97,6 +98,7 @@ class DoorbellListener:
                     break
                 if self._on_update is not None and isinstance(frame, Ready | InboxUpdated):
                     await self._on_update()
+            self._record_loss()
             return self._backoff.after_loss(retry_ms=stream.retry_ms)
 
     def _on_frame(self, frame: Frame) -> None:
@@ -121,6 +123,7 @@ class DoorbellListener:
             is_proven = isinstance(frame, InboxUpdated) and state.schedule.trusts_stream
             if is_proven or isinstance(frame, Heartbeat):
                 self._backoff.reset()
+                self._broken.reset()
             if head is not None and self._epoch:
                 state.head = Position(head, self._epoch)
             self._silent_at = state.clock.monotonic() + self._silence_seconds
@@ -139,4 +142,11 @@ class DoorbellListener:
         is_news = isinstance(error, IntermediaryError) and not self._state.downtime.is_ongoing
         level = logging.DEBUG if is_downtime(error) else logging.INFO
         log.log(logging.WARNING if is_news else level, "Stream lost: %s", error)
+        self._record_loss()
         return self._backoff.after_loss(error)
+
+    def _record_loss(self) -> None:
+        if self._state.closed or self._state.downtime.is_ongoing:
+            self._broken.reset()
+        else:
+            self._broken.record_loss(self._state.clock.monotonic())

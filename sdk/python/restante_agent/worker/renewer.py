@@ -93,12 +93,16 @@ class LeaseRenewer:
         self.check_leases()
 
     async def renew(self, delivery: Delivery, client: AsyncApi | None = None) -> None:
-        """Renew one lease with its unsent progress. Failures are logged, not raised."""
+        """Renew one lease with its unsent progress and run. Failures are logged, not raised."""
         event_id, progress = delivery.event.event_id, delivery.unsent_progress
-        sent_at = self._state.clock.monotonic()
+        sent_at, run = self._state.clock.monotonic(), delivery.unsent_run
         try:
             renewed = await (client or self.client).renew(
-                event_id, delivery.generation, lease_seconds=self._lease_seconds, progress=progress
+                event_id,
+                delivery.generation,
+                lease_seconds=self._lease_seconds,
+                progress=progress,
+                run=run,
             )
         except (StaleClaim, NotFound):
             self.plan_resumption(delivery)
@@ -106,12 +110,13 @@ class LeaseRenewer:
             log.warning(
                 "The server rejected the progress report event_id=%s error=%s", event_id, error
             )
-            delivery.unsent_progress = None
+            delivery.unsent_progress, delivery.sent_run = None, run
         except RestanteError as error:
             self._on_failure(error, [delivery], sent_at)
         else:
             if delivery.unsent_progress is progress:
                 delivery.unsent_progress = None
+            delivery.sent_run = run or delivery.sent_run
             self._on_renewed(delivery, renewed.sent_at, renewed.raw)
 
     def plan_resumption(self, delivery: Delivery) -> None:
@@ -197,7 +202,12 @@ class LeaseRenewer:
     async def _renew_batch(self, batch: list[Delivery]) -> None:
         sent_at, seconds = self._state.clock.monotonic(), self._lease_seconds
         renewals = [
-            Settlement(item.event.event_id, item.generation, Renew(seconds, item.unsent_progress))
+            Settlement(
+                item.event.event_id,
+                item.generation,
+                Renew(seconds, item.unsent_progress),
+                item.unsent_run,
+            )
             for item in batch
         ]
         try:
@@ -208,10 +218,11 @@ class LeaseRenewer:
         except RestanteError as error:
             self._on_failure(error, batch, sent_at)
         else:
-            for delivery in batch:
+            for delivery, renewal in zip(batch, renewals, strict=True):
                 if (result := results.get(delivery.event.event_id)) is None:
                     continue
                 if result.error is None:
+                    delivery.sent_run = renewal.run or delivery.sent_run
                     self._on_renewed(delivery, sent_at, result.raw)
                 else:
                     self.plan_resumption(delivery)

@@ -136,7 +136,7 @@ class WorkerState:
         generation, seconds = event.claim_generation, event.lease_remaining_ms / 1000
         if generation != delivery.generation:
             log.info("Resumed event_id=%s generation=%d", event.event_id, generation)
-        delivery.claim_id = claim.claim_id
+        delivery.claim_id, delivery.sent_run = claim.claim_id, None
         delivery.event = replace(delivery.event, claim_generation=generation, fence=event.fence)
         self.leases.extend(delivery, since=claim.sent_at, remaining_seconds=seconds)
 

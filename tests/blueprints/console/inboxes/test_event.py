@@ -36,7 +36,7 @@ def test_timeline_is_shown_and_payload_only_on_request(
         "Published",
         "First claimed",
         "Rejected",
-        "Quarantined: rejected by the agent",
+        "Quarantined: rejected",
         "Waiting to be redriven or discarded",
     ]
     assert page.json_texts() == []

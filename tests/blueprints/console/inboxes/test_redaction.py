@@ -85,9 +85,8 @@ def test_redaction_blocks_amend_and_hides_results(world: World, alice: Caller, b
         f"/events/{done['event_id']}/payload", {"csrf": browser.token()}, follow_redirects=True
     )
     assert IBAN not in response.text
-    admin = open_payload(
-        signed_in(world, role=Role.TENANT_ADMIN, email="a@example.com"), done["event_id"]
-    )
+    admin = signed_in(world, role=Role.TENANT_ADMIN, email="a@example.com")
+    admin.get(f"/events/{done['event_id']}")
     assert admin.page.one("pre").raw == f'{{"iban": "{IBAN}"}}'
 
 

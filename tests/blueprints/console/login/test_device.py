@@ -259,4 +259,4 @@ def test_platform_admin_cannot_open_device_page(world: World, agent: Caller) -> 
     assert browser.answer.headers["X-Request-Id"] in browser.page.text
     assert actions(world)[-1] == ("request.refuse", "refused")
     assert audit_entries(world)[-1].target == "/device"
-    assert "/device" not in browser.get("/account").text
+    assert '"/device' not in browser.get("/account").text

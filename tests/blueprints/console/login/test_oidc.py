@@ -151,6 +151,13 @@ def test_userinfo_supplies_claims_missing_from_id_token(
     assert (mixed.status_code, stranger.is_in()) == (403, False)
 
 
+def test_link_to_a_question_leads_through_the_provider(visitor: Visitor, world: World) -> None:
+    invited(world)
+    link = f"/questions/evt_{'0' * 32}"
+    assert visitor.get(link).headers["Location"] == f"/sign-in?next={link}"
+    assert visitor.sign_in(link).headers["Location"] == link
+
+
 def test_operator_of_two_tenants_chooses_one(
     visitor: Visitor, world: World, provider: RogueProvider
 ) -> None:

@@ -424,3 +424,11 @@ def test_sign_in_ignores_the_return_address_of_another_tab(
 ) -> None:
     browser.get("/sign-in?next=/members")
     assert present(browser, key).headers["Location"] == "/overview"
+
+
+def test_link_to_a_question_leads_through_a_sign_in(world: World, admin: Operator) -> None:
+    link, browser, key = f"/questions/evt_{'0' * 32}", Browser(world), Authenticator()
+    browser.get(sign_in := browser.get(link).headers["Location"])
+    assert browser.signs_in(admin).headers["Location"] == f"{NEW}?next={link}"
+    assert enrol(browser, key, next=link).headers["Location"] == link
+    assert present(Browser(world), key, sign_in).headers["Location"] == link

@@ -137,7 +137,7 @@ def test_wu_015_one_or_all_other_sessions_can_be_ended(world: World) -> None:
     assert actual == [(who.public_id, who.email)] * 3
     assert actions(world)[-3:] == [("session.revoke", "done")] * 3
     here.get("/account")
-    assert here.page.buttons() == ["Sign out", "Save URL"]
+    assert here.page.buttons() == ["Sign out", "Sign in on another device", "Save URL"]
 
 
 def test_session_list_shows_browser_address_and_times(world: World) -> None:

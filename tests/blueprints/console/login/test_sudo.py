@@ -199,3 +199,14 @@ def test_configuring_a_provider_ends_the_sessions_that_bypass_it(
         database.context.has_identity_provider = True
         visitor.client.set_cookie("restante-session", token, domain="127.0.0.1")
         assert visitor.is_in() == (method in (LoginMethod.OIDC, LoginMethod.LINK))
+
+
+@pytest.mark.usefixtures("operator")
+def test_link_for_another_device_leads_to_the_provider(visitor: Visitor, world: World) -> None:
+    visitor.sign_in()
+    visitor.get("/account")
+    page = visitor.get(visitor.post("/account/device-link").headers["Location"]).text
+    secret = "rstl_" + page.partition("rstl_")[2][:43]
+    phone = Visitor(world, visitor.provider)
+    assert phone.get(f"/sign-in/{secret}").headers["Location"] == "/sign-in"
+    assert not phone.is_in()

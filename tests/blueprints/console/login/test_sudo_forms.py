@@ -28,6 +28,7 @@ from tests.blueprints.support.world import World, verbs
 
 INVITE = "/members/invite"
 OTHER_SAVED_FORMS = {
+    "/account/device-link",
     "/account/passkeys/<passkey_id>/remove",
     "/callbacks/<callback_id>/reject",
     "/callbacks/<callback_id>/suspend",

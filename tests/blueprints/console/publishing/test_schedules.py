@@ -1,10 +1,10 @@
-"""Test the pages that show, pause, resume and delete schedules."""
+"""Test the pages that create, show, pause, resume and delete schedules."""
 
 from __future__ import annotations
 
 import pytest
 
-from restante.accounts.operators import Administrator
+from restante.accounts.operators import Administrator, change_role, disable_operator
 from restante.audit.entries import IN_PROCESS
 from restante.permissions.roles import PermissionDenied, Role
 from restante.schedules.manage import (
@@ -15,10 +15,19 @@ from restante.schedules.manage import (
 )
 from restante.storage.ids import Prefix, decode_id
 from tests.blueprints.console.inboxes.test_redaction import IBAN, set_redacted_paths
-from tests.blueprints.console.support.browser import audit_entries, signed_in
+from tests.blueprints.console.support.browser import audit_entries, make_operator, signed_in
 from tests.blueprints.console.support.publishing import make_schedule, publish_due_occurrences
 from tests.blueprints.console.test_overview import alert_titles
 from tests.blueprints.support.world import Caller, World
+
+NEW = "/schedules/new"
+FORM = {
+    "recipient": "alice",
+    "project": "",
+    "name": "Report",
+    "cron": "* * * * *",
+    "payload": "Hi",
+}
 
 
 def test_pages_explain_the_expression_and_list_local_times(
@@ -113,3 +122,64 @@ def test_admin_changes_the_time(world: World, alice: Caller, bob: Caller) -> Non
     assert "At 10:00 on Saturday" in browser.page.text
     entry = audit_entries(world)[-1]
     assert (entry.action, entry.actor_kind) == ("schedule.update", "operator")
+
+
+@pytest.mark.parametrize(
+    ("text", "event_type", "payload"),
+    [('Say "hi"', "schedule.message", {"text": 'Say "hi"'}), ('{"type": "a"}', "a", {"type": "a"})],
+)
+def test_admin_creates_a_schedule_that_publishes(
+    world: World, alice: Caller, text: str, event_type: str, payload: dict[str, str]
+) -> None:
+    assert signed_in(world, email="other@example.com").get(NEW).status_code == 403
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
+    assert NEW in browser.get("/schedules").text
+    browser.get(NEW)
+    form = browser.page.form(NEW) | FORM | {"payload": text}
+    assert browser.post(NEW, form).location == browser.post(NEW, form).location
+    browser.follow()
+    assert browser.heading == "Report active"
+    entry = audit_entries(world)[-1]
+    assert (entry.action, entry.actor_kind) == ("schedule.create", "operator")
+    world.pass_time(60)
+    publish_due_occurrences(world)
+    (event,) = alice.claim()
+    assert (event["type"], event["payload"]) == (event_type, payload)
+
+
+@pytest.mark.usefixtures("alice")
+def test_new_schedule_shows_errors_at_their_fields(world: World) -> None:
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
+    browser.get(NEW)
+    browser.send(NEW, **FORM | {"name": "taken", "timezone": "Asia/Calcutta"})
+    mistakes = {
+        "recipient": ["", "nobody"],
+        "project": ["nowhere"],
+        "name": ["", "taken", "a" * 191],
+        "cron": ["", "daily at 9", "0 0 30 2 *"],
+        "timezone": ["", "Mars"],
+        "payload": [" ", "{a", '{"type": 1}', '{"type": ""}', '{"type": "restante.report"}'],
+    }
+    for field, values in mistakes.items():
+        for value in values:
+            browser.get(NEW)
+            assert browser.send(NEW, **FORM | {field: value}).status_code == 422, value
+            assert browser.page.one("p", id=f"error-{field}").text
+
+
+@pytest.mark.parametrize("is_disabled", [True, False])
+def test_schedule_pauses_when_its_member_loses_access(
+    world: World, alice: Caller, *, is_disabled: bool
+) -> None:
+    member = make_operator(world, role=Role.TENANT_ADMIN, email="leaver@example.com")
+    browser = signed_in(world, member)
+    browser.get(NEW)
+    path = browser.send(NEW, **FORM).location
+    if is_disabled:
+        world.state.database.run(lambda s: disable_operator(s, member.tenant_id, member.id))
+    else:
+        world.state.database.run(lambda s: change_role(s, member, Role.OPERATOR))
+    world.pass_time(60)
+    publish_due_occurrences(world)
+    assert "no longer an admin" in signed_in(world).get(path).text
+    assert not alice.claim()

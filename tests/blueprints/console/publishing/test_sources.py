@@ -40,7 +40,7 @@ def test_github_source_is_created_with_a_secret_that_is_shown_once(
 @pytest.mark.usefixtures("alice")
 @pytest.mark.parametrize(
     ("scheme", "secret_step"),
-    [("slack", 0), ("stripe", 1), ("standard_webhooks", 1)],
+    [("slack", 0), ("stripe", 1), ("linear", 1), ("standard_webhooks", 1)],
 )
 def test_new_source_shows_its_url_and_asks_for_the_secret_at_the_providers_step(
     world: World, admin: Browser, scheme: str, secret_step: int
@@ -60,10 +60,11 @@ def test_new_source_shows_its_url_and_asks_for_the_secret_at_the_providers_step(
     ("field", "text", "message"),
     [
         ("name", "a\0", "The name must be 1 to 190"),
-        ("scheme", "gitlab", "Choose a provider"),
+        ("scheme", "nobody", "Choose a provider"),
         ("project", "nowhere", "not a project in this tenant"),
         ("recipients", "alice\nnobody", "'nobody' cannot receive events in this project"),
         ("recipients", "", "must name 1 to 100 agents"),
+        ("title_from", "/title", "cannot be set for github"),
         ("types", "a*b", "must be one event type"),
         ("ordering_key_pointer", "repository", "must be a JSON Pointer"),
     ],
@@ -72,7 +73,7 @@ def test_invalid_field_is_explained_and_the_input_is_kept(
     admin: Browser, field: str, text: str, message: str
 ) -> None:
     admin.get(NEW)
-    assert admin.send(NEW, **{**FIELDS, field: text}).status_code == 422
+    assert admin.send(NEW, **{"scheme": "github", **FIELDS, field: text}).status_code == 422
     assert message in admin.page.one("p", id=f"error-{field}").text
     assert admin.page.form(NEW)["recipients"] == (text if field == "recipients" else "alice")
     assert "No inbound webhooks yet" in admin.get("/sources").text
@@ -82,10 +83,10 @@ def test_settings_forms_survive_reauthentication(world: World, alice: Caller) ->
     who = make_operator(world, role=Role.TENANT_ADMIN)
     browser = signed_in(world, who)
     edit = f"/sources/{make_source(world, alice, name='old')}/edit"
-    for path in (NEW, edit):
+    for path, fields in ((NEW, FIELDS | {"scheme": "github"}), (edit, FIELDS)):
         browser.get(path)
         world.pass_time(601)
-        browser.send(path, **{**FIELDS, "name": path, "types": "push\r\nissues"})
+        browser.send(path, **{**fields, "name": path, "types": "push\r\nissues"})
         reauthenticate(browser, who)
         browser.get(browser.send(path).headers["Location"].partition("/secret")[0])
         assert browser.heading.startswith(path)
@@ -253,3 +254,16 @@ def test_slack_apps_own_messages_can_be_turned_on(
     admin.send(f"{path}/edit", include_own_messages="yes")
     admin.follow()
     assert "Own messages Published" in admin.page.text
+
+
+@pytest.mark.usefixtures("alice")
+def test_checkbox_sets_the_superseding_types_and_an_edit_clears_them(admin: Browser) -> None:
+    admin.get(NEW)
+    location = admin.send(NEW, scheme="github", newest_push_only="yes", **FIELDS).headers[
+        "Location"
+    ]
+    path = location.partition("/secret")[0]
+    assert "pull_request.synchronize" in admin.get(path).text
+    admin.get(f"{path}/edit")
+    admin.send(f"{path}/edit", supersede_types="")
+    assert "pull_request.synchronize" not in admin.get(path).text

@@ -23,3 +23,9 @@ def reply(person: Browser, event_id: str, **fields: Any) -> TestResponse:
     """Submit an answer. The default is to accept."""
     form = {"csrf": person.token(), **(fields or {"decision": "accept"})}
     return person.post(f"/questions/{event_id}", form)
+
+
+def ask_about_call(asker: Caller, inbox: Caller, tool: str, arguments: Any, **fields: Any) -> str:
+    """Ask as `listen --approvals --folder /srv/shop` does."""
+    payload = {"text": "", "proposal": arguments, "tool": tool, "folder": "/srv/shop"}
+    return ask(asker, inbox, payload, **({"type": "tool.approval"} | fields))

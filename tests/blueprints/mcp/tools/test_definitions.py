@@ -17,7 +17,7 @@ from tests.docs.pages import ROOT, prose
 
 # Before you add a name, check that none of these means the same thing.
 ARGUMENT_NAMES = {
-    *("to", "capability", "payload", "type", "priority", "project", "idempotency_key"),
+    *("to", "capability", "payload", "type", "title", "priority", "project", "idempotency_key"),
     *("lease", "event_id", "room_id", "key", "value", "if_version"),
     *("result", "progress", "error", "outcome", "reason", "publish", "memory"),
     *("seconds", "delay_seconds", "deadline_seconds", "unread_timeout_seconds"),

@@ -98,3 +98,10 @@ def test_project_is_required_only_if_there_is_a_choice(world: World, bob: Caller
         Model(agent).ok(tool, **arguments, project="main")
         Model(agent, "project=main").ok(tool, **arguments)
         Model(bob).ok(tool, **arguments)
+
+
+def test_title_is_published_and_claimed_as_untrusted_text(model: Model) -> None:
+    assert "title" in model.fails("publish", **NOTE, title="a\nb")
+    model.ok("publish", **NOTE | {"to": ["alice"]}, title="Prices")
+    lease = model.claim()
+    assert (model.content(lease)["title"], "title" in lease) == ("Prices", False)

@@ -129,13 +129,14 @@ def test_filter_keeps_a_delivery_whose_type_was_not_read(world: World, alice: Ca
     assert [event["type"] for event in read_events(alice)] == ["stripe.unknown"]
 
 
-def test_form_is_filtered_by_action_and_its_count_names_the_remedy(world: World) -> None:
+def test_form_becomes_its_json(world: World, alice: Caller) -> None:
     sender = create_sender(world, types=["issues.opened"])
     headers = {"Content-Type": "application/x-www-form-urlencoded", "X-GitHub-Event": "issues"}
     for action, outcome in (("closed", "ignored"), ("opened", "accepted")):
-        body = urlencode({"payload": build_body(action=action)}).encode()
+        body = urlencode({"payload": build_body(action=action, text="1+1 & ä%")}).encode()
         assert sender.deliver(body, headers) == outcome
-    assert "application/json" in sender.call("GET").json["deliveries"]["accepted"]["last_detail"]
+    assert sender.deliver(body, headers) == "duplicate"
+    assert build_body(action="opened", text="1+1 & ä%") in alice.get("A/inbox").data
 
 
 @pytest.mark.parametrize("scheme", SCHEMES[1:])

@@ -7,26 +7,13 @@ from typing import Any
 import pytest
 
 from blueprints.api.problems import get_problem_type
-from restante.auth.signatures.verify import NonceUse, verify
+from restante.auth.signatures.verify import verify
 from restante.errors import RestanteError
+from tests.support.nonces import use_nonce
 from tests.vectors import rfc9421 as vectors
 
 
-class Nonces:
-    """A store of nonces, as the engine asks for one."""
-
-    def __init__(self) -> None:
-        self.spent: set[tuple[str, str]] = set()
-
-    def spend(self, spending: NonceUse) -> bool:
-        pair = (spending.key.key_id, spending.nonce)
-        if pair in self.spent:
-            return False
-        self.spent.add(pair)
-        return True
-
-
-def told(vector: dict[str, Any], nonces: Nonces, now: float) -> str:
+def told(vector: dict[str, Any], nonces: set[tuple[str, str]], now: float) -> str:
     """Valid, or the slug of the problem that the request is refused with."""
     message = vector["message"]
     try:
@@ -35,8 +22,8 @@ def told(vector: dict[str, Any], nonces: Nonces, now: float) -> str:
             now=now,
             find_key=vectors.profile_keys().get,
             read_content=lambda: vectors.content_of(message),
-            consume_nonce=nonces.spend,
         )
+        use_nonce(nonces, parameters)
     except RestanteError as error:
         return get_problem_type(type(error)).slug
     assert f'keyid="{parameters.keyid}"' in dict(message["headers"])["Signature-Input"]
@@ -52,15 +39,15 @@ def expected(vector: dict[str, Any]) -> str:
 @pytest.mark.parametrize("vector_id", sorted(vectors.PROFILE.keys() - vectors.SERVER_REFUSES))
 def test_a_vector_is_judged_right(vector_id: str) -> None:
     vector = vectors.PROFILE[vector_id]
-    nonces = Nonces()
+    nonces: set[tuple[str, str]] = set()
     answer = told(vector, nonces, vector["now"])
     assert answer == expected(vector)
-    assert bool(nonces.spent) == (answer == "valid")
+    assert bool(nonces) == (answer == "valid")
 
 
 @pytest.mark.parametrize("sequence", vectors.DATA["profile_sequences"], ids=lambda s: s["id"])
 def test_a_sequence_is_judged_right(sequence: dict[str, Any]) -> None:
-    nonces = Nonces()
+    nonces: set[tuple[str, str]] = set()
     answers = [told(vectors.PROFILE[s["vector"]], nonces, s["now"]) for s in sequence["steps"]]
     if sequence.get("concurrent"):
         assert sorted(answers) == ["signature-nonce-replayed", "valid"]

@@ -9,7 +9,7 @@ from restante.errors import NotFound, PayloadTooLarge, StaleClaim
 from restante.inbox.kept_payloads import load_kept_payload
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Ack, Release, settle_many
-from restante.inbox.runs import load_run
+from restante.inbox.runs import load_runs
 from restante.lifecycle import State
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
@@ -58,8 +58,8 @@ def test_run_is_saved_only_with_a_settlement_that_succeeds(inbox: AgentInbox) ->
     events, run = inbox.take(), {"denied_tools": ["Write"]}
     first, second, third = (event.id for event in events)
     inbox.settle(Ack(first, 1, run=run), Ack(second, 1, b"1" * 2**20, run=run), Ack(third, 1))
-    saved = inbox.run(lambda session: [load_run(session, event.id) for event in events])
-    assert saved == [(first, 1, run), None, None]
+    saved = inbox.run(lambda session: load_runs(session, [first, second, third]))
+    assert saved == [(first, 1, run)]
 
 
 def test_repeated_ack_returns_the_first_result(inbox: AgentInbox) -> None:

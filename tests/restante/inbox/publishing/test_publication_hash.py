@@ -18,6 +18,7 @@ OTHER_VALUES: dict[str, Any] = {
     "project": "q",
     "type": "u",
     "payload": b'{"a":1}',
+    "title": "x",
     "priority": 1,
     "correlation_id": "x",
     "reply_to": b"x",
@@ -37,6 +38,7 @@ NOT_COMPARED: dict[str, Any] = {
     "recipients": (b"other",),
     "idempotency_key": "k",
     "causation_id": "x",
+    "payload_types_checked": True,
     "traceparent": "00-trace",
     "extra_payloads": (b"{}",),
 }

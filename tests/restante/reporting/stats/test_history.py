@@ -7,7 +7,7 @@ from datetime import timedelta
 from functools import partial
 
 import pytest
-from sqlalchemy import func, select
+from sqlalchemy import delete, func, select
 
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.settle import Ack
@@ -24,9 +24,11 @@ from restante.reporting.stats.series import (
     sum_counts,
 )
 from restante.reporting.stats.slots import MINUTE, QUARTER_HOUR, TWO_HOURS, slot_start
+from restante.reporting.stats.snapshot import DepthSnapshot
 from restante.storage.clock import database_now
+from restante.storage.tables.notifications import notification
 from restante.storage.tables.stats import COUNTER_COLUMNS, inbox_history, tenant_history
-from restante_server.jobs.stats import record_arrivals
+from restante_server.jobs.stats import record_arrivals, write_sample
 from testkit.factories import AgentInbox, make_tenant, pass_time
 from tests.restante.reporting.stats.support import find_agent, load_points
 from tests.restante.reporting.test_inbox_list import operator
@@ -124,6 +126,57 @@ def test_counts_and_depths_match_the_events(inbox: AgentInbox, database: TestDat
     assert last is not None
     assert last.oldest_pending_seconds == pytest.approx(120, abs=20)
     assert sum(sum_counts(load_points(inbox)).latencies) == 10
+
+
+def test_running_sampler_notices_every_kind_of_change(
+    inbox: AgentInbox, database: TestDatabase
+) -> None:
+    sampler, flush = make_job("sampler", database), start_worker(database)
+
+    def sample_again(after_seconds: float = 15) -> tuple[int, ...]:
+        """Return the pending, scheduled, claimed and quarantined events."""
+        pass_time(database, after_seconds)
+        sampler.run_once()
+        of_inbox, of_tenant = (load_points(inbox, id_)[-1].sample for id_ in (inbox.id, None))
+        assert of_inbox is not None
+        assert of_inbox == of_tenant
+        return of_inbox.depth[:4]
+
+    assert sample_again() == (0, 0, 0, 0)
+    publish(inbox, 3)
+    last = inbox.publish()
+    assert sample_again() == sample_again() == (4, 0, 0, 0)
+    inbox.publish(delay_seconds=9_000)
+    assert sample_again() == (4, 1, 0, 0)
+    inbox.cancel(last.event_id)
+    assert sample_again() == (3, 1, 0, 0)
+    inbox.ack(inbox.take_one())
+    flush()
+    assert sample_again() == (2, 1, 0, 0)
+    claimed = inbox.take_one(lease_seconds=600)
+    assert sample_again() == (1, 1, 1, 0)
+    inbox.reject(claimed)
+    assert sample_again() == (1, 1, 0, 1)
+    inbox.discard(claimed.id)
+    inbox.run(lambda s: s.execute(delete(notification)))  # The pruner was first.
+    assert sample_again() == (1, 1, 0, 0)
+    inbox.ack(inbox.take_one())  # The process crashes before it saves its counts.
+    assert sample_again(QUARTER_HOUR) == (0, 1, 0, 0)
+    assert sum_counts(load_points(inbox)).arrived == 4
+
+
+def test_snapshot_adds_later_changes_and_leaves_out_other_tenants(inbox: AgentInbox) -> None:
+    later, foreign, snapshot = (
+        inbox.tenant.agent(),
+        make_tenant(inbox.database).agent(),
+        DepthSnapshot(),
+    )
+    publish(inbox, 1)
+    publish(foreign, 1)
+    write_sample(make_job("sampler", inbox.database), snapshot)
+    publish(later, 2)
+    found = inbox.run(lambda session: snapshot.measure_tenant(session, inbox.tenant.id))
+    assert {d.recipient_id: d.total.pending for d in found} == {inbox.id: 1, later.id: 2}
 
 
 def test_unchanged_depth_is_carried_forward_without_writes(inbox: AgentInbox) -> None:

@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 from restante.inbox import publish
 from restante.storage.engine import make_engine
 from restante.storage.mysql.batch import execute_batch
-from restante.storage.mysql.statements import BulkInsert, CompiledStatement
+from restante.storage.statements import BulkInsert, CompiledStatement
 from testkit.factories import AgentInbox
 from tests.support.databases import TestDatabase
 

@@ -12,7 +12,8 @@ from hypothesis import strategies as st
 from sqlalchemy import Column, Connection, MetaData, Table
 from sqlalchemy.orm import Session
 
-from restante.storage.mysql.statements import BulkInsert, as_range, literal
+from restante.storage.mysql.rendering import as_range, literal
+from restante.storage.statements import BulkInsert
 from tests.support.databases import TestDatabase
 
 pytestmark = [pytest.mark.slow, pytest.mark.servers_only]

@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import re
 import shutil
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 from typing import Any, ClassVar, TypeVar
 
 from restante_agent.cli.child_process import ChildProcess
+from restante_agent.cli.environment import cut_at_secret
+from restante_agent.cli.harness.instructions import FolderInstructions
+from restante_agent.cli.harness.mcp_config import McpConfig
 from restante_agent.cli.harness.process import HarnessProcess, Record
-from restante_agent.cli.harness.store import RecordStore
 from restante_agent.cli.harness.writable import WritableFolders
+from restante_agent.cli.record_store import RecordStore
 from restante_agent.errors import ConfigurationError
 
 log = logging.getLogger("restante_agent")
@@ -26,6 +31,7 @@ T = TypeVar("T")
 READING_TOOLS = ("Read", "Grep", "Glob", "WebSearch", "WebFetch")
 """The tools of Claude Code that change no file."""
 VERSION_TIMEOUT_SECONDS = 60.0
+MAX_STEP_LENGTH = 120
 EVENT_STATUSES = (400, 413, 422)
 """The HTTP statuses with which a provider rejects the content of a request."""
 ACCOUNT_ERRORS = (
@@ -33,6 +39,22 @@ ACCOUNT_ERRORS = (
     "|Budget has been exceeded|Invalid model name"
 )
 """How messages begin that have status 400, but would be the same for any event."""
+
+
+@dataclass(slots=True)
+class Usage:
+    """What one process has used, without the conversation's earlier runs. None means unknown."""
+
+    turns: int | None = None
+    input_tokens: int | None = None
+    output_tokens: int | None = None
+    cost_usd: float | None = None
+
+    def add(self, name: str, *values: object) -> None:
+        """Add to a field, and ignore the values that are not plausible numbers."""
+        for value in values:
+            if isinstance(value, int | float) and 0 <= value < 10**12:
+                setattr(self, name, (getattr(self, name) or 0) + value)
 
 
 @dataclass(slots=True)
@@ -47,6 +69,12 @@ class Run:
         is_outage: Whether any other event would have met the same error.
         resets_at: When a usage limit ends, in Unix seconds.
         denied_tools: The tools of which a call was denied. The model chose these names.
+        steps: One line for each tool call.
+        held_message: Claude Code's input, until its MCP servers have connected.
+        earlier_cost: What Claude Code's conversation had cost before this run.
+        transcript_offset: How many bytes of Codex's transcript are read, or from earlier runs.
+        call_names: The tools that Codex has called, by call ID.
+        unmatched_steps: For each step, how much more often Codex's output has it than its transcript.
 
     """
 
@@ -60,6 +88,14 @@ class Run:
     has_ended: bool = False
     offered_tools: list[str] = field(default_factory=list)
     denied_tools: set[str] = field(default_factory=set)
+    steps: list[str] = field(default_factory=list)
+    usage: Usage = field(default_factory=Usage)
+    is_over_budget: bool = False
+    held_message: str | None = None
+    earlier_cost: float | None = None
+    transcript_offset: int = 0
+    call_names: dict[str, str] = field(default_factory=dict)
+    unmatched_steps: Counter[str] = field(default_factory=Counter)
 
     def note_output(self) -> None:
         self.has_output, self.error, self.is_outage = True, None, False
@@ -68,6 +104,12 @@ class Run:
         # A provider's URL can contain a key, and an error can quote one.
         self.error = re.sub(r"https?://[^\s)]+|\bsk-[\w*-]+", "[hidden]", text)
         self.is_outage = is_outage
+
+    def note_unconnected(self, servers: Iterable[tuple[str, object]]) -> None:
+        """Record an outage, given the name of each MCP server and a reason that has no secret."""
+        names = ", ".join(f"{name} ({reason})" for name, reason in servers)
+        text = f"An MCP server did not connect: {names}. Check it and its entry in --mcp-config."
+        self.note_error(text, is_outage=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +135,10 @@ class Harness(ABC):
     """The oldest tested version. An older one may silently ignore a restriction."""
     transcript_pattern: ClassVar[str]
     """Matches a conversation's file in the home folder, with its ID in place of `{}`."""
+    instruction_files: ClassVar[tuple[tuple[str, ...], ...]]
+    """Groups of paths in the folder. The first group that has any text is loaded."""
+    rule_folders: ClassVar[tuple[str, ...]] = ()
+    skill_folders: ClassVar[tuple[str, ...]]
 
     folder: Path
     tools: Sequence[str]
@@ -101,6 +147,13 @@ class Harness(ABC):
     store: RecordStore
     can_ask: bool
     writable: WritableFolders
+    mcp: McpConfig | None = None
+    folder_instructions: bool = False
+    max_cost: float | None = None
+
+    @property
+    def servers(self) -> dict[str, Record]:
+        return self.mcp.servers if self.mcp else {}
 
     @classmethod
     def find_home(cls, environ: Mapping[str, str]) -> Path:
@@ -130,7 +183,13 @@ class Harness(ABC):
                 f" {'.'.join(map(str, self.min_version))} or newer."
             )
         self.build_settings()
-        for file in self.find_guard_hooks() if self.tools else ():
+        for file in sorted(self.load_instructions().skipped):
+            log.warning(
+                "--folder-instructions leaves out %r. It loads only Markdown files that are inside"
+                " the folder, and that your rules let the model read.",
+                str(file),
+            )
+        for file in self.find_guard_hooks() if self.tools or self.mcp else ():
             log.warning(
                 "The listener runs no hooks, so those in %s cannot block a tool call. Use deny"
                 " rules for what they protect.",
@@ -147,11 +206,44 @@ class Harness(ABC):
             )
         return str(Path(path).absolute())
 
+    def load_instructions(self) -> FolderInstructions:
+        """Read the folder's instructions, which are empty without --folder-instructions."""
+        if not self.folder_instructions:
+            return FolderInstructions(self.folder)
+        found = FolderInstructions(self.folder, self.list_unreadable())
+        for names in self.instruction_files:
+            for name in () if found.text else names:
+                found.add_files(name)
+        for name in self.rule_folders:
+            found.add_files(name)
+        can_read = not {"default", "Read", "shell"}.isdisjoint(self.tools)
+        for name in self.skill_folders:
+            found.add_skills(name, can_read=can_read)
+        if not found.text:
+            raise ConfigurationError(
+                f"--folder-instructions found nothing that it may load in {self.folder}. Add"
+                f" {self.instruction_files[0][0]} there as a regular file, or remove the option."
+            )
+        return found
+
+    def _start_process(self, argv: Sequence[str], environ: Mapping[str, str]) -> HarnessProcess:
+        secrets = self.mcp.list_secrets() if self.mcp else []
+        return HarnessProcess(argv, environ, self.folder, secrets)
+
+    def describe_step(self, tool: object, target: object = None) -> str:
+        """Return one short line about a tool call, with paths relative to the folder."""
+        text = f"{tool} {target or ''}".replace(f"{self.folder}{os.sep}", "")
+        text = re.sub(
+            r"(https?://)(?:[^\s/]*@)?([^\s/?]*)\S*", r"\1\2", text[: 4 * MAX_STEP_LENGTH]
+        )
+        text = cut_at_secret("".join(filter(str.isprintable, " ".join(text.split()))))
+        return text if len(text) <= MAX_STEP_LENGTH else f"{text[: MAX_STEP_LENGTH - 1]}…"
+
     def has_message(self, conversation_id: str, marker: str) -> bool:
         """Return whether a saved user message contains `marker`, and no summary has replaced it."""
         is_found = False
         try:
-            for line in self._read_transcript(conversation_id):
+            for line in self._find_transcript(conversation_id).read_bytes().splitlines():
                 match json.loads(line):
                     case {"subtype": "compact_boundary"} | {"type": "compacted"}:
                         is_found = False
@@ -163,14 +255,20 @@ class Harness(ABC):
             return False
         return is_found
 
-    def _read_transcript(self, conversation_id: str) -> Iterator[bytes]:
+    def _find_transcript(self, conversation_id: str) -> Path:
         (path,) = self.find_home(self.environ).glob(self.transcript_pattern.format(conversation_id))
-        with path.open("rb") as lines:
-            yield from lines
+        return path
 
-    def find_denied_tools(self, run: Run) -> set[str]:
-        """Return the tools of which a call was denied, after the process has ended."""
-        return run.denied_tools
+    def finish(self, run: Run, process: HarnessProcess) -> None:  # noqa: B027 - optional
+        """Add to `run` what the output did not say, after the process has ended."""
+
+    @abstractmethod
+    def list_unreadable(self) -> list[str]:
+        """Return glob patterns for at least the absolute paths that the user's rules hide."""
+
+    @abstractmethod
+    def find_needed_variables(self) -> set[str]:
+        """Return glob patterns for the variables that the user's settings make the harness read."""
 
     @abstractmethod
     def explain_denial(self, tool: str) -> str:
@@ -192,7 +290,7 @@ class Harness(ABC):
 
     @abstractmethod
     def start(
-        self, message: str, conversation_id: str | None, variables: Mapping[str, str]
+        self, run: Run, message: str, conversation_id: str | None, variables: Mapping[str, str]
     ) -> HarnessProcess:
         """Start a process with more environment variables, and send it the user's message."""
 

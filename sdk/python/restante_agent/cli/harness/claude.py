@@ -10,17 +10,27 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
+from restante_agent.cli.environment import find_references
+from restante_agent.cli.harness.arguments import check_claude_tools
 from restante_agent.cli.harness.base import (
     ACCOUNT_ERRORS,
     EVENT_STATUSES,
     Harness,
     PermissionRequest,
     Run,
+    Usage,
     get_setting,
     has_guard_hooks,
     read_settings_file,
 )
-from restante_agent.cli.harness.claude_rules import collect_restrictions, list_settings_files
+from restante_agent.cli.harness.claude_rules import (
+    collect_restrictions,
+    collect_server_limits,
+    is_command_denied,
+    list_settings_files,
+    list_unreadable,
+    to_pattern,
+)
 from restante_agent.cli.harness.process import HarnessProcess, Record
 from restante_agent.errors import ConfigurationError
 
@@ -61,8 +71,14 @@ _PROVIDER_SETTINGS = (
     "effortLevel",
     "cleanupPeriodDays",  # The default could delete transcripts that the user wants to keep.
 )
+_CLOUD_VARIABLES = {
+    "BEDROCK": ("AWS_*",),
+    "VERTEX": ("GOOGLE_*", "GCLOUD_*", "CLOUDSDK_*", "VERTEX_*"),
+    "FOUNDRY": ("AZURE_*",),
+}
 _COMMAND_TOOLS = ("Bash", "Monitor", "PowerShell")
 _READ_RULE = re.compile(r"Read\((?!\s*(\./)*!)")
+_TARGET_FIELDS = ("command", "file_path", "notebook_path", "pattern", "url", "query")
 _EVENT_ERRORS = ("invalid_request", "max_output_tokens", "unknown")
 _ACCOUNT_ERROR = re.compile(
     rf"API Error: 400 ({ACCOUNT_ERRORS})|Your ANTHROPIC_API_KEY belongs to a disabled"
@@ -77,14 +93,16 @@ class ClaudeCode(Harness):
     home_variable = "CLAUDE_CONFIG_DIR"
     min_version = (2, 1, 358)
     transcript_pattern = "projects/*/{}.jsonl"
+    instruction_files = (("CLAUDE.md", ".claude/CLAUDE.md", "CLAUDE.local.md"), ("AGENTS.md",))
+    rule_folders = (".claude/rules",)
+    skill_folders = (".claude/skills",)
 
     def check(self) -> None:
-        if any(argument.partition("=")[0] == "--settings" for argument in self.arguments):
-            raise ConfigurationError(
-                "--harness-arg=--settings would replace your deny and ask rules. Use flags such as"
-                " --harness-arg=--allowedTools=RULE instead."
-            )
         super().check()
+        check_claude_tools(self.tools, self.arguments, self.servers)
+
+    def list_unreadable(self) -> list[str]:
+        return list_unreadable(self.find_home(self.environ).absolute(), self.folder)
 
     def build_settings(self) -> tuple[Record, dict[str, str]]:
         home = self.find_home(self.environ).absolute()
@@ -104,6 +122,11 @@ class ClaudeCode(Harness):
         if not self.can_ask:  # Grep leaves out denied files, but not those that need approval.
             permissions["deny"] += filter(_READ_RULE.match, permissions["ask"])
         permissions["ask"] += self._build_ask_rules()
+        for source in sorted(self.load_instructions().sources):  # Later events depend on them.
+            permissions["deny"].append(f"Edit({to_pattern(source)})")
+        if self.mcp:
+            permissions["deny"].append(f"Read({to_pattern(self.mcp.path)})")
+            settings |= collect_server_limits(home, self.folder)
         return settings, environ
 
     def _build_environment(self, own: Record) -> dict[str, str]:
@@ -115,22 +138,35 @@ class ClaudeCode(Harness):
         }
         return self.writable.clean_environment(environ, self.folder)
 
+    def find_needed_variables(self) -> set[str]:
+        settings, environ = self.build_settings()
+        needed = find_references(" ".join(str(settings.get(name)) for name in _HELPER_SETTINGS))
+        for cloud, patterns in _CLOUD_VARIABLES.items():
+            if environ.get(f"CLAUDE_CODE_USE_{cloud}"):
+                needed.update(patterns)
+        return needed
+
     def find_guard_hooks(self) -> list[Path]:
         paths = list_settings_files(self.find_home(self.environ), self.folder)
         return [path for path in paths if has_guard_hooks(read_settings_file(path, json.loads))]
 
     def explain_denial(self, tool: str) -> str:
-        if tool not in self.tools and "default" not in self.tools:
+        if tool.startswith("mcp__"):
+            if not any(tool.startswith(f"mcp__{name}__") for name in self.servers):
+                return "To offer the tool, add its server to --mcp-config."
+        elif tool == "Skill":
+            return "With --folder-instructions, the model reads skills as files instead."
+        elif tool not in self.tools and "default" not in self.tools:
             return "To offer the tool, add it to --tools."
         if self.can_ask:
             return "It was not approved, or a deny rule or the limits of --folder apply."
         return (
-            "Unless a deny rule or the limits of --folder apply, allow it with --approvals INBOX or"
+            "Unless a deny rule or the limits of --folder apply, allow it with --approvals or"
             f" --harness-arg=--allowedTools={tool}."
         )
 
     def start(
-        self, message: str, conversation_id: str | None, variables: Mapping[str, str]
+        self, run: Run, message: str, conversation_id: str | None, variables: Mapping[str, str]
     ) -> HarnessProcess:
         settings, environ = self.build_settings()
         argv = [
@@ -141,14 +177,16 @@ class ClaudeCode(Harness):
             f"--tools={','.join(self.tools)}",
             "--permission-prompt-tool=stdio" if self.can_ask else "--permission-prompts=none",
             *([f"--resume={conversation_id}"] if conversation_id else []),
+            *([f"--max-budget-usd={self.max_cost}"] if self.max_cost else []),
             *self.arguments,
         ]
-        process = HarnessProcess(argv, {**environ, **variables}, self.folder)
-        request = {"request_id": "settings", "request": {"subtype": "get_settings"}}
-        process.write_line(json.dumps({"type": "control_request", **request}))
-        # `client_composed` turns off @ mentions and slash commands.
-        turn = {"message": {"role": "user", "content": message}, "client_composed": True}
-        process.write_line(json.dumps({"type": "user", **turn}))
+        process = self._start_process(argv, {**environ, **variables})
+        _send_request(process, "get_settings")
+        _send_request(process, "get_session_cost")
+        if self.mcp:
+            run.held_message = message
+        else:
+            _send_message(process, message)
         return process
 
     def _build_ask_rules(self) -> list[str]:
@@ -165,6 +203,7 @@ class ClaudeCode(Harness):
             log.warning("Claude Code does not offer %r. Check --tools and your deny rules.", tool)
 
     def read(self, record: Record, run: Run, process: HarnessProcess) -> PermissionRequest | None:
+        _count_usage(record, run, process)
         match record:
             case {"type": "system", "subtype": "init", "session_id": str(session_id)}:
                 run.conversation_id, run.offered_tools = session_id, record.get("tools", [])
@@ -179,16 +218,101 @@ class ClaudeCode(Harness):
                 run.note_error(kind, is_outage=kind not in _EVENT_ERRORS)
             case {"type": "assistant"} | {"event": {"type": "content_block_delta"}}:
                 run.note_output()
-                run.denied_tools |= _list_called_tools(record) - {*run.offered_tools}
+                self._note_calls(record, run)
             case {"subtype": "permission_denied", "tool_name": str(tool)}:
                 run.denied_tools.add(tool)  # The run may end without a result.
-            case {"type": "control_response", "response": {"request_id": "settings"} as response}:
-                _confirm_settings(response)
+            case {"type": "control_response", "response": dict(response)}:
+                self._read_response(response, run, process)
             case {"type": "result"}:
                 _read_result(record, run)
             case {"type": "control_request", "request_id": request_id, "request": dict(request)}:
                 return _read_request(request_id, request, process)
         return None
+
+    def _note_calls(self, record: Record, run: Run) -> None:
+        for block in record.get("message", {}).get("content", ()):
+            match block:
+                case {"type": "tool_use", "name": str(tool), "input": given}:
+                    is_known = isinstance(given, dict) and not tool.startswith("mcp__")
+                    targets = map(given.get, _TARGET_FIELDS) if is_known else ()
+                    run.steps.append(self.describe_step(tool, next(filter(None, targets), None)))
+                    # The list of offered tools has this one under its former name.
+                    if {tool, "Task" if tool == "Agent" else tool}.isdisjoint(run.offered_tools):
+                        run.denied_tools.add(tool)
+
+    def _read_response(self, response: Record, run: Run, process: HarnessProcess) -> None:
+        body = response.get("response", {})
+        match response.get("request_id"):
+            case "get_settings":
+                _confirm_settings(response)
+                self._start_servers(body["sources"], process)
+            case "get_session_cost" if found := re.search(r"\$(\d+\.\d+)", str(body.get("text"))):
+                if run.earlier_cost is None:
+                    run.earlier_cost = float(found[1])
+                else:
+                    run.usage.cost_usd = max(0, round(float(found[1]) - run.earlier_cost, 4))
+            case "mcp_set_servers":
+                _send_request(process, "mcp_status")
+            case "mcp_status" if run.held_message is not None:
+                self._confirm_servers(body.get("mcpServers", ()), run, process)
+                if not run.has_ended:
+                    _send_message(process, run.held_message)
+                run.held_message = None
+
+    def _start_servers(self, sources: list[Record], process: HarnessProcess) -> None:
+        if self.mcp is None:
+            return
+        servers = self.mcp.convert_for_claude()
+        for name, server in self.mcp.local_servers.items():
+            if is_command_denied(server, sources):
+                del servers[name]
+        # Unlike --mcp-config, this works in safe mode, and reports failures.
+        _send_request(process, "mcp_set_servers", servers=servers)
+
+    def _confirm_servers(self, found: list[Record], run: Run, process: HarnessProcess) -> None:
+        """End the run as an outage unless every MCP server is connected."""
+        states: Record = dict.fromkeys(self.servers, "refused by Claude Code's settings")
+        for server in found:
+            states[name := str(server.get("name"))] = server.get("status")
+            if error := server.get("error"):  # The outage goes to the server, so it omits this.
+                log.warning(
+                    "The MCP server %s failed: %.500r", name, process.hide_secrets(str(error))
+                )
+        if failed := [(name, states[name]) for name in self.servers if states[name] != "connected"]:
+            run.note_unconnected(failed)
+            run.has_ended = True
+
+
+def _send_request(process: HarnessProcess, subtype: str, **fields: object) -> None:
+    request = {"request_id": subtype, "request": {"subtype": subtype, **fields}}
+    process.write_line(json.dumps({"type": "control_request", **request}))
+
+
+def _send_message(process: HarnessProcess, message: str) -> None:
+    # `client_composed` turns off @ mentions and slash commands.
+    turn = {"message": {"role": "user", "content": message}, "client_composed": True}
+    process.write_line(json.dumps({"type": "user", **turn}))
+
+
+def _count_usage(record: Record, run: Run, process: HarnessProcess) -> None:
+    """Count each model call, because a stopped run has no result with the exact totals."""
+    match record:
+        case {"event": {"type": "message_start", "message": {"usage": dict(used)}}}:
+            names = ("input_tokens", "cache_read_input_tokens", "cache_creation_input_tokens")
+            run.usage.add("input_tokens", *map(used.get, names))
+            run.usage.add("turns", 1)
+        case {"event": {"type": "message_delta", "usage": {"output_tokens": count}}}:
+            run.usage.add("output_tokens", count)
+        case {"event": {"type": "message_stop"}}:
+            _send_request(process, "get_session_cost")
+        # `total_cost_usd` would include the conversation's earlier runs.
+        case {"type": "result", "model_usage_since_last_result": dict(models)} if models:
+            run.usage = Usage(turns=run.usage.turns)
+            for used in (model for model in models.values() if isinstance(model, dict)):
+                names = ("inputTokens", "cacheReadInputTokens", "cacheCreationInputTokens")
+                run.usage.add("input_tokens", *map(used.get, names))
+                run.usage.add("output_tokens", used.get("outputTokens"))
+                run.usage.add("cost_usd", used.get("costUSD"))
 
 
 def _confirm_settings(response: Record) -> None:
@@ -203,13 +327,9 @@ def _confirm_settings(response: Record) -> None:
     )
 
 
-def _list_called_tools(record: Record) -> set[str]:
-    blocks = record.get("message", {}).get("content", ())
-    return {str(block.get("name")) for block in blocks if block.get("type") == "tool_use"}
-
-
 def _read_result(record: Record, run: Run) -> None:
     run.has_ended = True
+    run.is_over_budget = record.get("subtype") == "error_max_budget_usd"
     run.denied_tools |= {str(d.get("tool_name")) for d in record.get("permission_denials") or ()}
     text = record.get("result") or ""
     if not record.get("is_error") and record.get("subtype") == "success":

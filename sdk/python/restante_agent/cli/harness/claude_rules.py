@@ -63,10 +63,47 @@ def collect_restrictions(home: Path, folder: Path, *, runs_commands: bool) -> Re
             if len(lists) == 1 or not re.match(r"\w+\(\s*(\./)*!", rule)
         ]
     # Otherwise, one event could remove the restrictions of the next.
-    permissions["deny"] += [f"Edit({_to_pattern(path)})" for path in paths]
+    permissions["deny"] += [f"Edit({to_pattern(path)})" for path in paths]
     if not sandbox.get("enabled"):
         return {"permissions": permissions}
     return {"permissions": permissions, "sandbox": sandbox | {"autoAllowBashIfSandboxed": False}}
+
+
+def collect_server_limits(home: Path, folder: Path) -> Record:
+    """Return the settings that block MCP servers. A folder cannot allow more than the user."""
+    limits: Record = {"deniedMcpServers": []}
+    for path in list_settings_files(home, folder):
+        settings = read_settings_file(path, json.loads)
+        limits["deniedMcpServers"] += get_setting(settings, "deniedMcpServers", list, path)
+        if "allowedMcpServers" in settings:
+            limits.setdefault("allowedMcpServers", settings["allowedMcpServers"])
+    return limits
+
+
+def is_command_denied(server: Record, sources: list[Record]) -> bool:
+    """Apply the `serverCommand` deny rules, because Claude Code sees only the launcher's command.
+
+    `sources` are the settings that Claude Code reports, including the managed ones. A word with a
+    variable matches any word.
+    """
+    command = [server["command"], *server["args"]]
+    return any(
+        len(words := rule.get("serverCommand", ())) == len(command)
+        and all(word == own or "${" in word for word, own in zip(words, command, strict=True))
+        for source in sources
+        for rule in source.get("settings", {}).get("deniedMcpServers", ())
+    )
+
+
+def list_unreadable(home: Path, folder: Path) -> list[str]:
+    """Return the deny and ask rules for `Read` as glob patterns of absolute paths."""
+    rules = collect_restrictions(home, folder, runs_commands=False)["permissions"]
+    patterns = []
+    for rule in (*rules["deny"], *rules["ask"]):
+        if found := re.fullmatch(r"Read\((//|~/|\./|)(.+)\)", rule):
+            root = {"//": "/", "~/": f"{Path.home().resolve()}/"}.get(found[1], f"{folder}/**/")
+            patterns.append(root.replace("[", "?") + found[2])
+    return patterns
 
 
 def _anchor_rule(rule: object, root: Path, path: Path) -> str:
@@ -77,11 +114,12 @@ def _anchor_rule(rule: object, root: Path, path: Path) -> str:
             " Tool(pattern)."
         )
     if (found := _FILE_RULE.fullmatch(rule)) and re.match("/(?!/)", found[2]):
-        return f"{found[1]}({_to_pattern(root)}{found[2]})"
+        return f"{found[1]}({to_pattern(root)}{found[2]})"
     return rule
 
 
-def _to_pattern(path: Path) -> str:
+def to_pattern(path: Path) -> str:
+    """Return a rule's pattern for an absolute path."""
     text = Path(os.path.realpath(path)).as_posix()
     text = re.sub(r"^([A-Za-z]):", lambda drive: f"/{drive[1].lower()}", text)
     return "/" + re.sub(r"[][*\\()]", "?", text)

@@ -5,20 +5,25 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import subprocess
 import tomllib
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 
+from restante_agent.cli.environment import find_references
 from restante_agent.cli.harness import codex_rules
+from restante_agent.cli.harness.arguments import pair_arguments
 from restante_agent.cli.harness.base import (
     ACCOUNT_ERRORS,
+    VERSION_TIMEOUT_SECONDS,
     Harness,
     Run,
     has_guard_hooks,
     read_settings_file,
 )
+from restante_agent.cli.harness.instructions import FolderInstructions
 from restante_agent.cli.harness.process import HarnessProcess, Record
 from restante_agent.errors import ConfigurationError
 
@@ -92,6 +97,8 @@ class Codex(Harness):
     home_variable = "CODEX_HOME"
     min_version = (0, 177, 3)
     transcript_pattern = "sessions/*/*/*/rollout-*-{}.jsonl"
+    instruction_files = (("AGENTS.md",), ("CLAUDE.md",))
+    skill_folders = (".agents/skills", ".codex/skills")
 
     def check(self) -> None:
         if unknown := [tool for tool in self.tools if tool not in TOOLS]:
@@ -99,6 +106,41 @@ class Codex(Harness):
                 f"Codex has no tool {unknown[0]!r}. In --tools, choose from {', '.join(TOOLS)}."
             )
         super().check()
+        self._check_setting_names()
+
+    def _check_setting_names(self) -> None:
+        """Let Codex find misspelled settings, which a run ignores. Without a prompt, it exits."""
+        pairs = pair_arguments(self.arguments)
+        own = [f"--config={value}" for flag, value in pairs if value and flag in ("-c", "--config")]
+        if not own:
+            return
+        settings, environ = self.build_settings()
+        servers = f"--config=mcp_servers={_to_toml(settings.get('mcp_servers', {}))}"
+        with suppress(subprocess.TimeoutExpired):
+            errors = subprocess.run(  # noqa: S603 - the user's own harness
+                [self.program_path, *_FLAGS, "--strict-config", servers, *own, "-"],
+                env=environ,
+                cwd=self.folder,
+                input=b"",
+                capture_output=True,
+                timeout=VERSION_TIMEOUT_SECONDS,
+                check=False,
+            ).stderr.decode(errors="replace")
+            if found := re.search(r"unknown configuration field (`.*?`) for -c", errors):
+                raise ConfigurationError(
+                    f"Codex has no setting {found[1]}. Correct it in --harness-arg=--config."
+                )
+
+    def list_unreadable(self) -> list[str]:
+        rules = codex_rules.collect_path_rules(self.find_home(self.environ), self.folder)
+        denied = [path for path, access in rules.items() if access == "deny"]
+        return [*denied, *(path.replace("[", "?") for path in denied)]
+
+    def load_instructions(self) -> FolderInstructions:
+        found = super().load_instructions()
+        # For `$name`, Codex would attach that skill, even from outside the folder.
+        found.text = re.sub(r"\$(\w+|[:-])", r"${\1}", found.text)
+        return found
 
     def build_settings(self) -> tuple[Record, dict[str, str]]:
         home = self.find_home(self.environ).absolute()
@@ -125,11 +167,45 @@ class Codex(Harness):
             codex_rules.check_readable(home, self.folder)
         if "shell" in self.tools and codex_rules.has_command_rules(home, self.folder):
             settings[_FILESYSTEM][self._rules_folder] = "deny"
-        return settings, environ | secrets
+        values = [value for _, value in pair_arguments(self.arguments)]
+        if self.writable.folders and not all(v.startswith("mcp_servers.") for v in values):
+            self._protect_instructions(settings[_FILESYSTEM])
+        return settings, environ | secrets | self._add_servers(settings, home)
+
+    def _protect_instructions(self, rules: Record) -> None:
+        """Make the folder's instructions read-only, because later events depend on them."""
+        found = self.load_instructions()
+        fixed = {self.folder / name for name in (".agents", ".codex", ".git")}
+        # A command could rename a folder above a read-only file, and create another in its place.
+        roots = {self.folder / path.relative_to(self.folder).parts[0] for path in found.sources}
+        for root in sorted(roots - fixed):
+            rules.setdefault(str(root), "read")
+        for link in sorted(found.links):
+            if (fixed | roots).isdisjoint(link.parents):
+                raise ConfigurationError(
+                    f"{link} is a symbolic link, which Codex could replace with a sender's"
+                    " instructions. Replace it with a copy, or with a file that imports its target"
+                    " as in `@CLAUDE.md`, or remove --folder-instructions."
+                )
+
+    def _add_servers(self, settings: Record, home: Path) -> dict[str, str]:
+        """Add the MCP servers to the settings, and return the variables with their secrets."""
+        if self.mcp is None:
+            return {}
+        settings["mcp_servers"], secrets = self.mcp.convert_for_codex()
+        for name, server in settings["mcp_servers"].items():
+            server.update(codex_rules.collect_server_limits(home, self.folder, name))
+        settings[_FILESYSTEM][str(self.mcp.path.resolve())] = "deny"  # It may be in /etc.
+        return secrets
 
     @property
     def _rules_folder(self) -> str:
         return str((self.find_home(self.environ) / "rules").resolve())
+
+    def find_needed_variables(self) -> set[str]:
+        settings, _ = _select_provider(_read_config(self.environ))
+        cloud = {"AWS_*"} if "bedrock" in settings.get("model_provider", "") else set()
+        return find_provider_variables(self.environ) | find_references(str(settings)) | cloud
 
     def find_guard_hooks(self) -> list[Path]:
         return [
@@ -142,24 +218,40 @@ class Codex(Harness):
             if has_guard_hooks(read_settings_file(path, parse))
         ]
 
-    def find_denied_tools(self, run: Run) -> set[str]:
-        """Read the transcript's last turn, because Codex leaves denied calls out of its output."""
-        names: dict[str, str] = {}
-        denied: set[str] = set()
-        with suppress(OSError, ValueError, RecursionError):
-            for line in self._read_transcript(run.conversation_id) if run.conversation_id else ():
-                match json.loads(line):
-                    case {"payload": {"type": "task_started"}}:
-                        denied.clear()
-                    case {"payload": {"call_id": call_id, "output": output}} if call_id in names:
-                        parts = output if isinstance(output, list) else [{"text": output}]
-                        if any(_DENIAL.search(str(part.get("text"))) for part in parts):
-                            denied.add(names[call_id])
-                    case {"payload": {"call_id": call_id, "name": str(name)}}:
-                        names[call_id] = "shell" if name in _SHELL_TOOLS else name
-        return denied
+    def finish(self, run: Run, process: HarnessProcess) -> None:
+        self._follow_transcript(run)
+        if not run.has_output and "required MCP servers failed" in process.error_text:
+            # The rest of the text can quote a secret.
+            reasons = dict(re.findall(r'server_name="(.+?)" reason="(.+?)"', process.error_text))
+            failed = [n for n in self.servers if re.search(f"[:;] {n}: ", process.error_text)]
+            run.note_unconnected((n, reasons.get(n, "failed")) for n in failed or self.servers)
+
+    def _follow_transcript(self, run: Run) -> None:
+        """Read its new lines, because Codex's output lacks denied calls and this run's usage."""
+        if run.conversation_id is None:
+            return
+        with (
+            suppress(OSError, ValueError, RecursionError),
+            self._find_transcript(run.conversation_id).open("rb") as file,
+        ):
+            file.seek(run.transcript_offset)
+            while (line := file.readline()).endswith(b"\n"):
+                run.transcript_offset += len(line)
+                _read_transcript_entry(entry := json.loads(line), run)
+                match entry:
+                    case {"payload": {"name": "exec_command", "arguments": str(arguments)}}:
+                        with suppress(ValueError, LookupError, TypeError):
+                            self._note_command(json.loads(arguments)["cmd"], run, -1)
 
     def explain_denial(self, tool: str) -> str:
+        for name in self.servers:
+            if tool.replace("-", "_").startswith(prefix := f"mcp__{name}__".replace("-", "_")):
+                return (
+                    "Unless your config.toml disables it, allow it with --harness-arg=--config="
+                    f"mcp_servers.{name}.tools.{tool[len(prefix) :]}.approval_mode=approve."
+                )
+        if tool.startswith("mcp__"):
+            return "To offer the tool, add its server to --mcp-config."
         if tool in TOOLS and tool not in self.tools:
             return "To offer the tool, add it to --tools."
         return (
@@ -168,7 +260,7 @@ class Codex(Harness):
         )
 
     def start(
-        self, message: str, conversation_id: str | None, variables: Mapping[str, str]
+        self, run: Run, message: str, conversation_id: str | None, variables: Mapping[str, str]
     ) -> HarnessProcess:
         settings, environ = self.build_settings()
         argv = [
@@ -181,7 +273,10 @@ class Codex(Harness):
             *(["resume", conversation_id] if conversation_id else []),
             "-",
         ]
-        process = HarnessProcess(argv, {**environ, **variables}, self.folder)
+        if conversation_id:
+            with suppress(OSError, ValueError):
+                run.transcript_offset = self._find_transcript(conversation_id).stat().st_size
+        process = self._start_process(argv, {**environ, **variables})
         process.write_line(message)
         process.close_input()
         return process
@@ -209,7 +304,32 @@ class Codex(Harness):
         npm_scopes = [folder for folder in program.parents if folder.name == "@openai"]
         return npm_scopes or [program, *program.parent.parent.glob("codex-path")]
 
+    def _note_command(self, command: object, run: Run, source: int) -> None:
+        """Note a command once. The output (1) lacks denied ones, and the transcript (-1) nested ones."""
+        step = self.describe_step("shell", command)
+        run.unmatched_steps[step] += source
+        if run.unmatched_steps[step] * source > 0:
+            run.steps.append(step)
+
+    def _note_call(self, record: Record, run: Run) -> None:
+        match record.get("type"), record.get("item"):
+            case "item.started", {"type": "command_execution", "command": str(command)}:
+                with suppress(ValueError, IndexError):
+                    command = shlex.split(command)[-1]
+                self._note_command(command, run, 1)
+            case "item.started", {"server": server, "tool": tool}:
+                run.steps.append(self.describe_step(f"mcp__{server}__{tool}"))
+            case _, {"server": server, "tool": tool, "error": {"message": str(text)}}:
+                if "requires approval" in text:
+                    run.denied_tools.add(f"mcp__{server}__{tool}")
+            case "item.completed", {"type": "file_change", "changes": [{"path": path}, *_]}:
+                run.steps.append(self.describe_step("apply_patch", path))
+            case "item.completed", {"type": "web_search", "query": query}:
+                run.steps.append(self.describe_step("web_search", query))
+
     def read(self, record: Record, run: Run, process: HarnessProcess) -> None:
+        self._follow_transcript(run)
+        self._note_call(record, run)
         match record:
             case {"type": "thread.started", "thread_id": str(thread_id)}:
                 run.conversation_id = thread_id
@@ -225,6 +345,26 @@ class Codex(Harness):
                 run.has_ended = True
             case {"type": "turn.completed"}:
                 run.answer, run.has_ended = run.last_message, True
+
+
+def _read_transcript_entry(entry: object, run: Run) -> None:
+    match entry:
+        case {"type": "token_usage_record", "payload": {"usage": dict(used)}}:
+            run.usage.add("turns", 1)
+            for name in ("input_tokens", "output_tokens"):
+                run.usage.add(name, used.get(name))
+        case {"payload": {"call_id": str(call_id), "output": output}} if call_id in run.call_names:
+            parts = output if isinstance(output, list) else [{"text": output}]
+            tool = run.call_names[call_id]
+            find = _DENIAL.match if tool.startswith("mcp__") else _DENIAL.search
+            if any(find(str(part.get("text"))) for part in parts):
+                run.denied_tools.add(tool)
+        case {"payload": {"call_id": str(call_id), "name": str(name)} as call}:
+            if str(call.get("namespace")).startswith("mcp__"):
+                name = f"{call['namespace']}__{name}"
+            run.call_names[call_id] = "shell" if name in _SHELL_TOOLS else name
+            if name == "view_image":  # The output has no record of it.
+                run.steps.append(name)
 
 
 def find_provider_variables(environ: Mapping[str, str]) -> set[str]:

@@ -119,6 +119,34 @@ def collect_search_limits(home: Path, folder: Path) -> Record:
     return {"tools.web_search.allowed_domains": allowed} if allowed else {"web_search": "disabled"}
 
 
+def collect_server_limits(home: Path, folder: Path, name: str) -> Record:
+    """Return the settings that restrict the tools of the MCP server with this name."""
+    limits: Record = {"disabled_tools": [], "tools": {}}
+    for path in list_settings_files(home, folder):
+        servers = get_setting(read_settings_file(path, tomllib.loads), "mcp_servers", dict, path)
+        server = get_setting(servers, name, dict, path)
+        limits["disabled_tools"] += get_setting(server, "disabled_tools", list, path)
+        if "enabled_tools" in server:
+            listed = get_setting(server, "enabled_tools", list, path)
+            limits["enabled_tools"] = [
+                t for t in limits.get("enabled_tools", listed) if t in listed
+            ]
+        _tighten_mode(limits, server, "default_tools_approval_mode")
+        for tool in (tools := get_setting(server, "tools", dict, path)):
+            own = get_setting(tools, tool, dict, path)
+            if (
+                own.get("approval_mode") == "prompt"
+                or limits.get("default_tools_approval_mode") != "prompt"
+            ):
+                _tighten_mode(limits["tools"].setdefault(tool, {}), own, "approval_mode")
+    return limits
+
+
+def _tighten_mode(limits: Record, settings: Record, name: str) -> None:
+    if settings.get(name) in ("prompt", "writes") and limits.get(name) != "prompt":
+        limits[name] = settings[name]
+
+
 def has_command_rules(home: Path, folder: Path) -> bool:
     """Return whether the user has rules that forbid a command, or require approval for it.
 

@@ -55,14 +55,14 @@ def _describe_effects(request: PermissionRequest, folder: Path) -> tuple[str, ..
     """Return sentences about what the call's input does not show."""
     with suppress(OSError, ValueError):
         match request.input:
-            case {"command": str(command)}:
-                return _describe_links(command, folder)
             case {"file_path": str(name)} if request.tool == "Write":
                 size = (folder / name).stat().st_size
                 return (f"The call replaces an existing file of {size:,} bytes.",)
             case {"file_path": str(name), "old_string": str(old), "replace_all": True}:
                 count = (folder / name).read_text("utf-8", "replace").count(old)
                 return (f"The call replaces every match in the file ({count:,}).",)
+            case {"command": str(command)}:
+                return _describe_links(command, folder)
     return ()
 
 

@@ -5,14 +5,15 @@ from __future__ import annotations
 import logging
 import re
 import time
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 
-from restante_agent.api_types.leases import Ack, ClaimedEvent, FailureOutcome, RunReport
-from restante_agent.cli.harness.approvals import ApprovalInbox, EventApprovals
+from restante_agent.api_types.leases import Ack, ClaimedEvent, FailureOutcome, Reject, RunReport
+from restante_agent.cli.harness.approvals import EventApprovals
 from restante_agent.cli.harness.base import Harness, Run
 from restante_agent.cli.harness.effects import bind_to_effects
 from restante_agent.cli.harness.process import HarnessProcess
-from restante_agent.cli.harness.store import hash_json
+from restante_agent.cli.questions import ApprovalInbox
+from restante_agent.cli.record_store import hash_json
 from restante_agent.errors import RestanteError
 from restante_agent.handler_context import EVENT_ID_VARIABLE
 from restante_agent.jsontext import parse_result
@@ -43,7 +44,7 @@ class HarnessHandler:
     timeout_seconds: float
     inbox: ApprovalInbox | None
 
-    def __call__(self, delivery: Delivery) -> Ack:
+    def __call__(self, delivery: Delivery) -> Ack | Reject:
         approvals = None
         try:
             self.harness.store.prune()
@@ -56,12 +57,16 @@ class HarnessHandler:
             raise Outage(f"Cannot run {self.harness.title}: {error}") from error
         finally:
             if approvals is not None:
-                approvals.cancel_question()
+                approvals.questions.cancel()
         if run.answer is not None:
             try:
                 return Ack(parse_result(run.answer))
             except ValueError:
                 return Ack(run.answer or None)
+        if run.is_over_budget:  # Each retry would cost as much again.
+            reason = "The run reached the listener's --max-cost. Raise it, and redrive the event."
+            log.warning("%s event_id=%s", reason, delivery.event.event_id)
+            return Reject(reason)
         message = f"{self.harness.title}: {run.error}"
         if run.is_outage or run.conversation_id is None:  # The event cannot prevent a start.
             raise Outage(message, run.resets_at and run.resets_at - time.time())
@@ -78,19 +83,24 @@ class HarnessHandler:
         key = self._get_key(event)
         saved = store.get(key)
         earlier_id = saved["id"] if _CONVERSATION_ID.fullmatch(str(saved.get("id", ""))) else None
+        preface = self.harness.load_instructions().text
+        ending = preface and f"End of the folder's instructions, version {hash_json(preface)[:16]}."
+        preface = preface and f"{preface}{ending}\n\n"
         message = f"{self.prompt}\n\n{render_untrusted(event)}"
         # The last line has a random marker, which identifies this copy in a transcript.
-        content = hash_json([self.prompt, event.event_id, event.payload])
-        sent = {"content": content, "marker": message.splitlines()[-1]}
+        content = hash_json([self.prompt, event.event_id, event.payload, ending])
+        sent = {"content": content, "marker": message.splitlines()[-1], "instructions": ending}
         if earlier_id:
             is_retry = saved.get("content") == content
             if is_retry and self.harness.has_message(earlier_id, saved["marker"]):
                 text = TRY_AGAIN
             else:
-                text, saved = message, saved | sent
+                is_same = ending and saved.get("instructions") == ending
+                is_known = is_same and self.harness.has_message(earlier_id, ending)
+                text, saved = message if is_known else preface + message, saved | sent
                 store.put(key, saved)
             run = self._run(delivery, approvals, text, earlier_id)
-            if run.answer is not None or run.has_output or run.is_outage:
+            if run.answer is not None or run.has_output or run.is_outage or run.is_over_budget:
                 return run
             log.warning(
                 "Starting a new conversation, because the earlier one cannot continue."
@@ -99,7 +109,7 @@ class HarnessHandler:
                 run.error,
             )
         store.put(key, saved | sent)
-        run = self._run(delivery, approvals, message, None)
+        run = self._run(delivery, approvals, preface + message, None)
         if run.answer is None and not run.has_output:
             store.put(key, saved)  # The new conversation is no better than the earlier one.
         return run
@@ -121,7 +131,7 @@ class HarnessHandler:
     ) -> Run:
         """Run one process until it has ended. The outcome has either an answer or an error."""
         run, variables = Run(), {EVENT_ID_VARIABLE: delivery.event.event_id}
-        process = self.harness.start(message, conversation_id, variables)
+        process = self.harness.start(run, message, conversation_id, variables)
         is_in_time = False
         try:
             process.follow_lease(delivery)
@@ -131,10 +141,13 @@ class HarnessHandler:
                 process.terminate()
             process.close_input()
             code = process.wait(EXIT_SECONDS)
+            self.harness.finish(run, process)
             self._report(delivery, run)
         if run.answer is not None:
             return run
         delivery.raise_if_stopped()
+        if not is_in_time and self.harness.servers and run.conversation_id is None:
+            run.note_unconnected([(" or ".join(self.harness.servers), "--timeout has passed")])
         if not is_in_time and not run.is_outage and not run.has_output:
             silence = f"The provider sent nothing within --timeout ({self.timeout_seconds:g} s)."
             run.note_error(silence, is_outage=True)
@@ -151,13 +164,14 @@ class HarnessHandler:
         return run
 
     def _report(self, delivery: Delivery, run: Run) -> None:
-        """Tell the user about undone work, because the event can complete all the same."""
+        """Report the usage, and any undone work, because the event can complete all the same."""
         title, event_id = self.harness.title, delivery.event.event_id
-        found = self.harness.find_denied_tools(run)
-        names = {tool if _TOOL_NAME.fullmatch(tool) else "unknown" for tool in found}
-        if denied := tuple(sorted(names)[:MAX_DENIED_TOOLS]):
-            delivery.run = RunReport(denied_tools=denied)
-        for tool in denied:
+        delivery.run = report = _build_report(run)
+        cost = None if report.cost_usd is None else f"{report.cost_usd:.4f}"
+        facts = asdict(run.usage) | {"cost_usd": cost, "session_id": report.session_id}
+        known = "".join(f" {name}={value}" for name, value in facts.items() if value is not None)
+        log.info("%s has ended event_id=%s%s", title, event_id, known)
+        for tool in report.denied_tools or ():
             remedy = self.harness.explain_denial(tool)
             log.warning("%s denied a call of %s. %s event_id=%s", title, tool, remedy, event_id)
         if run.answer is not None and not run.answer.strip():
@@ -177,7 +191,11 @@ class HarnessHandler:
 
         deadline, saved_id = self.timeout_seconds, None
         while not run.has_ended and (record := process.read_record()) is not None:
+            logged = len(run.steps)
             request = self.harness.read(record, run, process)
+            for step in run.steps[logged:]:
+                log.info("Tool call event_id=%s step=%r", delivery.event.event_id, step)
+            delivery.run = _build_report(run)
             if run.conversation_id != saved_id:
                 saved_id = run.conversation_id
                 store, key = self.harness.store, self._get_key(delivery.event)
@@ -192,3 +210,14 @@ class HarnessHandler:
                     approvals.decide(bound, is_abandoned)
                 deadline = process.running_time.read() + remaining
         return True
+
+
+def _build_report(run: Run) -> RunReport:
+    denied = {tool if _TOOL_NAME.fullmatch(tool) else "unknown" for tool in run.denied_tools}
+    has_id = _CONVERSATION_ID.fullmatch(run.conversation_id or "")
+    return RunReport(
+        step=run.steps[-1] if run.steps else None,
+        session_id=run.conversation_id if has_id else None,
+        denied_tools=tuple(sorted(denied)[:MAX_DENIED_TOOLS]),
+        **asdict(run.usage),
+    )

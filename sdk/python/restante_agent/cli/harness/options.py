@@ -3,36 +3,39 @@
 from __future__ import annotations
 
 import logging
+import math
 import os
 import re
 import shlex
 from collections.abc import Callable, Mapping
-from contextlib import suppress
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any, Self
 
 import click
 
 from restante_agent.cli.env_file import get_env_files
-from restante_agent.cli.harness.approvals import ApprovalInbox
+from restante_agent.cli.environment import select_harness_variables
+from restante_agent.cli.harness.arguments import check_arguments, pair_arguments
 from restante_agent.cli.harness.base import READING_TOOLS, Harness
 from restante_agent.cli.harness.claude import ClaudeCode
 from restante_agent.cli.harness.codex import Codex
 from restante_agent.cli.harness.handler import HarnessHandler
-from restante_agent.cli.harness.store import RecordStore
+from restante_agent.cli.harness.mcp_config import McpConfig
+from restante_agent.cli.harness.review import TOOLS, PullRequestReviewer, Repository
 from restante_agent.cli.harness.writable import WritableFolders
 from restante_agent.cli.options import Connection
+from restante_agent.cli.questions import ApprovalInbox
+from restante_agent.cli.record_store import RecordStore
 from restante_agent.client import Client
-from restante_agent.errors import TRANSIENT_ERRORS, ConfigurationError
+from restante_agent.errors import ConfigurationError
 from restante_agent.files import make_private_directory
+from restante_agent.protocol.network import remove_headers
 from restante_agent.storage import check_state_directory, state_directory
 
 log = logging.getLogger("restante_agent")
 
 TIMEOUT_SECONDS = 30 * 60
-APPROVAL_TIMEOUT_SECONDS = 12 * 60 * 60
-MAX_APPROVAL_TIMEOUT_SECONDS = 20 * 60 * 60  # A claim ends after 24 hours.
 _HARNESSES: dict[str, type[Harness]] = {"claude": ClaudeCode, "codex": Codex}
 _FOLDER_FLAGS = ("--add-dir", "--cd", "-C")
 _HARMLESS_ARGUMENT = re.compile(
@@ -51,6 +54,20 @@ _OPTIONS = (
         help="File that contains the prompt.",
     ),
     click.option(
+        "--review",
+        metavar="OWNER/REPO",
+        type=Repository.parse,
+        help="Check out and review the pull requests of this GitHub repository, which can also be "
+        "a Git URL. A prompt adds your own rules.",
+    ),
+    click.option(
+        "--trust",
+        multiple=True,
+        metavar="LOGIN",
+        help="With --review, also trust this author, who is not on the repository's team. Can be "
+        "repeated.",
+    ),
+    click.option(
         "--folder",
         type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
         help="Folder that the harness works in. Default: an empty folder.",
@@ -62,22 +79,30 @@ _OPTIONS = (
         "Default: none.",
     ),
     click.option(
+        "--mcp-config",
+        type=click.Path(exists=True, dir_okay=False, path_type=Path),
+        multiple=True,
+        callback=lambda _context, _option, paths: _take_one_file(paths),
+        help="JSON file whose `mcpServers` the harness may use. Keep it outside the folder.",
+    ),
+    click.option(
+        "--folder-instructions",
+        is_flag=True,
+        default=None,
+        help="Load the folder's CLAUDE.md or AGENTS.md and its skills. Use it only for a folder "
+        "whose files you trust.",
+    ),
+    click.option(
+        "--max-cost",
+        type=float,
+        metavar="USD",
+        help="Stop a run of Claude Code at this cost, and move its event to quarantine.",
+    ),
+    click.option(
         "--harness-arg",
         multiple=True,
         metavar="ARG",
         help="Extra argument for the harness, as in --harness-arg=--model=sonnet. Can be repeated.",
-    ),
-    click.option(
-        "--approvals",
-        metavar="INBOX",
-        help="Ask a person in this question inbox when Claude Code needs permission. By default, "
-        "permission is denied.",
-    ),
-    click.option(
-        "--approval-timeout",
-        type=click.IntRange(1, MAX_APPROVAL_TIMEOUT_SECONDS),
-        metavar="SECONDS",
-        help="How long a person has to answer. Default: 12 hours.",
     ),
 )
 
@@ -96,11 +121,14 @@ class HarnessOptions:
     harness: str
     prompt: str | None
     prompt_file: Path | None
+    review: Repository | None
+    trust: tuple[str, ...]
     folder: Path | None
     tools: str | None
+    mcp_config: Path | None
+    folder_instructions: bool | None
+    max_cost: float | None
     harness_arg: tuple[str, ...]
-    approvals: str | None
-    approval_timeout: int | None
 
     @classmethod
     def take(cls, options: dict[str, Any]) -> Self | None:
@@ -114,16 +142,25 @@ class HarnessOptions:
         return None
 
     def __post_init__(self) -> None:
-        if (self.prompt is None) == (self.prompt_file is None):
-            raise click.UsageError("--harness needs either --prompt TEXT or --prompt-file FILE.")
-        if self.approvals is not None and self.harness != "claude":
+        check_arguments(self.harness, self.harness_arg)
+        self._check_max_cost()
+        if self.trust and not self.review:
+            raise click.UsageError("--trust needs --review OWNER/REPO.")
+        if self.review and (self.folder or self.folder_instructions):
             raise click.UsageError(
-                "--approvals needs --harness claude, because `codex exec` cannot ask for permission."
+                "--review uses its own folder, and does not trust a pull request's instructions."
+                " Remove --folder and --folder-instructions, and pass your rules in --prompt-file."
             )
-        if self.approvals is not None and not self.tools:
-            raise click.UsageError("--approvals needs tools to approve, as in --tools Read,Edit.")
-        if self.approval_timeout and self.approvals is None:
-            raise click.UsageError("--approval-timeout needs --approvals.")
+        if self.folder_instructions and self.folder is None:
+            raise click.UsageError("--folder-instructions needs --folder DIR.")
+        prompt_count = (self.prompt is not None) + (self.prompt_file is not None)
+        if prompt_count > 1 or not (prompt_count or self.review):
+            raise click.UsageError("--harness needs either --prompt TEXT or --prompt-file FILE.")
+
+    @property
+    def can_ask(self) -> bool:
+        """Whether the harness has tools for which it can ask permission."""
+        return self.harness == "claude" and bool(self.tools or self.mcp_config)
 
     def build_handler(
         self,
@@ -131,12 +168,16 @@ class HarnessOptions:
         client: Client,
         environ: Mapping[str, str],
         timeout_seconds: float | None,
+        *,
+        inbox: ApprovalInbox | None,
+        hide_tokens: bool,
     ) -> HarnessHandler:
         """Return the handler. Raises ConfigurationError if it could not handle any event."""
         prompt = self._read_prompt()
         base_url = client.session.base_url
         state = state_directory(base_url, client.agent_id, connection.state_dir).resolve()
         env_files = get_env_files(click.get_current_context())
+        environ = remove_headers(environ)
         homes = [harness.find_home(environ) for harness in _HARNESSES.values()]
         folder = self.folder or state / "workspace"
         added = [folder / value for flag, value in self._list_arguments() if flag in _FOLDER_FLAGS]
@@ -146,50 +187,74 @@ class HarnessOptions:
         with check_state_directory(state):
             make_private_directory(state)
             make_private_directory(state / "workspace")
-        writable = WritableFolders(folders if self._may_write() else [])
+        if mcp := McpConfig.read(self.mcp_config) if self.mcp_config else None:
+            mcp.check_files(WritableFolders(folders), environ)
+        may_write = self._may_write() or (mcp and mcp.local_servers and self.folder)
+        writable = WritableFolders(folders if may_write else [])
         for path in filter(None, (*secrets, connection.state_dir, connection.ca_file)):
             writable.check_path("A file with the listener's settings", Path(str(path)))
         self._check_inputs(writable, folder)
         harness = _HARNESSES[self.harness](
             folder=folder,
             tools=self._list_tools(),
+            mcp=mcp,
+            folder_instructions=bool(self.folder_instructions),
+            max_cost=self.max_cost,
             arguments=self.harness_arg,
             environ=environ,
             store=RecordStore(state / "conversations"),
-            can_ask=self.approvals is not None,
+            can_ask=inbox is not None,
             writable=writable,
         )
+        if hide_tokens:
+            own = select_harness_variables(self.harness, environ, harness.find_needed_variables())
+            harness = replace(harness, environ=own)
         harness.check()
-        inbox = None
-        if self.approvals is not None:
-            seconds = self.approval_timeout or APPROVAL_TIMEOUT_SECONDS
-            inbox = ApprovalInbox(client, self.approvals, seconds)
-            # A service can start before the network does. Each run checks again.
-            with suppress(*TRANSIENT_ERRORS):
-                inbox.find()
         return HarnessHandler(harness, prompt, timeout_seconds or TIMEOUT_SECONDS, inbox)
+
+    def add_review(
+        self, handler: HarnessHandler, environ: Mapping[str, str]
+    ) -> HarnessHandler | PullRequestReviewer:
+        """Wrap the handler for --review, whose Git gets `environ`. Otherwise, return it as it is."""
+        if self.review is None:
+            return handler
+        environ = handler.harness.writable.clean_environment(environ, Path.cwd())
+        return PullRequestReviewer(handler, self.review, self.trust, environ)
+
+    def _check_max_cost(self) -> None:
+        if self.max_cost is None:
+            return
+        if self.harness != "claude":
+            raise click.UsageError(
+                "--max-cost needs --harness claude, because Codex reports no cost. Limit a run"
+                " with --timeout instead."
+            )
+        if not 0 < self.max_cost < math.inf:
+            raise click.UsageError(
+                f"--max-cost is {self.max_cost:g}. Use an amount above 0, such as 2.50."
+            )
+        if "--max-budget-usd" in dict(self._list_arguments()):
+            raise click.UsageError(
+                "--harness-arg=--max-budget-usd overrides --max-cost. Remove it."
+            )
 
     def _read_prompt(self) -> str:
         try:
             text = self.prompt_file.read_text("utf-8-sig") if self.prompt_file else self.prompt
         except (OSError, UnicodeDecodeError) as error:
             raise ConfigurationError(f"--prompt-file must be a UTF-8 text file: {error}") from error
-        if not text or text.isspace():
+        if text is None:  # --review has its own prompt.
+            return ""
+        if not text.strip():
             raise ConfigurationError("The prompt is empty. Say what to do with each event.")
         return text.strip()
 
     def _list_tools(self) -> list[str]:
-        return (self.tools or "").replace(",", " ").split()
+        default = TOOLS[self.harness] if self.review else ""
+        return (self.tools or default).replace(",", " ").split()
 
     def _list_arguments(self) -> list[tuple[str, str]]:
-        """Return each --harness-arg as a flag and a value. A lone value gets the flag before it."""
-        flag, pairs = "", []
-        for argument in self.harness_arg:
-            value = argument
-            if argument.startswith("-"):
-                flag, _, value = argument.partition("=")
-            pairs.append((flag, value))
-        return pairs
+        return pair_arguments(self.harness_arg)
 
     def _may_write(self) -> bool:
         """Return True unless the options are known to let the harness change nothing."""
@@ -214,6 +279,12 @@ class HarnessOptions:
         for entry in os.get_exec_path():
             if writable.find(Path(entry)):
                 log.warning("Leaving %r out of PATH, because the model may change it.", entry)
+
+
+def _take_one_file(paths: tuple[Path, ...]) -> Path | None:
+    if len(paths) > 1:
+        raise click.BadParameter("It can be used only once. Put all servers in one file.")
+    return paths[0] if paths else None
 
 
 def _check_secrets(folders: list[Path], secrets: list[Path]) -> None:

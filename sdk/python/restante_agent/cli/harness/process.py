@@ -17,10 +17,18 @@ Record = dict[str, Any]
 class HarnessProcess(ChildProcess):
     """A child process whose input stays open, and whose output is read while it runs."""
 
-    def __init__(self, argv: Sequence[str], environ: Mapping[str, str], folder: Path) -> None:
+    def __init__(
+        self,
+        argv: Sequence[str],
+        environ: Mapping[str, str],
+        folder: Path,
+        secrets: Sequence[str] = (),
+    ) -> None:
         self._input: SimpleQueue[bytes] = SimpleQueue()
         self._records: SimpleQueue[Record | None] = SimpleQueue()
-        super().__init__(argv, environ, stdin=iter(self._input.get, b""), cwd=folder)
+        super().__init__(
+            argv, environ, stdin=iter(self._input.get, b""), cwd=folder, secrets=secrets
+        )
 
     def write_line(self, text: str) -> None:
         self._input.put(f"{text}\n".encode(errors="replace"))
@@ -35,6 +43,9 @@ class HarnessProcess(ChildProcess):
             return self._records.get(timeout=PIPE_CLOSE_SECONDS)
         except Empty:
             return None if had_exited else {}
+
+    def hide_secrets(self, text: str) -> str:
+        return self._decode_error(text.encode(errors="replace"))
 
     def _read_stdout(self, pipe: IO[bytes]) -> None:
         while line := pipe.readline(MAX_STDOUT_BYTES):

@@ -103,9 +103,11 @@ class WritableFolders:
             previous = word
 
     def prepare_command(
-        self, option: str, command: str, environ: Mapping[str, str]
+        self, option: str, command: str | None, environ: Mapping[str, str]
     ) -> dict[str, str]:
         """Check a command that the listener runs beside the harness, and return its environment."""
+        if command is None:
+            return dict(environ)
         self.check_command(option, command, cwd := Path.cwd(), environ)
         # Git, make, npm and `python -m` load files from there without naming them.
         self.check_path(f"The working folder of {option}", cwd, "Start the listener elsewhere.")

@@ -9,6 +9,7 @@ from typing import Any
 import anyio
 import click
 
+from restante_agent.cli.env_file import env_file_option
 from restante_agent.cli.mcp.stdio import ProxyOptions, serve_stdio
 from restante_agent.cli.options import (
     Connection,
@@ -21,6 +22,7 @@ from restante_agent.cli.options import (
 @click.command()
 @pass_connection
 @projects_option
+@env_file_option
 @option_with_default(
     "--lease",
     "lease_seconds",

@@ -19,6 +19,7 @@ from restante_agent.cli.service.listener import CheckFailure, ServicePlan, plan_
 from restante_agent.cli.service.manager import UserService
 from restante_agent.cli.service.systemd import SystemdService
 from restante_agent.errors import ConfigurationError
+from restante_agent.protocol.network import HEADERS_VARIABLE
 
 DEFAULT_NAME = "default"
 MANAGERS: dict[str, Callable[[str], UserService]] = {
@@ -124,10 +125,15 @@ def _list_warnings(name: str, plan: ServicePlan) -> list[str]:
 
 def _describe_missing(name: str, variables: Sequence[str]) -> str:
     path = f"~/.restante-{name}.env"
+    commands = ["umask 077"]
+    if others := [variable for variable in variables if variable != HEADERS_VARIABLE]:
+        commands.append(f"env | grep -E '^({'|'.join(others)})=' >> {path}")
+    if HEADERS_VARIABLE in variables:  # grep would keep only its first line.
+        commands.append(f"echo \"{HEADERS_VARIABLE}='${HEADERS_VARIABLE}'\" >> {path}")
     return (
         f"The listener uses variables that only this shell has: {', '.join(variables)}. The"
         " service's file holds no secret, so save them in a private file with"
-        f" `(umask 077; env | grep -E '^({'|'.join(variables)})=' >> {path})`, and add"
+        f" `({'; '.join(commands)})`, and add"
         f" `--env-file {path}` after `listen`. To do without a variable, for example to use a"
         " saved login, unset it."
     )

@@ -20,13 +20,15 @@ from click.core import ParameterSource
 
 from restante_agent.auth.encryption import KEY_VARIABLE, KeySource
 from restante_agent.auth.store import find_login
+from restante_agent.cli import environment
 from restante_agent.cli.env_file import get_env_files
 from restante_agent.cli.harness.codex import find_provider_variables
+from restante_agent.cli.harness.mcp_config import McpConfig
 from restante_agent.cli.listen import listen
 from restante_agent.cli.paths import read_interpreter
-from restante_agent.cli.service import environment, lasting
+from restante_agent.cli.service import lasting
 from restante_agent.errors import ConfigurationError, LoginExpired
-from restante_agent.protocol.network import PROXY_VARIABLES
+from restante_agent.protocol.network import HEADERS_VARIABLE, PROXY_VARIABLES
 from restante_agent.storage import state_root
 
 STOP_MARGIN_SECONDS = 40
@@ -152,7 +154,12 @@ def _describe_fragile_paths(
     for name in sorted(loaded):  # These values are secrets.
         paths += [(f"A path in {name}", p) for p in lasting.split_paths(name, os.environ[name])]
     programs, search_path = [python], listener.variables.get("PATH")
-    for command in (options["harness"], options["command"], options["only_if"]):
+    for command in (
+        options["harness"],
+        options["command"],
+        options["only_if"],
+        options["on_result"],
+    ):
         if program := shutil.which((command or "").strip().partition(" ")[0], path=search_path):
             found = [shutil.which(n, path=search_path) for n in read_interpreter(Path(program))]
             programs += [program, *filter(None, found)]
@@ -191,13 +198,17 @@ def _get_defaults() -> dict[str, str]:
 
 def _find_needed_variables(options: Mapping[str, Any]) -> set[str]:
     """Return the names of the variables that the listener is known to use if they are set."""
-    needed = {"RESTANTE_URL"}
-    for command in (options["command"], options["only_if"]):
+    needed = {"RESTANTE_URL", HEADERS_VARIABLE}
+    for command in (options["command"], options["only_if"], options["on_result"]):
         needed |= environment.find_references(command or "")
     if not options["client_secret_file"]:
         needed.add(_SECRET_VARIABLE)
     if harness := options["harness"]:
         needed |= environment.find_harness_secrets(harness, os.environ)
+    if "github-comment" in (options["on_result"] or ""):
+        needed |= {"GH_TOKEN", "GITHUB_TOKEN", "GITHUB_API_URL"}
+    if options["mcp_config"]:
+        needed |= McpConfig.read(options["mcp_config"]).variables
     if harness == "codex":
         needed |= find_provider_variables(os.environ)
     if harness or options["proxy"] is None:

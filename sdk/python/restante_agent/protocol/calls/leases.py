@@ -349,7 +349,7 @@ def _encode_action(
         case Renew():
             fields = build_body(lease_seconds=action.lease_seconds, progress=action.progress)
     if run is not None:
-        fields["run"] = to_json_value(run, "run")
+        fields["run"] = run.as_json()
     return {"claim_generation": generation, **fields}
 
 

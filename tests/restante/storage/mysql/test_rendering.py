@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from restante.storage.mysql import batch, statements
-from restante.storage.mysql.statements import as_range, literal
+from restante.storage.mysql import batch, rendering
+from restante.storage.mysql.rendering import as_range, literal
 
 
 @pytest.mark.parametrize(
@@ -29,18 +29,18 @@ def test_value_of_an_unknown_type_is_rejected(value: object) -> None:
 
 def test_what_rows_have_in_common_is_said_once_and_means_the_same() -> None:
     columns = [
-        statements._render_column(c) for c in ((7, 7, 7), (1, 2, 3), (b"a%s", b"a%s", b"a%s"))
+        rendering._render_column(c) for c in ((7, 7, 7), (1, 2, 3), (b"a%s", b"a%s", b"a%s"))
     ]
     assert columns == ["7", ["1", "2", "3"], "X'612573'"]
-    assert list(statements._join_rows(columns, 3)) == [f"7,{n},X'612573'" for n in (1, 2, 3)]
-    assert list(statements._join_rows(["7", "'50%'"], 2)) == ["7,'50%'"] * 2
+    assert list(rendering._join_rows(columns, 3)) == [f"7,{n},X'612573'" for n in (1, 2, 3)]
+    assert list(rendering._join_rows(["7", "'50%'"], 2)) == ["7,'50%'"] * 2
 
 
 def test_long_bytes_are_a_variable_where_that_leaves_out_enough() -> None:
-    long = "X'" + "61" * statements.MIN_SAVED_BYTES + "'"
+    long = "X'" + "61" * rendering.MIN_SAVED_BYTES + "'"
     for rows, taken in ((1, {}), (2, {"@restante_1": long})):
         columns: list[str | list[str]] = ["7", long]
-        assert statements._extract_variables(columns, rows) == taken
+        assert rendering._extract_variables(columns, rows) == taken
         assert columns[1] == (next(iter(taken)) if taken else long)
 
 
@@ -54,4 +54,4 @@ def test_an_insert_is_cut_where_it_would_be_too_long() -> None:
 @pytest.mark.parametrize("size", [16, 100_000])
 def test_repeated_values_are_rendered_in_order(size: int) -> None:
     values = [bytes([number]) * size for number in range(10)] * 2
-    assert statements._render_column(values) == [literal(value) for value in values]
+    assert rendering._render_column(values) == [literal(value) for value in values]

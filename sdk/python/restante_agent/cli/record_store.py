@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 import tempfile
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -26,17 +28,21 @@ class RecordStore:
 
     def get(self, key: object) -> dict[str, Any]:
         """Return a record, which is empty if it is missing or damaged."""
-        try:
-            return dict(json.loads(self._get_path(key).read_bytes()))
-        except (FileNotFoundError, TypeError, ValueError):
-            return {}
+        return _read_record(self._get_path(key))
+
+    def __iter__(self) -> Iterator[dict[str, Any]]:
+        return map(_read_record, self._directory.glob("*.json"))
 
     def put(self, key: object, record: dict[str, Any]) -> Path:
-        """Replace a record atomically, and return its file."""
+        """Replace a record atomically and durably, and return its file."""
         make_private_directory(self._directory)
         with tempfile.NamedTemporaryFile(dir=self._directory, delete=False) as file:
             file.write(json.dumps(record).encode())
-        return Path(file.name).replace(self._get_path(key))
+            file.flush()
+            os.fsync(file.fileno())
+        path = Path(file.name).replace(self._get_path(key))
+        sync_directory(self._directory)
+        return path
 
     def delete(self, key: object) -> bool:
         """Delete a record durably. Of several callers, only one gets True."""
@@ -56,6 +62,13 @@ class RecordStore:
 
     def _get_path(self, key: object) -> Path:
         return self._directory / f"{hash_json(key)}.json"
+
+
+def _read_record(path: Path) -> dict[str, Any]:
+    try:
+        return dict(json.loads(path.read_bytes()))
+    except (FileNotFoundError, TypeError, ValueError):
+        return {}
 
 
 def hash_json(value: object) -> str:

@@ -1,12 +1,21 @@
-"""Which of the shell's variables a service records, and which are secrets that it must not."""
+"""Which of the shell's variables a service records or a harness gets, and which are secrets."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from fnmatch import fnmatchcase
 
+from restante_agent.auth.encryption import KEY_VARIABLE
 from restante_agent.errors import ConfigurationError
-from restante_agent.protocol.network import CA_VARIABLES, NO_PROXY_VARIABLES, PROXY_VARIABLES
+from restante_agent.protocol.network import (
+    CA_VARIABLES,
+    HEADERS_VARIABLE,
+    NO_PROXY_VARIABLES,
+    PROXY_VARIABLES,
+    read_headers,
+    remove_headers,
+)
 
 SESSION_VARIABLES = ("SHELL", "TMPDIR", "XDG_RUNTIME_DIR", "DBUS_SESSION_BUS_ADDRESS")
 """The service manager provides these, and their values can change at each login."""
@@ -25,18 +34,30 @@ _SETTINGS = "|".join(
         *NO_PROXY_VARIABLES,
     )
 )
+_HARNESS_SETTINGS = "|".join(
+    (
+        _SETTINGS,
+        *SESSION_VARIABLES,
+        r"(RESTANTE|CLAUDE|DISABLE|LC)_\w+|\w+_TIMEOUT(_MS)?|MAX_\w+_TOKENS|TERM|NODE_(OPTIONS|PATH)",
+        r"(VOLTA|PNPM)_HOME|(ASDF|MISE)_\w*DIR|DYLD_LIBRARY_PATH",
+        r"SYSTEM(ROOT|DRIVE)|WINDIR|COMSPEC|PATHEXT|TE?MP|USER(NAME|PROFILE)|HOME(DRIVE|PATH)",
+        r"(LOCAL)?APPDATA|PROGRAM(DATA|FILES.*)",
+    )
+)
 _HARNESS_PREFIXES = {
     "claude": ("ANTHROPIC_", "CLAUDE_CODE_OAUTH_"),
     "codex": ("OPENAI_", "CODEX_"),
 }
 _SECRET_NAME = re.compile(
-    r"\w*(SECRET|PASSWORD|PASSWD|TOKEN|APIKEY|_KEY|ACCESS_KEY_ID|TOKEN_BEDROCK|_HEADERS)",
+    r"\w*(SECRET|PASSWORD|PASSWD|TOKEN|APIKEY|_KEY|ACCESS_KEY_ID|TOKEN_BEDROCK|_HEADERS"
+    r"|WEBHOOK(_URL)?)",
     re.IGNORECASE,
 )
 _SECRET_TEXT = re.compile(
     r"""
     \b(rst[a-z]?_|sk-|gh[pousr]_|github_pat_|xox[abp]-)[\w-]{20}
     | ://[^\s/@:]*:(?!\$)[^\s/@]+@
+    | hooks\.slack\.com/\w+/\w
     | \bBearer\ (?=[\w.-]*\d)[\w.-]{8}
     | (?i:secret|password|token|(api|agent|access|secret)[_-]?key)=["']?[\w+-]
     | --(api-key|password|token|(client-)?secret)\ ["']?\w
@@ -54,6 +75,12 @@ def is_secret(name: str, value: str) -> bool:
     )
 
 
+def cut_at_secret(text: str) -> str:
+    """Return the text before the first part that looks like a secret."""
+    found = _SECRET_TEXT.search(text)
+    return f"{text[: found.start()]}…" if found else text
+
+
 def select_settings(shell: Mapping[str, str]) -> dict[str, str]:
     """Return the variables that a listener or a harness reads, and that are safe to record."""
     return {
@@ -61,6 +88,26 @@ def select_settings(shell: Mapping[str, str]) -> dict[str, str]:
         for name, value in sorted(shell.items())
         if value and re.fullmatch(_SETTINGS, name) and not is_secret(name, value)
     }
+
+
+def select_harness_variables(
+    harness: str, environ: Mapping[str, str], needed: Iterable[str]
+) -> dict[str, str]:
+    """Return the variables of the system and the harness, and those that match a `needed` glob.
+
+    A token can have any name, so the other variables are left out.
+    """
+    patterns = [*needed, *(f"{prefix}*" for prefix in _HARNESS_PREFIXES[harness])]
+    return {
+        name: value
+        for name, value in environ.items()
+        if re.fullmatch(_HARNESS_SETTINGS, name) or any(fnmatchcase(name, p) for p in patterns)
+    }
+
+
+def list_secret_values(environ: Mapping[str, str]) -> list[str]:
+    """Return the values to hide in a command's output."""
+    return [v for n, v in environ.items() if len(v) >= _MIN_SECRET_LENGTH and is_secret(n, v)]
 
 
 def find_harness_secrets(harness: str, environ: Mapping[str, str]) -> set[str]:
@@ -84,6 +131,9 @@ def refuse_secrets(arguments: Iterable[str], environ: Mapping[str, str]) -> None
         for name, value in environ.items()
         if len(value) >= _MIN_SECRET_LENGTH and is_secret(name, value)
     }
+    for header, value in read_headers(environ).items():
+        if len(value) >= _MIN_SECRET_LENGTH:
+            secrets[f"{header} in {HEADERS_VARIABLE}"] = value
     option = "An argument"
     for argument in arguments:
         if named := re.match(r"(--[a-z-]+)(=|$)", argument):
@@ -100,3 +150,14 @@ def refuse_secrets(arguments: Iterable[str], environ: Mapping[str, str]) -> None
                 " must not be saved in the service's file. Set it as a variable in a private file"
                 " for `listen --env-file`, or move the text to a script or to --prompt-file."
             )
+
+
+def remove_secrets(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return an environment without credentials, for a command that handles untrusted input.
+
+    A command that can still use a saved login keeps the headers that it needs to reach the server.
+    """
+    secrets = ("RESTANTE_CLIENT_SECRET", KEY_VARIABLE)
+    if any(map(environ.get, secrets)):
+        environ = remove_headers(environ)
+    return {name: value for name, value in environ.items() if name not in secrets}

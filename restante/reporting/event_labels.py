@@ -1,0 +1,57 @@
+"""Load what tells events apart in a list: their titles, their outcomes and their cost."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+import orjson
+from sqlalchemy import select
+
+from restante.accounts.operators import Administrator
+from restante.accounts.tenants import load_redacted_paths
+from restante.inbox.rows import iter_envelopes, join_content, select_by_event_id
+from restante.inbox.runs import EventRun, load_runs
+from restante.inbox.timeline import TimelineKind
+from restante.lifecycle import SUPERSEDED
+from restante.session import Session
+from restante.storage.ids import Prefix, decode_id
+from restante.storage.tables.inbox import agent_inbox, event_content
+from restante.storage.tables.quarantine import event_history
+
+# `listen --confirm` completes an event with this result if the person declines.
+_DECLINED = join_content(select_by_event_id(agent_inbox.c.event_id)).where(
+    event_content.c.result == b'{"declined":true}'
+)
+
+
+@dataclass(slots=True)
+class EventLabel:
+    """An event's title unless it is redacted, its run, and how it ended."""
+
+    title: str | None = None
+    run: EventRun | None = None
+    is_superseded: bool = False
+    is_declined: bool = False
+
+
+def load_labels(
+    session: Session, admin: Administrator, event_ids: Iterable[str]
+) -> dict[str, EventLabel]:
+    """Return a label for each public id. The caller has already found the events in the tenant."""
+    labels = {event_id: EventLabel() for event_id in event_ids}
+    by_id = {raw: labels[text] for text in labels if (raw := decode_id(Prefix.EVENT, text))}
+    if not (ids := sorted(by_id)):
+        return labels
+    if not load_redacted_paths(session, admin):  # Rules cannot describe a title, so any hides it.
+        for row in iter_envelopes(session, ids):
+            by_id[row.event_id].title = orjson.loads(row.envelope).get("title")
+    for run in load_runs(session, ids):
+        by_id[run.event_id].run = run
+    for event_id in session.scalars(_DECLINED.where(agent_inbox.c.event_id.in_(ids))):
+        by_id[event_id].is_declined = True
+    key = event_history.c.event_id
+    superseded = select(key).filter_by(kind=TimelineKind.CANCELLED, reason=SUPERSEDED)
+    for event_id in session.scalars(superseded.where(key.in_(ids))):
+        by_id[event_id].is_superseded = True
+    return labels

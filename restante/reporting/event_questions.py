@@ -1,0 +1,77 @@
+"""Find the questions that an agent asked people while it handled an event."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import NamedTuple
+
+import orjson
+from sqlalchemy import select
+
+from restante.accounts.operators import Administrator
+from restante.inbox import rows
+from restante.questions.answering import RecordedAnswer, load_answer
+from restante.questions.payload import decode_string, parse_question
+from restante.reporting.conversations import ConversationIds
+from restante.reporting.event_detail import EventDetail, EventSummary, summarize_event
+from restante.session import Session
+from restante.storage.clock import database_now, format_timestamp
+from restante.storage.ids import Prefix, decode_id
+from restante.storage.tables.accounts import principal
+from restante.storage.tables.inbox import agent_inbox, archived_event
+
+MAX_QUESTIONS = 20
+_SCAN_LIMIT = 200
+
+
+class AskedQuestion(NamedTuple):
+    """A question and its answer, without redaction. `reply` is the answer's value if that is text."""
+
+    event: EventSummary
+    text: str | None
+    answer: RecordedAnswer | None
+    reply: str | None
+
+
+def list_questions(
+    session: Session, admin: Administrator, event: EventDetail
+) -> list[AskedQuestion]:
+    """Return the latest questions about an event. The caller redacts them or audits the read.
+
+    Anyone can name an event as a cause, so only the questions of its own recipient count.
+    """
+    if event.first_claimed_at is None:
+        return []
+    now, ids = database_now(session), set[bytes]()
+    for name in {event.event_id, event.conversation_id}:
+        start = None if name == event.event_id else decode_id(Prefix.EVENT, event.event_id)
+        ids.update(ConversationIds(session, admin, name).first(_SCAN_LIMIT, start=start))
+    since, until = map(format_timestamp, (event.first_claimed_at, event.finished_at or now))
+    sent_ids = [
+        row.event_id
+        for row in rows.iter_envelopes(session, sorted(ids))
+        if (envelope := orjson.loads(row.envelope))["producer"]["id"] == event.recipient_id
+        and (envelope["causation_id"] or envelope["correlation_id"]) == event.event_id
+        and since <= envelope["created_at"] <= until
+    ]
+    asked_ids = [
+        event_id
+        for table in (agent_inbox, archived_event)
+        if sent_ids
+        for event_id in session.scalars(
+            select(table.c.event_id)
+            .join(principal, principal.c.principal_id == table.c.recipient_id)
+            .where(table.c.event_id.in_(sent_ids), principal.c.answered_by_people)
+        )
+    ]
+    return [_load(session, event_id, now) for event_id in sorted(asked_ids)[-MAX_QUESTIONS:]]
+
+
+def _load(session: Session, event_id: bytes, now: datetime) -> AskedQuestion:
+    found, answer = rows.find_event(session, event_id), load_answer(session, event_id)
+    summary, row = summarize_event(found, now), found.row
+    if answer is None or row.result is None:
+        text = row.payload and parse_question(row.payload, orjson.loads(row.envelope)).summary
+        return AskedQuestion(summary, text, None, None)
+    value = None if answer.decision == "accept" else row.result.partition(b',"value":')[2][:-1]
+    return AskedQuestion(summary, answer.summary, answer, decode_string(value))

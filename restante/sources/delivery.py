@@ -1,0 +1,116 @@
+"""Read what a verified request says about its event."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import partial
+from hashlib import sha256
+
+from restante.accounts.names import has_no_controls
+from restante.inbox.titles import make_title
+from restante.sources.body import DeliveryBody
+from restante.sources.manage import BOT_DETAIL, OWN_MESSAGE_DETAIL, Source
+from restante.sources.places import Headers, read_first
+from restante.sources.schemes import MAX_TYPE_LENGTH, Scheme, get_header_family
+
+UNKNOWN_TYPE = "unknown"
+"""Replaces a provider's type that is missing or invalid."""
+MAX_KEY_LENGTH = 200
+"""The limit for the ordering key of any event."""
+
+_GITHUB_MESSAGE_ENDINGS = ("_comment", "pull_request_review", "pull_request_review_thread")
+_RESULT_MARKER = "<!-- restante:"
+"""How `restante-agent github-comment` starts a comment, which may carry a person's name."""
+_SLACK_MESSAGE_TYPES = ("message", "app_mention", "reaction_added", "reaction_removed")
+_SLACK_EDITS = {"message_changed": "/event/message", "message_deleted": "/event/previous_message"}
+"""Where each subtype has the message that it is about."""
+
+
+@dataclass(frozen=True, slots=True)
+class Delivery:
+    """The description of a verified request.
+
+    Attributes:
+        type: The event type, with the scheme's prefix.
+        id: The provider's ID for the delivery.
+        actions: Names such as `opened`, which a type pattern can add to the type.
+        changed_at: When the subject last changed, by the provider's clock (naive UTC).
+        signed: Whether a signature verified the request, and not only a token.
+        challenge: The text to send back, if the request only verifies the URL.
+        own_message: Why an agent may have caused the delivery itself, if so.
+    """
+
+    type: str
+    id: str | None = None
+    actions: tuple[str, ...] = ()
+    title: str | None = None
+    ordering_key: str | None = None
+    changed_at: datetime | None = None
+    signed: bool = True
+    challenge: str | None = None
+    own_message: str | None = None
+
+
+def describe_delivery(
+    source: Source, headers: Headers, body: DeliveryBody, *, signed: bool
+) -> Delivery:
+    """Describe a verified request. Missing and invalid values are never an error."""
+    scheme, provider, own_message = source.scheme, source.scheme.provider, None
+    read, id_from = partial(read_first, headers, body), source.id_from or provider.id_from
+    if scheme is Scheme.STANDARD_WEBHOOKS:
+        id_from = f"{get_header_family(headers)}-id"
+        provider = Scheme.GITLAB.provider if read("/object_kind") else provider
+    name = read(source.type_from) or read(provider.type_from, or_number=False) or ""
+    actions = [action] if (action := read(provider.action_from)) else []
+    if scheme is Scheme.SLACK:
+        if (kind := body.find_text("/type") or "") == "url_verification":
+            return Delivery("slack.url_verification", challenge=body.find_text("/challenge") or "")
+        name = name or kind.replace("event_callback", "")  # Some notices wrap no event.
+        if read("/event/type") in _SLACK_MESSAGE_TYPES and _is_from_slack_app(body):
+            own_message = OWN_MESSAGE_DETAIL
+    elif scheme is Scheme.GITHUB and name.endswith(_GITHUB_MESSAGE_ENDINGS):
+        is_result = (read("/comment/body") or "").startswith(_RESULT_MARKER)
+        own_message = BOT_DETAIL if is_result or read("/sender/type") == "Bot" else None
+    elif name == "merge_request" and read("/object_attributes/oldrev"):
+        actions.append("push")  # GitLab calls both a push and a new label an update.
+    if not (title := read(source.title_from)) and (title := read(*provider.titles)) and actions:
+        title += f" ({actions[-1]})"
+    key = read(own) if (own := source.ordering_key_pointer) else read(*provider.ordering_keys)
+    if key and (len(key) > MAX_KEY_LENGTH or not has_no_controls(key)):
+        key = sha256(key.encode()).hexdigest()
+    return Delivery(
+        _build_type(scheme, provider.type_names.get(name, name)),
+        id=read(id_from),
+        actions=tuple(actions),
+        title=make_title(title or ""),
+        ordering_key=key,
+        changed_at=_parse_time(read(provider.changed_at_from) or ""),
+        signed=signed,
+        own_message=own_message,
+    )
+
+
+def _build_type(scheme: Scheme, name: str) -> str:
+    """Return the event type. The prefix rules out the server's types."""
+    full = scheme.type_prefix + name.removeprefix(f"{scheme}:")  # As in jira:issue_created.
+    is_valid = name and name.isprintable() and "\ufffd" not in name and len(full) <= MAX_TYPE_LENGTH
+    return full if is_valid else scheme.type_prefix + UNKNOWN_TYPE
+
+
+def _parse_time(text: str) -> datetime | None:
+    with suppress(ValueError, OverflowError):
+        parsed = datetime.fromisoformat(text.replace(" UTC", "Z"))
+        return parsed.astimezone(UTC).replace(tzinfo=None)
+    return None
+
+
+def _is_from_slack_app(body: DeliveryBody) -> bool:
+    """Return whether the receiving app, or its bot user, is the author of a message."""
+    message = _SLACK_EDITS.get(body.find_text("/event/subtype") or "", "/event")
+    app_id = body.find_text("/api_app_id")
+    own = {"app_id": app_id, "bot_profile/app_id": app_id}
+    if body.find("/authorizations/0/is_bot"):  # Otherwise, it is the person who installed the app.
+        own["user"] = body.find_text("/authorizations/0/user_id")
+    return any(value and body.find(f"{message}/{name}") == value for name, value in own.items())

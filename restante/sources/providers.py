@@ -1,0 +1,233 @@
+"""Where each provider puts its signature, and the type, ID, title and subject of a delivery.
+
+To add a provider, add a row here and a member to `Scheme`.
+
+A place is a header's name, a JSON Pointer or a template. A template is text with other places in
+braces, and has a value only if all of them do. `{a|b}` uses `b` if `a` is missing.
+"""
+
+# ruff: noqa: S106 (`token_header` is the name of a header, not a secret)
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+
+
+@dataclass(frozen=True, slots=True)
+class Provider:
+    """The rules for one sender's deliveries.
+
+    Attributes:
+        type_from: The place of the event type.
+        hmac_header: The header with an HMAC-SHA256 of the body.
+        token_header: The header with the secret itself. `Authorization` then works too.
+        id_from: The place of the delivery's ID.
+        action_from: The place of an action, such as `opened`, which a type pattern can name.
+        changed_at_from: The place of the time at which a pull request last changed.
+        titles: The places of the title. The first that has a value is used.
+        ordering_keys: The places of the default ordering key, likewise.
+        type_names: Replacements for types that are hard to read.
+        push_types: The patterns of the deliveries that make a waiting review needless.
+        issues_secret: Whether the provider chooses the secret.
+        repeats_bodies: Whether different events can have equal bodies.
+    """
+
+    label: str
+    type_from: str
+    hmac_header: str | None = None
+    token_header: str | None = None
+    id_from: str | None = None
+    action_from: str | None = None
+    changed_at_from: str | None = None
+    titles: tuple[str, ...] = ()
+    ordering_keys: tuple[str, ...] = ()
+    type_names: Mapping[str, str] = field(default_factory=dict)
+    push_types: tuple[str, ...] = ()
+    issues_secret: bool = False
+    repeats_bodies: bool = False
+
+
+_NUMBER = "#{/pull_request/number|/issue/number|/discussion/number|/number}"
+_SUBJECT = _NUMBER + " {/pull_request/title|/issue/title|/discussion/title}"
+_CHANGED = ("pull_request.opened", "pull_request.reopened", "pull_request.closed")
+_GITLAB_CHANGES = ("open", "reopen", "push", "close", "merge")
+
+# https://docs.github.com/en/webhooks/webhook-events-and-payloads
+_GITHUB = Provider(
+    "GitHub",
+    "X-GitHub-Event",
+    action_from="/action",
+    changed_at_from="/pull_request/updated_at",
+    titles=(
+        "Comment by {/comment/user/login} on " + _SUBJECT,
+        "Review by {/review/user/login} of " + _SUBJECT,
+        _SUBJECT,
+        "Push to {/ref}: {/head_commit/message}",
+        "{/release/tag_name|/workflow_run/name|/check_run/name|/ref} in {/repository/full_name}",
+        "{/repository/full_name|/organization/login|/sender/login}",
+    ),
+    ordering_keys=("{/repository/full_name}" + _NUMBER, "{/pull_request/html_url|/issue/html_url}"),
+    push_types=(*_CHANGED, "pull_request.synchronize", "pull_request.ready_for_review"),
+)
+# https://docs.gitea.com/usage/webhooks
+_GITEA = replace(
+    _GITHUB,
+    label="Gitea",
+    type_from="X-Gitea-Event",
+    hmac_header="X-Gitea-Signature",
+    push_types=(*_CHANGED, "pull_request.synchronized"),
+)
+# https://prometheus.io/docs/alerting/latest/configuration/#webhook_config
+_ALERTMANAGER = Provider(
+    "Alertmanager",
+    "/status",
+    token_header="Authorization",
+    titles=(
+        "{/commonLabels/alertname}: {/commonAnnotations/summary} ({/status})",
+        "{/commonLabels/alertname|/alerts/0/labels/alertname|/title} ({/status})",
+    ),
+    ordering_keys=("/groupKey",),
+    repeats_bodies=True,
+)
+
+PROVIDERS = {
+    "github": _GITHUB,
+    # https://docs.gitlab.com/user/project/integrations/webhook_events/
+    "gitlab": Provider(
+        "GitLab",
+        "{/object_kind|/event_name|X-Gitlab-Event}",
+        token_header="X-Gitlab-Token",
+        id_from="{webhook-id|Idempotency-Key}",
+        action_from="/object_attributes/action",
+        changed_at_from="/object_attributes/updated_at",
+        titles=(
+            "Pipeline for {/object_attributes/ref} ({/object_attributes/status})",
+            "Comment on !{/merge_request/iid} {/merge_request/title}",
+            "Comment on #{/issue/iid} {/issue/title}",
+            "!{/object_attributes/iid} {/object_attributes/title} into {/object_attributes/target_branch}",
+            "#{/object_attributes/iid} {/object_attributes/title}",
+            "{/build_name|/tag|/ref} in {/project/path_with_namespace|/project_name}",
+            "{/object_attributes/title|/project/path_with_namespace}",
+        ),
+        ordering_keys=(
+            "gitlab:{/merge_request/target_project_id}!{/merge_request/iid}",
+            "gitlab:{/object_attributes/target_project_id}!{/object_attributes/iid}",
+            "gitlab:{/issue/project_id|/object_attributes/project_id}#{/issue/iid|/object_attributes/iid}",
+            "{/merge_request/url|/issue/url|/object_attributes/url}",
+        ),
+        push_types=tuple(f"merge_request.{action}" for action in _GITLAB_CHANGES),
+        repeats_bodies=True,
+    ),
+    "gitea": _GITEA,
+    # https://forgejo.org/docs/latest/user/webhooks/
+    "forgejo": replace(
+        _GITEA, label="Forgejo", type_from="X-Forgejo-Event", hmac_header="X-Forgejo-Signature"
+    ),
+    # https://support.atlassian.com/bitbucket-cloud/docs/event-payloads/
+    # https://confluence.atlassian.com/bitbucketserver/event-payload-938025882.html
+    "bitbucket": Provider(
+        "Bitbucket",
+        "X-Event-Key",
+        hmac_header="X-Hub-Signature",
+        changed_at_from="{/pullrequest/updated_on|/date}",
+        titles=(
+            "#{/pullrequest/id|/pullRequest/id} {/pullrequest/title|/pullRequest/title}",
+            "Push to {/push/changes/0/new/name|/changes/0/ref/displayId}",
+            "{/issue/title|/repository/full_name|/repository/name}",
+        ),
+        ordering_keys=(
+            "{/repository/full_name|/pullRequest/toRef/repository/id}#{/pullrequest/id|/pullRequest/id}",
+        ),
+        push_types=(
+            *(f"pullrequest:{a}" for a in ("created", "updated", "fulfilled", "rejected")),
+            *(f"pr:{a}" for a in ("opened", "from_ref_updated", "merged", "declined")),
+        ),
+    ),
+    # https://linear.app/developers/webhooks
+    "linear": Provider(
+        "Linear",
+        "{/type|Linear-Event}",
+        hmac_header="Linear-Signature",
+        id_from="Linear-Delivery",
+        action_from="/action",
+        titles=(
+            "{/data/identifier|/issueData/identifier} {/data/title|/issueData/title}",
+            "{/agentSession/issue/identifier} {/agentSession/issue/title}",
+            "{/type} on {/data/issue/identifier} {/data/issue/title}",
+            "{/data/title|/data/name|/data/body}",
+        ),
+        ordering_keys=("{/data/issueId|/data/id|/issueData/id|/agentSession/issueId}",),
+        issues_secret=True,
+    ),
+    # https://developer.atlassian.com/cloud/jira/platform/webhooks/
+    "jira": Provider(
+        "Jira",
+        "/webhookEvent",
+        hmac_header="X-Hub-Signature",
+        id_from="X-Atlassian-Webhook-Identifier",
+        titles=("{/issue/key} {/issue/fields/summary}", "{/issue/key|/sprint/name|/version/name}"),
+        ordering_keys=("/issue/key",),
+    ),
+    # https://docs.sentry.io/integrations/integration-platform/webhooks/
+    "sentry": Provider(
+        "Sentry",
+        "Sentry-Hook-Resource",
+        hmac_header="Sentry-Hook-Signature",
+        id_from="Request-ID",
+        action_from="/action",
+        titles=(
+            "{/data/issue/title|/data/event/title|/data/error/title}",
+            "{/data/description_title|/data/metric_alert/title|/data/comment}",
+        ),
+        ordering_keys=(
+            "sentry:{/data/issue/id|/data/event/issue_id|/data/error/issue_id|/data/issue_id}",
+            "sentry-alert:{/data/metric_alert/id}",
+        ),
+        issues_secret=True,
+    ),
+    # https://grafana.com/docs/grafana/latest/alerting/configure-notifications/manage-contact-points/integrations/webhook-notifier/
+    "grafana": replace(_ALERTMANAGER, label="Grafana", hmac_header="X-Grafana-Alerting-Signature"),
+    "alertmanager": _ALERTMANAGER,
+    # https://github.com/PagerDuty/developer-docs/tree/main/docs/webhooks
+    "pagerduty": Provider(
+        "PagerDuty",
+        "/event/event_type",
+        hmac_header="X-PagerDuty-Signature",
+        id_from="/event/id",
+        titles=("{/event/data/title|/event/data/incident/summary|/event/data/summary}",),
+        ordering_keys=("{/event/data/incident/id|/event/data/id}",),
+        issues_secret=True,
+    ),
+    # https://github.com/louislam/uptime-kuma/blob/master/server/notification-providers/webhook.js
+    "uptime_kuma": Provider(
+        "Uptime Kuma",
+        "{/heartbeat/status}",
+        token_header="Authorization",
+        titles=("/msg",),
+        ordering_keys=("monitor:{/monitor/id}",),
+        type_names={"0": "down", "1": "up", "2": "pending", "3": "maintenance", "": "notice"},
+        repeats_bodies=True,
+    ),
+    # https://docs.stripe.com/api/events/object
+    "stripe": Provider(
+        "Stripe",
+        "/type",
+        id_from="/id",
+        titles=("{/data/object/number|/data/object/description|/data/object/id|/id} ({/type})",),
+        issues_secret=True,
+    ),
+    # https://docs.slack.dev/apis/events-api/
+    "slack": Provider(
+        "Slack",
+        "/event/type",
+        id_from="/event_id",
+        titles=("{/event/text|/event/message/text}", "Reaction :{/event/reaction}:"),
+        issues_secret=True,
+    ),
+    "standard_webhooks": Provider("Standard Webhooks", "/type"),
+    "hmac": Provider("Other, with an HMAC signature", "/type", repeats_bodies=True),
+    "token": Provider(
+        "Other, with a fixed token", "/type", token_header="Authorization", repeats_bodies=True
+    ),
+}

@@ -1,0 +1,196 @@
+"""Write compiled statements and their values as SQL text for MySQL and MariaDB."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
+from functools import cache
+from typing import Any
+
+from sqlalchemy import ClauseElement, Dialect
+
+from restante.storage.mysql.batch import MAX_QUERY_BYTES, Row, split_by_size
+
+MAX_MERGED = 50
+"""The sets of values in one merged statement. Its CASE costs time quadratic in this number."""
+
+MIN_SAVED_BYTES = 16_000
+"""The saving above which a binary value that all rows share is sent once, as a variable.
+
+A smaller saving does not pay for the two extra SET statements.
+"""
+
+_MAX_BYTES_WITHOUT_DEDUPLICATION = 256 * 1024
+_PLAIN_TEXT = re.compile(r"[A-Za-z0-9_:*.-]*")
+
+
+def compile_template(core: ClauseElement, dialect: Dialect) -> str:
+    """Return a statement's SQL, with `%(name)s` in place of each parameter."""
+    compiled: Any = core.compile(dialect=dialect)
+    text: str = compiled.string
+    for name, bind in compiled.binds.items():
+        if bind.expanding:
+            text = text.replace(f"IN (__[POSTCOMPILE_{name}])", f"%({name})s")
+        if not bind.required:  # The value is a constant in the statement.
+            constant = literal(bind.effective_value).replace("%", "%%")
+            text = text.replace(f"%({name})s", constant)
+    return text
+
+
+def render_merged(template: str, value_sets: Sequence[Mapping[str, Any]]) -> list[str]:
+    """Fill a template with many sets of values, in as few statements as possible."""
+    statements: list[str] = []
+    sets: list[dict[str, str]] = []
+    length = 0
+    for values in value_sets:
+        sets.append({name: literal(value) for name, value in values.items()})
+        length += sum(map(len, sets[-1].values()))
+        if len(sets) == MAX_MERGED or length > MAX_QUERY_BYTES:
+            statements.append(_merge(template, sets))
+            sets, length = [], 0
+    return [*statements, _merge(template, sets)] if sets else statements
+
+
+@cache
+def _split_at_where(template: str) -> tuple[str, str]:
+    """Return the SQL before and after the last WHERE. Raise ValueError if it cannot be merged."""
+    head, _, where = template.rpartition("WHERE ")
+    is_in_subquery = where.count(")") > where.count("(")
+    if not head or is_in_subquery or re.search(r"\b(SELECT|BY|LIMIT|FOR|LOCK)\b", where):
+        raise ValueError(f"Merging needs a final WHERE clause without a subquery: {template}")
+    return head, where
+
+
+def _merge(template: str, sets: Sequence[Mapping[str, str]]) -> str:
+    """Fill a template that ends with its WHERE clause with several sets of SQL literals."""
+    head, where = _split_at_where(template)
+    conditions = [where % texts for texts in sets]
+    merged = dict(sets[0])
+    for name, first in sets[0].items():
+        if f"%({name})s" in head and any(texts[name] != first for texts in sets):
+            cases = [f"WHEN {c} THEN {t[name]}" for c, t in zip(conditions, sets, strict=True)]
+            merged[name] = f"CASE {' '.join(cases)} END"
+    return f"{head % merged}WHERE {' OR '.join(conditions)}"
+
+
+def as_range(numbers: Sequence[int]) -> Sequence[int]:
+    """Return distinct numbers as a range if they are consecutive, and otherwise as a list.
+
+    A range becomes BETWEEN instead of IN, so the server scans adjacent rows instead of looking up
+    each.
+    """
+    lowest, highest = min(numbers), max(numbers)
+    return range(lowest, highest + 1) if highest - lowest + 1 == len(numbers) else list(numbers)
+
+
+def render_insert(prefix: str, rows: Sequence[Row]) -> list[str]:
+    """Return the statements that insert `rows`. `prefix` is the SQL up to the first row."""
+    if len(rows) == 1:
+        return [f"{prefix}({','.join([literal(value) for value in rows[0]])})"]
+    columns = [_render_column(column) for column in zip(*rows, strict=True)]
+    variables = _extract_variables(columns, len(rows))
+    statements = [
+        f"{prefix}({'),('.join(chunk)})" for chunk in split_by_size(_join_rows(columns, len(rows)))
+    ]
+    if not variables:
+        return statements
+    # User variables last as long as the connection, so clear them afterwards.
+    assignments = ",".join(f"{name}={text}" for name, text in variables.items())
+    resets = ",".join(f"{name}=NULL" for name in variables)
+    return [f"SET {assignments}", *statements, f"SET {resets}"]
+
+
+def render_delete(dialect: Any, table: str, columns: Sequence[str], keys: Sequence[Row]) -> str:
+    """Return a DELETE of the rows whose primary key, which has these columns, is in `keys`."""
+    numbers_by_prefix: dict[Row, list[int]] = defaultdict(list)
+    for key in keys:
+        numbers_by_prefix[key[:-1]].append(key[-1])
+    where = " OR ".join(_match_keys(columns, *group) for group in numbers_by_prefix.items())
+    # Both servers prefer to scan a small table, even with FORCE INDEX, and the scan waits for
+    # the rows of other transactions. These two forms make them use the key. With a LIMIT,
+    # sql_safe_updates never rejects the statement.
+    verb = (
+        "SET STATEMENT sql_safe_updates=1 FOR DELETE"
+        if dialect.is_mariadb
+        else f"DELETE /*+ INDEX({table} PRIMARY) */"
+    )
+    return f"{verb} FROM {table} WHERE {where} LIMIT {len(keys)}"
+
+
+def _match_keys(columns: Sequence[str], prefix: Row, numbers: list[int]) -> str:
+    """Return the condition for the keys that differ only in their last column."""
+    *names, last = columns
+    equal = "".join(
+        f"`{name}`={literal(value)} AND " for name, value in zip(names, prefix, strict=True)
+    )
+    run = as_range(numbers)
+    if isinstance(run, range) and len(run) > 2:
+        # A range scan also locks the row after its end, so the range stops one row early.
+        return f"{equal}(`{last}` {literal(run[:-1])} OR `{last}`={run[-1]})"
+    return f"{equal}`{last}` {literal(numbers)}"
+
+
+def _render_column(values: Sequence[Any]) -> str | list[str]:
+    """Return a column's values as SQL literals, or as a single literal if they are all equal."""
+    if values.count(values[0]) == len(values):
+        return literal(values[0])
+    if values[0] != values[1]:  # Probably all differ, so looking for repeats would not pay.
+        kinds = set(map(type, values))
+        if kinds == {int}:
+            return list(map(str, values))
+        if kinds == {bytes} and sum(map(len, values)) <= _MAX_BYTES_WITHOUT_DEDUPLICATION:
+            return [f"X'{value.hex()}'" for value in values]
+    texts = {value: literal(value) for value in set(values)}
+    return [texts[value] for value in values]
+
+
+def _extract_variables(columns: list[str | list[str]], row_count: int) -> dict[str, str]:
+    """Replace large shared binary literals in `columns` with variables. Return them by name."""
+    variables: dict[str, str] = {}
+    for index, column in enumerate(columns):
+        if (
+            isinstance(column, str)
+            and (row_count - 1) * len(column) > MIN_SAVED_BYTES
+            and column[0] == "X"
+        ):
+            columns[index] = name = f"@restante_{index}"
+            variables[name] = column
+    return variables
+
+
+def _join_rows(columns: Sequence[str | list[str]], count: int) -> Iterator[str]:
+    """Yield the comma-separated values of each row."""
+    expanded = [[column] * count if isinstance(column, str) else column for column in columns]
+    return map(",".join, zip(*expanded, strict=True))
+
+
+def literal(value: Any) -> str:
+    """Return a value as SQL. A list becomes `IN (...)`, and a range becomes `BETWEEN ... AND ...`.
+
+    A string with any special character is sent in hexadecimal, so it needs no escaping in any SQL
+    mode. No value can therefore end its statement and start another.
+    """
+    kind = type(value)
+    if kind is int:
+        return str(value)
+    if value is None:
+        return "NULL"
+    if kind is bytes:
+        return f"X'{value.hex()}'"
+    if kind is datetime:
+        return f"'{value}'"
+    if kind is list:
+        return f"IN ({','.join([literal(item) for item in value]) or 'NULL'})"
+    if kind is range:
+        return f"BETWEEN {value[0]} AND {value[-1]}"
+    if isinstance(value, int):  # Integer enums and booleans.
+        return str(int(value))
+    if isinstance(value, str):
+        is_plain = _PLAIN_TEXT.fullmatch(value)
+        return f"'{value}'" if is_plain else f"_utf8mb4 X'{value.encode().hex()}'"
+    if kind is float and math.isfinite(value):
+        return repr(value)
+    raise TypeError(f"Cannot use a value of type {kind.__name__} as an SQL literal.")

@@ -1,0 +1,73 @@
+"""Run compiled statements directly on a `sqlite3` connection."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
+from typing import Any
+
+from sqlalchemy import CompoundSelect, Connection, Select, UpdateBase
+from sqlalchemy.dialects import sqlite
+from sqlalchemy.exc import DBAPIError
+
+_DIALECT = sqlite.dialect()
+_LIST_PARAMETER = re.compile(r"__\[POSTCOMPILE_\w+\]")
+
+
+class SqliteStatement:
+    """A Core statement that is compiled for SQLite, with the converters of its result columns."""
+
+    def __init__(self, core: Select[Any] | CompoundSelect[Any] | UpdateBase) -> None:
+        compiled: Any = core.compile(dialect=_DIALECT)
+        self._template = _LIST_PARAMETER.sub("%s", compiled.string.replace("%", "%%"))
+        self._parameters = [(name, compiled.binds[name]) for name in compiled.positiontup]
+        self._converters = [
+            (index, convert)
+            for index, column in enumerate(core.exported_columns)
+            if (convert := column.type.dialect_impl(_DIALECT).result_processor(_DIALECT, None))
+        ]
+
+    def run(self, connection: Connection, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
+        """Execute the statement with values for its named parameters, and return its rows."""
+        arguments: list[Any] = []
+        lists = []
+        for name, bind in self._parameters:
+            value = values[name] if bind.required else bind.value
+            if bind.expanding:
+                arguments += value
+                lists.append(",".join("?" * len(value)))
+            else:
+                arguments.append(value)
+        rows = list(map(list, execute(connection, self._template % tuple(lists), [arguments])))
+        for index, convert in self._converters:
+            for row in rows:
+                row[index] = convert(row[index])
+        return rows
+
+
+def execute(connection: Connection, sql: str, value_sets: Sequence[Iterable[Any]]) -> list[Any]:
+    """Execute SQL once for each set of values. A SELECT takes one set, and returns its rows.
+
+    The engine's `before_cursor_execute` listeners see the statement, but cannot change it.
+
+    Raises:
+        DBAPIError: The statement failed. The error does not contain the values.
+    """
+    # SQLite compares times as text, so they need exactly the format that SQLAlchemy writes.
+    stored = [
+        [v.isoformat(" ", "microseconds") if type(v) is datetime else v for v in values]
+        for values in value_sets
+    ]
+    many = len(stored) != 1
+    parameters = stored if many else stored[0]
+    cursor: Any = connection.connection.cursor()
+    try:
+        for listener in connection.dispatch.before_cursor_execute:
+            listener(connection, cursor, sql, parameters, None, many)
+        return list((cursor.executemany if many else cursor.execute)(sql, parameters))
+    except sqlite3.Error as error:
+        raise DBAPIError.instance(sql, None, error, sqlite3.Error) from error
+    finally:
+        cursor.close()

@@ -1,0 +1,39 @@
+"""The command groups whose commands come from several modules."""
+
+from __future__ import annotations
+
+from restante.permissions.principal import PrincipalKind
+from restante_server.cli import accounts, create, tenants
+from restante_server.cli.access import build_access_commands, grant, revoke
+from restante_server.cli.base import Group
+from restante_server.cli.erasure import erase_agent
+
+tenant = Group(
+    "tenant",
+    [accounts.list_all_tenants, create.tenant_create, *tenants.COMMANDS],
+    help="Manage tenants, which are isolated from each other.",
+)
+project = Group(
+    "project",
+    [accounts.list_tenant_projects, create.project_create, accounts.update_project],
+    help="Manage projects, which group events and permissions.",
+)
+agent = Group(
+    "agent",
+    [
+        accounts.list_agents,
+        accounts.show_agent,
+        accounts.update_agent,
+        create.agent_create,
+        grant,
+        revoke,
+        erase_agent,
+        *build_access_commands(PrincipalKind.AGENT),
+    ],
+    help="Manage agents: clients that have an inbox.",
+)
+service = Group(
+    "service",
+    [accounts.list_services, create.service_create, *build_access_commands(PrincipalKind.SERVICE)],
+    help="Manage services: clients without an inbox, such as senders.",
+)

@@ -1,0 +1,43 @@
+"""Start `restante maintain`, which runs the maintenance jobs in a separate process."""
+
+from __future__ import annotations
+
+import os
+
+import click
+
+from restante_server.cli.base import command
+from restante_server.cli.output import print_result
+from restante_server.cli.transactions import open_database
+from restante_server.config import load_settings
+from restante_server.logs import configure_logging
+from restante_server.run_dir import metrics_folder, run_folder
+from restante_server.startup import check_environment
+
+
+@command()
+@click.option("--once", is_flag=True, help="Run each job once, print the counts and exit.")
+def maintain(*, once: bool) -> None:
+    """Run background maintenance in a separate process.
+
+    Maintenance jobs end expired leases, archive old events and record metrics. `restante serve`
+    already runs them unless RESTANTE_MAINTENANCE is off. It is safe to run several of these
+    processes at once.
+    """
+    settings = load_settings()
+    with open_database():
+        pass  # Run the same database checks as `serve`.
+    folder = run_folder(settings.database_url)
+    configure_logging(settings.log_format)
+    check_environment()
+    # The web processes on this host serve this process's metrics. prometheus_client reads the
+    # variable on import, so it must be set first.
+    os.environ["PROMETHEUS_MULTIPROC_DIR"] = str(metrics_folder(folder))
+    from restante_server.jobs import runtime  # noqa: PLC0415 - See the comment above.
+
+    counts = runtime.maintain(settings, folder, once=once)
+    results = {name: dict(job_counts) for name, job_counts in counts.items()}
+    lines = (
+        f"{name}: {', '.join(f'{k} {v}' for k, v in c.items())}" for name, c in results.items()
+    )
+    print_result(results, "\n".join(lines) or "Maintenance stopped.")

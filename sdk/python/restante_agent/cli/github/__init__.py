@@ -1,0 +1,1 @@
+"""Checking out GitHub pull requests, and posting results as comments."""

@@ -1,0 +1,1 @@
+"""`listen --on-result` and `--confirm`, which deliver a result before the event completes."""

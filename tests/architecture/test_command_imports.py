@@ -1,0 +1,88 @@
+"""Commands and the Python SDK start quickly, because they import only what they use."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import subprocess
+import sys
+from importlib import import_module
+
+import click
+import pytest
+from click.shell_completion import ShellComplete
+from click.testing import CliRunner
+
+import restante_agent
+from restante_agent.cli.main import main as agent_main
+from restante_server.cli.main import main as server_main
+
+ENTRY_POINTS = {
+    "restante": "restante_server.cli.__main__",
+    "restante-agent": "restante_agent.cli.main",
+}
+WORKER = "restante_agent.worker.loop"
+UNUSED_MODULES = {
+    "restante": {"sqlalchemy", "pydantic"},
+    "restante agent create": {"alembic", "authlib", "flask", "gevent", "structlog"},
+    "restante serve": {"alembic", "authlib", "flask", "gevent"},
+    # prometheus_client reads its folder on import, so an early import hides the command's metrics.
+    "restante maintain": {"prometheus_client"},
+    "restante-agent": {"anyio", "httpx2", "rich", "restante_agent.api_types"},
+    "restante-agent publish": {"keyring", "psutil", "rich", "sqlalchemy", "tomlkit", WORKER},
+    "restante-agent wake": {"keyring", "rich", "tomlkit", "restante_agent.cli.listen", WORKER},
+}
+both_programs = pytest.mark.parametrize("main", [server_main, agent_main], ids=list(ENTRY_POINTS))
+
+
+def list_imports(code: str, *arguments: str) -> set[str]:
+    """Run code in a new interpreter, and return the modules that it imported."""
+    program = f"import sys\ntry: {code}\nfinally: print(*sys.modules)"
+    output = subprocess.check_output([sys.executable, "-c", program, *arguments], text=True)
+    return set(output.splitlines()[-1].split())
+
+
+@pytest.mark.parametrize("command", UNUSED_MODULES)
+def test_command_does_not_import_unused_modules(command: str) -> None:
+    program, *words = command.split()
+    imported = list_imports(f"from {ENTRY_POINTS[program]} import main; main()", *words, "--help")
+    assert "click" in imported
+    assert imported & UNUSED_MODULES[command] == set()
+
+
+def test_client_does_not_import_the_worker() -> None:
+    assert list_imports("from restante_agent import Client") & {"click", WORKER} == set()
+
+
+def test_sdk_exports_the_objects_that_type_checkers_see() -> None:
+    declared = {
+        alias.name: getattr(import_module(node.module), alias.name)
+        for node in ast.walk(ast.parse(inspect.getsource(restante_agent)))
+        if isinstance(node, ast.ImportFrom) and node.module
+        for alias in node.names
+    }
+    exported = dict(inspect.getmembers(restante_agent))
+    for name in restante_agent.__all__:
+        assert exported[name] is declared[name], name
+    assert not hasattr(restante_agent, "AsyncApi")
+
+
+@both_programs
+def test_help_lists_each_command_with_a_whole_summary(main: click.Group) -> None:
+    shown = CliRunner().invoke(main, ["--help"], terminal_width=78).output
+    rows = shown.partition("Commands:\n")[2].partition("\n\n")[0].splitlines()
+    assert [row.split()[0] for row in rows] == [command.name for command in main.commands.values()]
+    assert not [row for row in rows if row.endswith("...")]
+
+
+@both_programs
+def test_mistyped_command_gets_a_suggestion(main: click.Group) -> None:
+    result = CliRunner().invoke(main, ["services"])
+    assert "'service'" in result.output.partition("Did you mean")[2]
+
+
+@both_programs
+def test_shell_completes_commands_and_their_options(main: click.Group) -> None:
+    complete = ShellComplete(main, {}, "program", "_COMPLETE").get_completions
+    assert [item.value for item in complete([], "servi")] == ["service"]
+    assert [item.value for item in complete(["service"], "--")] == ["--help"]

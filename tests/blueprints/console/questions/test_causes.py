@@ -1,0 +1,78 @@
+"""A listener's question follows the event that it is about."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.blueprints.console.support.browser import Browser
+from tests.blueprints.console.support.questions import ask, reply
+from tests.blueprints.support.world import Caller, World
+
+DRAFT = {"text": "Post?", "proposal": "A private draft"}
+
+
+def ask_about(
+    asker: Caller, inbox: Caller, event_id: str, kind: str = "result.confirmation"
+) -> str:
+    return ask(asker, inbox, DRAFT, type=kind, causation_id=event_id, correlation_id=event_id)
+
+
+@pytest.mark.parametrize("is_claimed", [True, False])
+@pytest.mark.parametrize("is_replaced", [True, False])
+def test_question_warns_if_its_event_was_cancelled_or_replaced(
+    alice: Caller,
+    bob: Caller,
+    approvals: Caller,
+    person: Browser,
+    *,
+    is_claimed: bool,
+    is_replaced: bool,
+) -> None:
+    event_id = alice.publish(bob, supersedes_key="pr-2")[0]["event_id"]
+    if is_claimed:
+        bob.claim()
+    url = f"/questions/{ask_about(bob, approvals, event_id)}"
+    assert "out of date" not in person.get(url).text
+    if is_replaced:
+        alice.publish(bob, supersedes_key="pr-2")
+    else:
+        alice.post(f"events/{event_id}/cancel", {"reason": "Test"})
+    assert "out of date" in person.get(url).text
+
+
+def test_question_warns_of_an_expiry_before_its_timer_has_run(
+    world: World, alice: Caller, bob: Caller, approvals: Caller, person: Browser
+) -> None:
+    event_id = alice.publish(bob, expires_in_seconds=60)[0]["event_id"]
+    question_id = ask_about(bob, approvals, event_id)
+    world.pass_time(61)
+    assert "out of date" in person.get(f"/questions/{question_id}").text
+
+
+def test_confirmation_offers_no_text_reply(
+    alice: Caller, bob: Caller, approvals: Caller, person: Browser
+) -> None:
+    event_id = alice.publish(bob)[0]["event_id"]
+    for kind, is_offered in (("result.confirmation", False), ("question", True)):
+        page = person.get(f"/questions/{ask_about(bob, approvals, event_id, kind)}").text
+        assert ("Respond with text" in page) is is_offered
+
+
+def test_erasing_an_event_erases_its_listeners_questions(
+    world: World, alice: Caller, bob: Caller, approvals: Caller, person: Browser
+) -> None:
+    admin = world.service("acme", "eraser", ["tenant:data:erase"])
+
+    def erase(event_id: str) -> set[str]:
+        return set(admin.post(f"admin/events/{event_id}/erase", {"reason": "Test"}).json["copies"])
+
+    event_id = alice.publish(bob)[0]["event_id"]
+    answered = ask_about(bob, approvals, event_id)
+    reply(person, answered, decision="accept")
+    waiting = ask_about(bob, approvals, event_id, "tool.approval")
+    planted = ask_about(alice, approvals, event_id)
+    assert erase(ask_about(bob, approvals, event_id)) == set()
+    assert erase(event_id) == {answered, waiting}
+    for question_id in (answered, waiting, planted):
+        page = person.get(f"/questions/{question_id}").text
+        assert ("private draft" in page) is (question_id == planted)

@@ -1,0 +1,135 @@
+"""What a question's page shows of a tool call, a result and the event that caused it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from restante.permissions.roles import Role
+from restante.questions.payload import parse_question
+from restante.questions.tool_calls import ToolCall
+from tests.blueprints.console.support.browser import Browser, signed_in
+from tests.blueprints.console.support.html import Element
+from tests.blueprints.console.support.questions import ask, ask_about_call, reply
+from tests.blueprints.support.world import Caller, World, unknown_id
+
+TITLE = "#2 Add the <b>average</b> price"
+ShowCall = Callable[[str, Any], Element]
+
+
+def open_panel(person: Browser, event_id: str) -> Element:
+    """Return the part of the page that is visible without opening anything."""
+    assert person.get(f"/questions/{event_id}").status_code == 200
+    return person.page.one("div", **{"class": "panel"})
+
+
+def read_blocks(panel: Element) -> list[tuple[str, str]]:
+    return [(block.attributes["class"].split()[1], block.raw) for block in panel.all("pre")]
+
+
+@pytest.fixture
+def show(alice: Caller, approvals: Caller, person: Browser) -> ShowCall:
+    return lambda tool, given: open_panel(person, ask_about_call(alice, approvals, tool, given))
+
+
+def test_page_and_list_have_the_same_sentence(show: ShowCall, person: Browser) -> None:
+    for tool, arguments, action in (
+        ("Edit", {"file_path": "/srv/shop/prices.py"}, "edit prices.py"),
+        ("Edit", {"file_path": ["a"], "old_string": 1}, "edit a file"),
+        ("Write", {"file_path": "/srv/shop/.git/config"}, "write .git/config"),
+        ("Write", {"file_path": "/srv/shop2/a"}, "write /srv/shop2/a outside its folder"),
+        ("Write", {"file_path": "a\u202e\ud7ff"}, "write a file"),
+        ("Bash", {"command": "ls", "file_path": "a"}, "run a command"),
+        ("WebFetch", {"url": "https://example.com/<i>"}, "fetch https://example.com/<i>"),
+        ("mcp__tracker__close", {}, "use the MCP tool tracker: close"),
+        ("Deploy", {"command": "ls"}, "use the tool Deploy"),
+    ):
+        show(tool, arguments)
+        assert person.heading == f"alice wants to {action}"
+        person.get("/questions")
+        assert person.page.all("strong")[-1].text == f"alice wants to {action}"
+
+
+@pytest.mark.parametrize("path", ["/srv/shop/../a", "../a", "~/a", " /etc/a", "//srv/shop/a", "/"])
+def test_doubtful_path_counts_as_outside_the_folder(path: str) -> None:
+    call = ToolCall("alice", "Read", "/srv/shop", {"file_path": path})
+    assert (call.leaves_folder, call.sentence.target) == (True, path)
+
+
+def test_windows_path_is_relative_to_the_folder() -> None:
+    call = ToolCall("alice", "Read", r"C:\shop", {"file_path": r"C:\shop\a.py"})
+    assert (call.leaves_folder, call.sentence.target) == (False, "a.py")
+
+
+def test_diff_leaves_nothing_out(show: ShowCall) -> None:
+    added, path = "b,\n" + "c\n" * 900 + "d" * 900, "long/" * 90 + "a.py"
+    edit = {"old_string": "a\nb\nz", "new_string": "a\nb,\nz", "replace_all": False}
+    panel = show("Edit", edit)
+    assert read_blocks(panel) == [
+        *[("unchanged", "a\n"), ("removed", "b\n")],
+        *[("added", "b,\n"), ("unchanged", "z\n")],
+    ]
+    assert not panel.all("dt")
+    panel = show("Edit", edit | {"new_string": added, "replace_all": True, "file_path": path})
+    assert read_blocks(panel) == [("removed", "a\nb\nz\n"), ("added", f"{added}\n")]
+    assert "replace_all Yes" in panel.text
+    assert path in panel.text
+
+
+def test_command_shows_its_flags_padding_and_invisible_characters(show: ShowCall) -> None:
+    command = "ls" + "\n" * 60 + "touch <ran>\xa0#\u3164\u202e\\\r\nx\ufe0f"
+    panel = show("Bash", {"command": command, "dangerouslyDisableSandbox": True, "": {"a": [7]}})
+    shown = "ls\n[60 blank characters]\ntouch <ran>\\xa0#\\u3164\\u202e\\\\r\nx\\ufe0f\n"
+    assert read_blocks(panel) == [("command", shown)]
+    assert "runs outside the sandbox" in panel.text
+    assert "a / 1 7" in panel.text
+
+
+def test_only_an_agents_unambiguous_approval_is_a_call() -> None:
+    payload = b'{"text":"","tool":"Bash","folder":"/srv","proposal":{"command":"ls"%b}}'
+    envelope = {"type": "tool.approval", "producer": {"kind": "agent", "name": "alice"}}
+    assert parse_question(payload % b"", envelope).call
+    assert not parse_question(payload % b',"command":"rm"', envelope).call
+    for changed in ({"type": "ask"}, {"producer": {"kind": "source", "name": "alice"}}):
+        assert not parse_question(payload % b"", envelope | changed).call
+
+
+def test_result_is_shown_as_its_source_or_as_fields(
+    alice: Caller, approvals: Caller, person: Browser
+) -> None:
+    def read(result: Any) -> str:
+        return open_panel(person, ask(alice, approvals, {"text": "Post?", "proposal": result})).text
+
+    text = "\u26a0\ufe0f <!-- /merge --> [a](https://example.com/a) ![](https://example.com/b)"
+    assert read(text) == f"Post? Proposal {text}"
+    assert read("") == "Post? Proposal Value Empty text"
+    assert read({"body": text, "notes": [{"line": 3}, []]}) == (
+        f"Post? Proposal body {text} notes / 1 / line 3 notes / 2 Empty list"
+    )
+    assert "last" in read([*range(900), "last"])
+
+
+def test_title_comes_only_from_the_askers_inbox_and_obeys_redaction(
+    world: World, alice: Caller, bob: Caller, approvals: Caller, person: Browser
+) -> None:
+    def read(path: str) -> str:
+        assert person.get(path).status_code == 200
+        return person.page.text
+
+    cause = bob.publish(alice, title=TITLE, type="push")[0]["event_id"]
+    for named in (cause, unknown_id("evt"), "text"):
+        forged = ask(bob, approvals, causation_id=named)
+        assert "Event:" not in read(f"/questions/{forged}") + read("/questions")
+    event_id = ask_about_call(alice, approvals, "Bash", {"command": "ls"}, causation_id=cause)
+    shown = f"alice wants to run a command Event: {TITLE}"
+    assert shown in read("/questions")
+    assert shown in read(f"/questions/{event_id}")
+    reply(person, event_id)
+    assert shown in read("/questions/answered")
+    admin = signed_in(world, role=Role.TENANT_ADMIN, email="admin@example.com")
+    admin.get("/settings")
+    admin.send("/settings", redacted_paths="/title")
+    assert "Event: push" in read(f"/questions/{event_id}")
+    assert TITLE not in read("/questions/answered")

@@ -1,0 +1,138 @@
+"""The general schemes, and each preset with a delivery in its provider's form."""
+
+from __future__ import annotations
+
+import hmac
+import json
+import logging
+from base64 import b64encode
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from restante.sources.providers import PROVIDERS
+from restante.sources.schemes import Scheme
+from tests.blueprints.support.sources import (
+    ADMIN_SCOPES,
+    OTHER_SECRET,
+    SCHEMES,
+    SECRET,
+    Sender,
+    build_source,
+    create_sender,
+)
+from tests.blueprints.support.world import Caller, World
+
+pytestmark = pytest.mark.usefixtures("alice")
+SAMPLES = json.loads(Path(__file__).with_name("samples.json").read_text())
+
+
+def post(sender: Sender, content: object, headers: dict[str, str], secret: str = SECRET) -> object:
+    """Fill in the headers' placeholders, and return the outcome or the error's status."""
+    body = json.dumps(content).encode()
+    digest = hmac.digest(secret.encode(), body, "sha256")
+    values = {"hex": digest.hex(), "HEX": digest.hex().upper(), "token": secret}
+    values |= {"base64": b64encode(digest).decode()}
+    values |= {"basic": b64encode(f"user:{secret}".encode()).decode()}
+    filled = {name: text.format(**values) for name, text in headers.items()}
+    response = sender.post(body, filled or sender.sign(body, secret=secret))
+    return response.json.get("outcome", response.status_code)
+
+
+def test_every_preset_has_a_row_and_a_sample() -> None:
+    sampled = {sample["scheme"] for sample in SAMPLES}
+    assert set(PROVIDERS) == set(Scheme) == {*sampled, *SCHEMES, "hmac", "token"}
+
+
+@pytest.mark.parametrize("sample", SAMPLES, ids=lambda sample: sample["event"][0])
+def test_preset_accepts_its_provider_and_refuses_a_forgery(
+    world: World, alice: Caller, sample: dict[str, Any]
+) -> None:
+    sender, secrets = create_sender(world, sample["scheme"]), (OTHER_SECRET, SECRET, SECRET)
+    outcomes = [post(sender, sample["body"], sample["headers"], secret) for secret in secrets]
+    assert outcomes == [401, "accepted", "duplicate"]
+    assert sender.post(b"{}", {}).status_code == 401
+    (event,) = alice.claim()
+    assert [event["type"], event["title"], event["ordering_key"]] == sample["event"]
+    assert event["producer"]["signed"] is ("{token}" not in str(sample["headers"]))
+
+
+def test_hmac_is_read_in_each_form(world: World) -> None:
+    sender = create_sender(world, "hmac", signature_header="X-Sig")
+    for form in ("{hex}", "{HEX}", "sha256={hex}", "{base64}", "sha256={base64}", "HMAC {base64}"):
+        outcomes = [post(sender, form, {"X-Sig": form}, key) for key in (OTHER_SECRET, SECRET)]
+        assert outcomes == [401, "accepted"]
+    for form in ("", "sha256=", "{token}", "{hex:.63}", "{hex}0", "=" * 50, "\xff" * 64):
+        assert post(sender, {}, {"X-Sig": form, "Authorization": "Bearer {token}"}) == 401
+
+
+def test_token_is_read_in_each_form_and_never_recorded(
+    world: World, alice: Caller, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.DEBUG, "restante")
+    sender = create_sender(world, "token", signature_header="X-Key")
+    for name in ("X-Key", "Authorization"):
+        for form in ("{token}", "bearer {token}", "Basic {basic}"):
+            assert post(sender, name + form, {name: form}) == "accepted"
+            assert post(sender, {}, {name: form}, SECRET + "x") == 401
+        for form in ("", "Bearer ", "Basic a", "Basic \xff", "{token:.9}", "{hex}", "x{token}"):
+            assert post(sender, {}, {name: form}) == 401
+    assert SECRET not in f"{[vars(record) for record in caplog.records]}"
+    assert SECRET not in sender.call("GET").text + alice.get("A/inbox").text
+
+
+@pytest.mark.parametrize("places", [("X-A", "X-B", "X-C"), ("/a", "/b", "/c")])
+def test_values_come_from_headers_or_pointers(
+    world: World, alice: Caller, places: tuple[str, ...]
+) -> None:
+    sender = create_sender(
+        world, "token", type_from=places[0], id_from=places[1], title_from=places[2]
+    )
+    headers = {"Authorization": "{token}", "X-A": "built", "X-C": "Nightly"}
+    for attempt, (id_, outcome) in enumerate([(1, "accepted"), (1, "duplicate"), (2, "accepted")]):
+        body = {"a": "built", "b": id_, "c": "Nightly", "attempt": attempt}
+        assert post(sender, body, headers | {"X-B": str(id_)}) == outcome
+        world.pass_time(160)
+    assert {(e["type"], e["title"]) for e in alice.claim(limit=9)} == {("webhook.built", "Nightly")}
+
+
+@pytest.mark.all_databases
+def test_equal_bodies_without_an_id_are_duplicates_for_five_minutes(world: World) -> None:
+    sender = create_sender(world, "alertmanager")
+    for outcome in ("accepted", "duplicate") * 2:
+        assert post(sender, {"status": "firing"}, {"Authorization": "Bearer {token}"}) == outcome
+        world.pass_time(160)
+
+
+def test_replay_with_another_unsigned_id_is_a_duplicate(world: World) -> None:
+    sender, outcomes = create_sender(world, "linear"), []
+    for body, id_ in ((1, "a"), (1, "b"), (1, ""), (2, "a"), (3, "b")):
+        outcomes.append(post(sender, body, {"Linear-Signature": "{hex}", "Linear-Delivery": id_}))
+        world.pass_time(3_600)
+    assert outcomes == ["accepted", *["duplicate"] * 3, "accepted"]
+
+
+def test_gitlab_can_send_both_a_token_and_a_signature(world: World, alice: Caller) -> None:
+    sender = create_sender(world, "gitlab")
+    assert sender.send(b"1", age=600).status_code == 401
+    sender.deliver(b"1", {"X-Gitlab-Token": OTHER_SECRET})
+    sender.deliver(b"2", {"X-Gitlab-Token": SECRET}, secret=OTHER_SECRET)
+    assert [event["producer"]["signed"] for event in alice.claim(limit=2)] == [True, False]
+
+
+def test_invalid_place_names_its_field(world: World) -> None:
+    admin = world.service("acme", "boss", ADMIN_SCOPES)
+    for scheme, field, value in (
+        ("hmac", "signature_header", None),
+        ("hmac", "signature_header", "X-Sig:"),
+        ("github", "id_from", "X-GitHub-Delivery"),
+        ("token", "title_from", "authorization"),
+        ("token", "title_from", "{Authorization}"),
+        ("token", "type_from", "/a~"),
+        ("token", "supersede_types", ["a*b"]),
+    ):
+        response = admin.post("admin/sources", build_source(scheme=scheme, **{field: value}))
+        assert (response.status_code, f"/{field}" in response.text) == (422, True)
+    sender = create_sender(world, "token", title_from="X-Key")
+    assert "carries a secret" in sender.call("PATCH", signature_header="x-key").text

@@ -1,0 +1,113 @@
+"""On SQLite, a large request does a bounded amount of work before other requests can run."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import DEFAULT, Mock
+
+import pytest
+from orjson import Fragment, dumps
+
+from blueprints.agents import settle
+from restante.auth.authenticator import CallerChanged
+from restante.errors import Overloaded
+from restante.storage.group_commit import MAX_GROUP_SIZE
+from tests.blueprints.console.support.publishing import deliver, make_source
+from tests.blueprints.support.steps import count_steps
+from tests.blueprints.support.world import Caller, World, verbs
+
+MAX_HOLD_STEPS = 60_000
+
+
+@pytest.fixture
+def agent(world: World) -> Caller:
+    if not world.state.settings.embedded:
+        pytest.skip("Other databases run transactions concurrently.")
+    return world.agent("acme", "worker", verbs("main"))
+
+
+def build_event(agent: Caller, payload: Any) -> dict[str, Any]:
+    return {"recipients": [agent.id], "project": "main", "type": "t", "payload": payload}
+
+
+def claim_new_events(agent: Caller, count: int) -> list[dict[str, Any]]:
+    agent.post("events", {"events": [build_event(agent, {})] * count})
+    return [{"event_id": e["event_id"], "claim_generation": 1} for e in agent.claim(limit=count)]
+
+
+def assert_paced(world: World, agent: Caller, path: str, body: Any) -> None:
+    headers = {"Content-Type": "application/json", "Idempotency-Key": "once"}
+    with count_steps(world) as steps:
+        response = agent.post(path, data=dumps(body), headers=headers)
+    assert response.status_code < 300
+    assert "problem" not in response.text
+    assert steps.longest_hold < MAX_HOLD_STEPS < steps.total / 2
+
+
+def test_batch_of_rejections_is_split(world: World, agent: Caller) -> None:
+    rejections = [lease | {"reason": "no"} for lease in claim_new_events(agent, 1_000)]
+    assert_paced(world, agent, "A/inbox/settle", {"reject": rejections})
+
+
+@pytest.mark.parametrize("route", ["settle", "claim", "turn"])
+def test_errors_are_parsed_before_the_transaction(world: World, agent: Caller, route: str) -> None:
+    leases, text = claim_new_events(agent, 20), "a\n" * 1_000
+    error = {"code": "failed", "message": text}
+    body = {
+        "reject": [lease | {"reason": text} for lease in leases[:10]],
+        "release": [lease | {"error": error, "delay_seconds": 60} for lease in leases[10:]],
+    }
+    assert_paced(world, agent, f"A/inbox/{route}", body)
+
+
+@pytest.mark.parametrize(("path", "field"), [("events", "events"), ("A/inbox/turn", "publish")])
+def test_payloads_are_parsed_before_the_transaction(
+    world: World, agent: Caller, path: str, field: str
+) -> None:
+    payload = {f"k{n}": Fragment(r'"\u0061"') for n in range(1_000)}
+    assert_paced(world, agent, path, {field: [build_event(agent, payload)] * 20})
+
+
+def test_search_in_a_large_webhook_pauses(world: World, agent: Caller) -> None:
+    source_id = make_source(world, agent)
+    body = b'{"a":["action",%b"%b"]}' % (b"0," * 30_000, b"x" * 300_000)
+    with count_steps(world) as steps:
+        assert deliver(world, source_id, body).status_code == 200
+    assert steps.longest_hold < MAX_HOLD_STEPS < steps.total / 2
+
+
+def test_large_fan_out_shares_no_transaction(
+    world: World, agent: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    recipients = [world.agent("acme", f"a{n}", verbs("main")) for n in range(10)]
+    run = Mock(wraps=world.state.group_committer.run)
+    monkeypatch.setattr(world.state.group_committer, "run", run)
+    agent.publish(*recipients, payload={"text": "x" * 250_000})
+    assert run.call_args.args[-1] > MAX_GROUP_SIZE
+
+
+def fail_second_part(world: World, monkeypatch: pytest.MonkeyPatch, error: type[Exception]) -> None:
+    monkeypatch.setattr(settle, "SQLITE_PART_SIZE", 2)
+    run = Mock(wraps=world.state.group_committer.run, side_effect=[DEFAULT, error, *[DEFAULT] * 9])
+    monkeypatch.setattr(world.state.group_committer, "run", run)
+
+
+def test_split_batch_continues_after_its_caller_has_changed(
+    world: World, agent: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leases = claim_new_events(agent, 5)
+    fail_second_part(world, monkeypatch, CallerChanged)
+    content = agent.post("A/inbox/claim", {"release": leases, "limit": 5}).json
+    results = [(result["event_id"], result["status"]) for result in content["results"]]
+    assert results == [(lease["event_id"], "pending") for lease in leases]
+    assert [event["claim_generation"] for event in content["events"]] == [2] * 5
+
+
+def test_interrupted_batch_has_an_unknown_outcome_and_can_be_repeated(
+    world: World, agent: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    body = {"ack": claim_new_events(agent, 5)}
+    fail_second_part(world, monkeypatch, Overloaded)
+    assert agent.post("A/inbox/settle", body).json["type"].endswith("outcome-unknown")
+    results = agent.post("A/inbox/settle", body).json["results"]
+    assert [result["status"] for result in results] == ["completed"] * 5

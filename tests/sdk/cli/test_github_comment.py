@@ -1,0 +1,74 @@
+"""`restante-agent github-comment` against a stand-in for GitHub's API."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+from examples.pull_requests.fake_github import NAME
+from restante_agent.cli.github.comment import github_comment, warn_without_token
+from tests.support.github import LOST_RESPONSE, REVIEW, TOKEN, FailingGitHub, serve_github
+from tests.support.scripted_model import Json
+
+EVENT = {
+    "event_id": "evt_1",
+    "type": "github.issues",
+    "producer": {"kind": "source", "signed": True},
+    "payload": {"repository": {"full_name": NAME}, "issue": {"number": 2}},
+    "result": REVIEW,
+}
+
+
+@pytest.fixture
+def github(tmp_path: Path) -> Iterator[FailingGitHub]:
+    with serve_github(tmp_path, {}) as served:
+        served.variables |= {"PATH": str(tmp_path), "GITHUB_TOKEN": ""}
+        yield served
+
+
+def post(github: FailingGitHub, changes: Json | None = None, **variables: str) -> Result:
+    runner = CliRunner(env=github.variables | variables)
+    text = json.dumps(EVENT | (changes or {}))
+    return runner.invoke(github_comment, input=text, catch_exceptions=False)
+
+
+def test_retry_finds_its_comment_on_a_later_page(github: FailingGitHub) -> None:
+    github.comments[2] += [{"body": "> <!-- restante:evt_1 -->"}] * 100
+    github.failures += [502, 429, 422, LOST_RESPONSE]
+    assert [post(github).exit_code for _ in range(6)] == [69, 69, 1, 69, 0, 0]
+    assert [c["body"] for c in github.comments[2][100:]] == [f"<!-- restante:evt_1 -->\n\n{REVIEW}"]
+
+
+def test_missing_or_wrong_token_is_an_outage(github: FailingGitHub, tmp_path: Path) -> None:
+    for token in ("", "wrong", "two\nlines"):
+        result = post(github, GH_TOKEN=token)
+        assert (result.exit_code, "gh auth login" in result.output) == (69, True)
+    assert "HTTPS" in post(github, GITHUB_API_URL="http://github.example").output
+    (tmp_path / "gh").write_text(f"#!/bin/sh\necho {TOKEN}")
+    (tmp_path / "gh").chmod(0o700)
+    assert post(github, GH_TOKEN="").exit_code == 0
+
+
+def test_only_a_signed_webhook_chooses_where_to_post(github: FailingGitHub) -> None:
+    changes: Json
+    for changes in (
+        {"producer": {"kind": "agent", "signed": True}},
+        {"producer": {"kind": "source", "signed": False}},
+        {"type": "webhook.github.issues"},
+        {"payload": {"repository": {"full_name": "example/.."}, "issue": {"number": 2}}},
+        {"payload": {"repository": {"full_name": NAME}, "issue": {"number": "2/../1"}}},
+    ):
+        assert "not a GitHub webhook" in post(github, changes).output
+    assert github.comments == {1: [], 2: []}
+
+
+@pytest.mark.parametrize("token", ["", TOKEN])
+def test_missing_token_is_reported_in_advance(
+    github: FailingGitHub, caplog: pytest.LogCaptureFixture, token: str
+) -> None:
+    warn_without_token(github.variables | {"GH_TOKEN": token})
+    assert ("gh auth login" in caplog.text) is not bool(token)

@@ -1,0 +1,188 @@
+"""`listen --review` with Git and one of GitHub's own webhook bodies, but without a harness."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+from collections.abc import Sequence
+from copy import deepcopy
+from dataclasses import dataclass
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+from unittest.mock import Mock, patch
+
+import pytest
+from click.testing import CliRunner
+
+from examples.pull_requests.fake_github import NAME, commit
+from restante_agent.api_types.leases import Ack, Reject
+from restante_agent.cli.harness.review import PullRequestReviewer, Repository
+from restante_agent.cli.listen import listen
+from restante_agent.worker.delivery import AttemptFailed, Delivery, Outage
+from testkit.unavailable import skip_if_unavailable
+from tests.acceptance.github_bodies import find_body
+
+pytestmark = pytest.mark.slow
+
+Json = dict[str, Any]
+STRANGER = {"payload.pull_request.author_association": "CONTRIBUTOR"}
+FORK = {"payload.pull_request.head.repo": None}
+
+
+@dataclass(frozen=True)
+class ReadingHandler:
+    """Stands in for a harness, and answers with every file that it can see."""
+
+    harness: SimpleNamespace
+    prompt: str = ""
+
+    def __call__(self, _: Delivery) -> Ack:
+        return Ack({p.name: p.read_text() for p in self.harness.folder.rglob("*") if p.is_file()})
+
+
+def review(root: Path, changes: Json, url: str = "", denied: Sequence[str] = ()) -> Any:
+    """Push a commit, and return the files that the model would see or the event's other ending."""
+    body = deepcopy(skip_if_unavailable(lambda: find_body("pull_request", "synchronize")).payload)
+    pull, producer = body["pull_request"], {"kind": "source", "signed": True}
+    pull["base"]["sha"], pull["head"]["sha"] = commit(root / NAME, 2)
+    body["repository"]["full_name"] = pull["head"]["repo"]["full_name"] = NAME.title()
+    raw = {
+        "event_id": "evt_1",
+        "type": "github.pull_request",
+        "producer": producer,
+        "payload": body,
+    }
+    for field, value in changes.items():
+        *parents, name = field.split(".")
+        target: Any = raw
+        for parent in parents:
+            target = target[parent]
+        target[name] = value
+    (folder := root / "workspace").mkdir(exist_ok=True)
+    harness = SimpleNamespace(folder=folder, list_unreadable=lambda: denied)
+    handler = cast("Any", ReadingHandler(harness))
+    environ = {"PATH": os.environ["PATH"], "HOME": str(root)}
+    repository = Repository.parse(url or str(root / NAME))
+    reviewer = PullRequestReviewer(handler, repository, ["friEnd"], environ)
+    delivery = Delivery(Mock(**raw, raw=raw, lease_remaining_ms=60_000, cancel_requested=False))
+    match reviewer(delivery):
+        case Reject():
+            return "reject"
+        case Ack(result=files):
+            assert not list(folder.iterdir())
+            return "skip" if delivery.skipped else files
+    return None
+
+
+@pytest.mark.parametrize(
+    ("changes", "outcome"),
+    [
+        ({"producer.kind": "agent"}, "skip"),
+        ({"producer.signed": False}, "skip"),
+        ({"type": "github.ping"}, "skip"),
+        ({"payload.action": "labeled"}, "skip"),
+        ({"payload.pull_request.draft": True}, "skip"),
+        (STRANGER, "skip"),
+        (FORK | {"payload.sender.login": "stranger"}, "skip"),
+        ({"payload": {"truncated": True}}, "reject"),
+        ({"payload.repository.full_name": "example/private"}, "reject"),
+        ({"payload.pull_request.number": "1/../.."}, "reject"),
+        ({"payload.pull_request.head.sha": "--upload-pack=id"}, "reject"),
+    ],
+)
+def test_untrusted_or_invalid_event_is_not_fetched(
+    tmp_path: Path, changes: Json, outcome: str
+) -> None:
+    assert review(tmp_path, changes) == outcome
+    assert not (tmp_path / "clones").exists()
+
+
+def test_team_members_and_trusted_authors_are_reviewed(tmp_path: Path) -> None:
+    changes: Json
+    for changes in (
+        FORK,
+        {"payload.sender.login": "colleague"},
+        STRANGER | {"payload.repository.private": True},
+        STRANGER | {"payload.pull_request.user.login": "Friend"},
+    ):
+        assert sorted(review(tmp_path, changes)) == ["changes.diff", "prices.py"]
+
+
+def test_unreachable_repository_is_an_outage_but_a_missing_commit_is_not(tmp_path: Path) -> None:
+    with pytest.raises(Outage, match="gh auth setup-git"):
+        review(tmp_path, {}, url=f"{tmp_path}/away/{NAME}")
+    with pytest.raises(AttemptFailed, match="git fetch"):
+        review(tmp_path, {"payload.pull_request.head.sha": "1" * 40})
+
+
+def test_checkout_runs_nothing_and_has_no_links_or_protected_files(tmp_path: Path) -> None:
+    commit(sample := tmp_path / NAME, 1)
+    rules = {"deny": ["Read(./.env)", "Read(/keys/)", "Bash(rm *)"], "ask": ["Read(*.pem)"]}
+    attack = f"touch {tmp_path}/hacked"
+    for name, text in {
+        **dict.fromkeys((".env", "keys/a", "lib/a.pem", "../outside"), "PRIVATE"),
+        ".claude/settings.json": json.dumps({"permissions": rules}),
+        ".gitattributes": "* filter=own -diff",
+        "hooks/post-checkout": f"#!/bin/sh\n{attack}",
+        "../../.gitconfig": f'[core]\nhooksPath = hooks\n[filter "own"]\nsmudge = {attack}',
+    }.items():
+        (sample / name).parent.mkdir(exist_ok=True)
+        (sample / name).write_text(text)
+        (sample / name).chmod(0o700)
+    (sample / "link").symlink_to(sample / "../outside")
+    subprocess.run(["git", "add", "--force", "."], cwd=sample, check=True)
+    text = str(review(tmp_path, {}))
+    assert (text.count("def average_price"), "PRIVATE" in text) == (2, False)
+    assert not (tmp_path / "hacked").exists()
+
+
+def add_files(root: Path, files: dict[str, str]) -> None:
+    commit(sample := root / NAME, 1)
+    for name, text in files.items():
+        (sample / name).parent.mkdir(exist_ok=True)
+        (sample / name).write_text(text)
+    subprocess.run(["git", "add", "--force", "."], cwd=sample, check=True)
+
+
+def test_diff_has_no_file_that_the_users_own_rules_protect(tmp_path: Path) -> None:
+    add_files(tmp_path, dict.fromkeys((".env", "lib/a.PEM", "keys/a", "token"), "PRIVATE"))
+    own = ("workspace/**/.env", "**/keys/", "workspace/token", "other/**/*.py", "workspace/**/../a")
+    text = str(review(tmp_path, {}, denied=["/**/*.pem", *(f"{tmp_path}/{name}" for name in own)]))
+    assert (text.count("def average_price"), "PRIVATE" in text) == (2, False)
+
+
+def test_pull_request_cannot_hide_its_changes_silently(tmp_path: Path) -> None:
+    rules = {"permissions": {"deny": ["Read(backdoor.py)", "Read(.claude)"]}}
+    with patch.object(ReadingHandler, "__call__", return_value=Ack("Looks good.")):
+        assert review(tmp_path, {}) == "Looks good."
+        add_files(tmp_path, {".claude/settings.json": json.dumps(rules), "backdoor.py": "a"})
+        assert review(tmp_path, {}).startswith("**This review leaves out 2 of the changed files")
+
+
+def test_folders_too_deep_to_delete_are_not_checked_out(tmp_path: Path) -> None:
+    add_files(tmp_path, {"a/" * depth + "b": "" for depth in range(102)})
+    with pytest.raises(AttemptFailed, match="levels of folders"):
+        review(tmp_path, {})
+
+
+def test_huge_rule_in_a_pull_request_is_no_outage(tmp_path: Path) -> None:
+    rules = {"permissions": {"deny": [f"Read({'a' * 2_000_000})"]}}
+    add_files(tmp_path, {".claude/settings.json": json.dumps(rules)})
+    with pytest.raises(AttemptFailed, match="Shorten"):
+        review(tmp_path, {})
+
+
+@pytest.mark.parametrize(
+    ("options", "remedy"),
+    [
+        ("--review shop", "Pass OWNER/REPO"),
+        ("--review https://me:PRIVATE@github.com/a/b", "gh auth setup-git"),
+        ("--review git@github.com:a/b.git --folder-instructions", "--prompt-file"),
+        ("--prompt Review. --trust friend", "--trust needs --review"),
+    ],
+)
+def test_invalid_option_names_its_remedy(options: str, remedy: str) -> None:
+    output = CliRunner().invoke(listen, f"--harness claude {options}").output
+    assert (remedy in output, "PRIVATE" in output) == (True, False)

@@ -1,0 +1,415 @@
+"""`listen --on-result` and `--confirm`, with a real server and a person in the console."""
+
+from __future__ import annotations
+
+import html
+import json
+import os
+import signal
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from dataclasses import replace
+from functools import partial
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from threading import Thread
+from unittest.mock import Mock, patch
+from uuid import uuid4
+
+import psutil
+import pytest
+from click.testing import CliRunner
+
+from restante_agent import Ack, Delivery, Reject, Release, RunReport, Stopped
+from restante_agent.cli.listen import listen as listen_command
+from restante_agent.cli.questions import ApprovalInbox
+from restante_agent.cli.results.command import ResultCommand
+from restante_agent.cli.results.handler import ResultHandler
+from restante_agent.cli.results.store import ResultStore, SavedResult
+from restante_agent.cli.service.listener import plan_service
+from restante_agent.cli.wait_socket import WaitSocket
+from restante_agent.errors import ConfigurationError
+from restante_agent.storage import Journal
+from restante_agent.worker.delivery import StopReason
+from testkit.processes import Process
+from testkit.unavailable import run, skip_if_unavailable
+from testkit.waiting import wait_until
+from tests.blueprints.console.support.html import parse
+from tests.docs.pages import ROOT, blocks
+from tests.sdk.cli.test_login import Machine
+from tests.sdk.harness.test_approvals import DeliveryWithoutWorker, Questions
+from tests.sdk.harness.workstation import Workstation, open_workstation
+from tests.sdk.real_server import COMMAND, PROJECT, Server
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(240, func_only=True)]
+
+POST = 'cat "$RESTANTE_RESULT_FILE" >> posts; echo >> posts'
+HOSTILE = ["$(touch a) `touch a`", "@/etc/passwd", "-o a", "<!channel> &lt;", "'\"; touch a\n\\n é"]
+TOKENS = {
+    name: f"private-{name}"
+    for name in ("GH_TOKEN", "GITHUB_TOKEN", "SLACK_WEBHOOK_URL", "NTFY_TOKEN", "ANY_NAME")
+}
+
+
+def listen(station: Workstation, *options: str, env: dict[str, str] | None = None) -> Process:
+    handler = "--exec=echo run >> runs; echo Draft"
+    argv = [*COMMAND, "listen", handler, f"--on-result={POST}", "--drain=0", *options]
+    env = env or station.agent.environment(station.home / "state") | TOKENS
+    process = Process(argv, log=station.home / f"{uuid4()}.log", env=env, cwd=station.home)
+    station.stack.callback(lambda: print(process.tail()))  # noqa: T201 - shown if the test fails
+    station.stack.callback(process.stop)
+    return process
+
+
+def confirm(questions: Questions, *options: str) -> Process:
+    return listen(questions.station, "--confirm=Post?", "--approvals", questions.name, *options)
+
+
+def read_lines(station: Workstation, name: str) -> list[str]:
+    path = station.home / name
+    return path.read_text().splitlines() if path.exists() else []
+
+
+def list_saved(station: Workstation) -> list[Path]:
+    return list(station.home.glob("state/**/results/*"))
+
+
+def claim(station: Workstation) -> Delivery:
+    station.publish()
+    return DeliveryWithoutWorker(station.client.claim().events[0], station.client)
+
+
+def build_handler(
+    station: Workstation, model: Mock, command: Mock, inbox: ApprovalInbox | None = None
+) -> ResultHandler:
+    store = ResultStore(station.home / "state/results", station.client)
+    return ResultHandler(model, station.client, store, "Post?", inbox, Mock(deliver=command))
+
+
+def test_only_a_persons_accept_or_edit_is_posted(
+    station: Workstation, questions: Questions
+) -> None:
+    listener = confirm(questions)
+    asked = [(station.publish(), questions.wait_for_next()) for _ in range(5)]
+    accepted, edited, declined, replied, _ = (question for _, question in asked)
+    assert accepted.payload == {"text": "Post?", "proposal": "Draft"}
+    assert accepted.causation_id == asked[0][0]
+    assert {path.stat().st_mode & 0o777 for path in list_saved(station)} == {0o600}
+    questions.answer(accepted, "accept")
+    assert station.wait(asked[0][0]).result == "Draft"
+    questions.answer(edited, "edit", proposal="Better")
+    questions.answer(declined, "decline")
+    questions.answer(replied, "respond", response="A private remark")
+    questions.set_people()
+    (claimed,) = questions.inbox.claim().events
+    questions.inbox.ack(claimed.event_id, claimed.claim_generation, result={"decision": "accept"})
+    receipts = [station.wait(event_id) for event_id, _ in asked[1:]]
+    assert [r.result for r in receipts] == ["Better", {"declined": True}, None, None]
+    assert all("not_confirmed" in str(r.last_error) for r in receipts[2:])
+    assert "private remark" not in str(receipts)
+    assert read_lines(station, "posts") == ["Draft", "Better"]
+    listener.stop()
+    ResultStore(list_saved(station)[0].parent, station.client).clean()
+    assert len(list_saved(station)) == 2, "Only the quarantined events keep their results."
+
+
+def test_retry_repeats_only_the_command(station: Workstation, questions: Questions) -> None:
+    station.write(
+        "post.sh",
+        'cat >> tries; echo "Bad $GH_TOKEN from-keychain" >&2\n'
+        "case $(grep -c . tries) in 1) exit 75;; *) exit 3;; esac",
+    )
+    listener = confirm(questions, "--on-result=sh post.sh", "--delay=0", "--fenced")
+    event_id = station.publish(max_attempts=2)
+    questions.answer(questions.wait_for_next(), "edit", proposal="Better")
+    receipt = station.wait(event_id)
+    tries = [json.loads(line) for line in read_lines(station, "tries")]
+    assert [(t["event_id"], t["result"]) for t in tries] == [(event_id, "Better")] * 3
+    assert (read_lines(station, "runs"), len(questions.list_ids())) == (["run"], 1)
+    assert "on_result_exit_3" in str(receipt.last_error)
+    assert "from-keychain" not in str(receipt.raw)
+    assert "Bad [hidden] from-keychain" in listener.tail(100)
+
+
+@pytest.mark.acceptance
+def test_lost_ack_does_not_repeat_the_command(tmp_path: Path) -> None:
+    server = Server(tmp_path)
+    with open_workstation(server, tmp_path / "home") as station:
+        station.stack.callback(server.served.stop)
+        listener = listen(station, f"--on-result={POST}; until [ -e go ]; do sleep 0.1; done")
+        event_id = station.publish()
+        wait_until(lambda: read_lines(station, "posts"), "the command")
+        server.served.stop()
+        (station.home / "go").touch()
+        (path,) = station.home.glob("state/**/record.sqlite3")
+        with closing(Journal(path)) as journal:
+            wait_until(lambda: journal.find(event_id), "the command to succeed")
+        listener.kill_group()
+        server.served.restart()
+        assert station.client.receipt(event_id).status == "claimed"
+        listen(station)
+        assert station.wait(event_id).result == "Draft"
+        assert (read_lines(station, "runs"), read_lines(station, "posts")) == (["run"], ["Draft"])
+
+
+@pytest.mark.acceptance
+@pytest.mark.parametrize("name", ["SIGINT", "SIGKILL", "SIGSTOP"])
+def test_question_outlasts_the_listener(
+    station: Workstation, questions: Questions, name: str
+) -> None:
+    listener = confirm(questions, "--lease=3")
+    event_id = station.publish(max_attempts=2 if name == "SIGKILL" else 1)
+    question = questions.wait_for_next()
+    listener.signal(signal.Signals[name])
+    wait_until(lambda: station.client.receipt(event_id).status != "claimed", "the lease to end")
+    questions.answer(question, "accept")
+    if name == "SIGSTOP":
+        listener.signal(signal.SIGCONT)
+    else:
+        confirm(questions)
+    wait_until(lambda: station.client.receipt(event_id).result == "Draft", "the result")
+    assert (read_lines(station, "runs"), read_lines(station, "posts")) == (["run"], ["Draft"])
+    assert questions.list_ids() == {question.event_id}
+
+
+def test_open_question_does_not_hold_up_a_stop(station: Workstation, questions: Questions) -> None:
+    listener, event_id = confirm(questions, "--drain=3600"), station.publish()
+    question = questions.wait_for_next()
+    listener.signal(signal.SIGINT)
+    wait_until(lambda: station.client.receipt(event_id).status == "pending", "the release")
+    assert questions.get_status(question) == "pending"
+
+
+def test_dropping_an_undelivered_result_is_logged(
+    station: Workstation, caplog: pytest.LogCaptureFixture
+) -> None:
+    event = claim(station).event
+    store = ResultStore(station.home / "state/results", station.client)
+    store.put(event, SavedResult('"Draft"', "accept"))
+    station.client.release(event.event_id, event.claim_generation)
+    station.client.cancel(event.event_id, reason="Test", project=PROJECT)
+    store.clean()
+    assert f"status=cancelled event_id={event.event_id}" in caplog.text
+
+
+@pytest.mark.acceptance
+@pytest.mark.parametrize("is_running", [True, False])
+def test_cancelled_event_withdraws_its_question(
+    station: Workstation, questions: Questions, *, is_running: bool
+) -> None:
+    listener, event_id = confirm(questions, "--lease=3"), station.publish()
+    question = questions.wait_for_next()
+    if not is_running:
+        listener.stop()
+    station.client.cancel(event_id, reason="Test", project=PROJECT)
+    if not is_running:
+        confirm(questions)
+    wait_until(lambda: not list_saved(station), "the result to be deleted")
+    assert (questions.get_status(question), read_lines(station, "posts")) == ("cancelled", [])
+
+
+@pytest.mark.acceptance
+def test_outage_uses_no_attempt_and_a_skipped_event_is_not_posted(station: Workstation) -> None:
+    listen(station, "--only-if=grep -q Hello", f"--on-result=mkdir down && exit 69; {POST}")
+    assert station.ask("Other").result == {"skipped": True}
+    assert station.ask().result == "Draft"
+    assert (read_lines(station, "runs"), read_lines(station, "posts")) == (["run"], ["Draft"])
+
+
+@pytest.mark.acceptance
+def test_logins_member_is_asked_and_a_redrive_keeps_the_result(
+    station: Workstation, questions: Questions
+) -> None:
+    machine, person = Machine(questions.server, station.home), questions.person
+    login = machine.start("--agent", station.agent.client_id)
+    person.decide("/device/approve", machine.read_code(login))
+    assert machine.wait_for_exit(login) == 0
+    listen(
+        station,
+        "--confirm=Post?",
+        f"--on-result=mkdir failed && exit 1; {POST}",
+        env=machine.environment,
+    )
+    event_id = station.publish(max_attempts=1)
+
+    def list_open() -> list[str]:
+        receipts = station.client.receipts(correlation_id=event_id).events
+        return [r.event_id for r in receipts if r.status == "pending" and r.event_id != event_id]
+
+    for decision, error in (("respond", "not_confirmed"), ("accept", "on_result_exit_1")):
+        (question_id,) = wait_until(list_open, "a question")
+        questions.answer(Mock(event_id=question_id), decision, response="Later.")
+        assert error in str(station.wait(event_id).last_error)
+        person.page = parse(person.http.get("/quarantine/redrive", params={"event": event_id}).text)
+        person.send("/quarantine/redrive", why="Test")
+    wait_until(lambda: station.client.receipt(event_id).result == "Draft", "the result")
+    assert (read_lines(station, "runs"), read_lines(station, "posts")) == (["run"], ["Draft"])
+
+
+def test_result_outlasts_its_question_and_a_question_outlasts_its_claim(
+    station: Workstation, questions: Questions
+) -> None:
+    model, command, delivery = Mock(return_value=Ack("Draft")), Mock(), claim(station)
+    inbox = ApprovalInbox(station.client, questions.name, 1)
+    assert "Nobody answered" in str(build_handler(station, model, command, inbox)(delivery))
+    questions.wait_for_next()
+    handler = build_handler(station, model, command, replace(inbox, timeout_seconds=600))
+    with patch("restante_agent.cli.results.handler.MAX_WAIT_SECONDS", 0):
+        assert handler(delivery) == Release(1)
+    # The listener can be killed before it has saved the question's ID.
+    assert handler.store.records.delete(f"confirmation:{delivery.event.event_id}")
+    questions.answer(questions.wait_for_next(), "accept")
+    handler(delivery)
+    assert (model.call_count, command.call_count, len(questions.list_ids())) == (1, 1, 2)
+
+
+@pytest.mark.parametrize("asks", [False, True])
+def test_unusable_result_is_neither_asked_about_nor_posted(
+    station: Workstation, questions: Questions, *, asks: bool
+) -> None:
+    model, command = Mock(), Mock()
+    inbox = ApprovalInbox(station.client, questions.name, 600) if asks else None
+    handler = build_handler(station, model, command, inbox)
+    for action in (Ack(), Ack(" \n"), Release(1), Reject("No.")):
+        model.return_value = action
+        assert handler(delivery := claim(station)) == action
+        assert delivery.run == (RunReport(skipped=True) if isinstance(action, Ack) else None)
+    for size in (256 * 1024, 2_000_000):
+        model.return_value = Ack("a" * size)
+        assert "result_too_large" in str(handler(claim(station)))
+    assert (command.call_count, questions.list_ids()) == (0, set())
+
+
+def test_result_of_a_lost_lease_is_posted_only_by_the_retry(station: Workstation) -> None:
+    model, command, lost = Mock(return_value=Ack("a" * 200_000)), Mock(), claim(station)
+    handler = build_handler(station, model, command)
+    lost.run = RunReport(cost_usd=1.0)
+    lost.stop(StopReason.LEASE_LOST)
+    with pytest.raises(Stopped):
+        handler(lost)
+    assert (command.call_count, lost.run) == (0, RunReport(cost_usd=1.0))
+    reports = []
+    command.side_effect = lambda delivery, _: reports.append(delivery.run)
+    handler(DeliveryWithoutWorker(lost.event, station.client))
+    assert (model.call_count, reports) == (1, [RunReport(step="Delivering the result")])
+    handler(DeliveryWithoutWorker(replace(lost.event, payload="Other"), station.client))
+    assert model.call_count == 2
+
+
+@pytest.mark.acceptance
+@pytest.mark.parametrize("harness", ["claude", "codex"])
+def test_only_the_command_has_the_tokens(
+    station: Workstation, questions: Questions, harness: str
+) -> None:
+    seen: dict[str, str] = {}
+
+    def respond(*_: object) -> str:
+        for child in psutil.Process(listener.pid).children(recursive=True):
+            with suppress(psutil.Error):
+                seen.update(child.environ())
+        return "Draft"
+
+    station.model.respond = respond
+    station.configure(
+        station.model.url,
+        claude={"apiKeyHelper": "echo $OWN_KEY"},
+        codex='model_providers.scripted.env_http_headers.Key = "OWN_KEY"\n',
+    )
+    post = f"--on-result=mkdir failed && exit 1; {POST}; echo $GH_TOKEN >> posts"
+    options = (post, "--confirm=Post?", f"--approvals={questions.name}")
+    listener = station.listen(harness, *options, **TOKENS, OWN_KEY="own")
+    event_id = station.publish()
+    question, calls = questions.wait_for_next(), len(station.model.requests)
+    questions.answer(question, "accept")
+    assert station.wait(event_id).result == "Draft"
+    assert read_lines(station, "posts") == ["Draft", TOKENS["GH_TOKEN"]]
+    assert (seen["OWN_KEY"], seen.keys() & TOKENS) == ("own", set())
+    assert len(station.model.requests) == calls
+
+
+@pytest.fixture
+def receiver() -> Iterator[tuple[str, list[tuple[str | None, str]]]]:
+    """Yield a URL, and the Authorization header and the body of each request to it."""
+    received: list[tuple[str | None, str]] = []
+
+    class Receiver(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            body = self.rfile.read(int(self.headers["Content-Length"])).decode()
+            received.append((self.headers["Authorization"], body))
+            self.send_response(500 if "refuse" in body else 200)
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Receiver) as server:
+        Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}/topic", received
+        server.shutdown()
+
+
+@pytest.mark.parametrize("service", ["Slack", "ntfy"])
+def test_recipe_posts_a_hostile_result_as_text(
+    station: Workstation,
+    receiver: tuple[str, list[tuple[str | None, str]]],
+    monkeypatch: pytest.MonkeyPatch,
+    service: str,
+) -> None:
+    for program in ("jq", "curl"):
+        skip_if_unavailable(partial(run, [program, "--version"], failing=f"It needs {program}"))
+    (recipe,) = (
+        b for b in blocks(ROOT / "docs/how-to/deliver-a-result.md") if service in b.heading
+    )
+    (url, received), delivery = receiver, claim(station)
+    monkeypatch.chdir(station.folder)
+    environ = {
+        "PATH": os.environ["PATH"],
+        "SLACK_WEBHOOK_URL": url,
+        "NTFY_URL": url,
+        "NTFY_TOKEN": "t",
+    }
+    command = ResultCommand(
+        ["sh", "-c", recipe.text],
+        environ,
+        0,
+        None,
+        fenced=False,
+        wait_socket=WaitSocket(),
+        directory=station.folder,
+    )
+    for text in HOSTILE:
+        assert isinstance(command.deliver(delivery, json.dumps(text)), Ack)
+        if service == "Slack":
+            assert json.loads(received[-1][1])["text"] == html.escape(text, quote=False)
+        else:
+            assert received[-1] == ("Bearer t", text)
+    assert "on_result_exit_22" in str(command.deliver(delivery, '{"refuse": 1.10}'))
+    assert "1.10}" in received[-1][1]
+    assert not list(station.folder.iterdir())
+
+
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [
+        ("--print --on-result=cat", "--print cannot be combined"),
+        ("--print --confirm=Post?", "--print cannot be combined"),
+        ("--exec=cat --on-result=", "--on-result command is empty"),
+        ("--exec=cat --on-result=./missing", "Cannot find the program"),
+        ("--exec=cat --confirm=", "--confirm needs a question"),
+        ("--exec=cat --confirm --on-result=cat", "--confirm needs a question"),
+        ("--exec=cat --approvals", "needs --harness claude or --confirm"),
+        ("--exec=cat --approvals --confirm=Post?", "has no effect"),
+        ("--exec=cat --on-result=cat --approval-timeout=1", "needs --approvals or --confirm"),
+        ("--harness=claude --prompt=A --tools=Edit --approvals --approval-timeout=72001", "72000"),
+    ],
+)
+def test_option_without_an_effect_is_an_error(options: str, error: str) -> None:
+    result = CliRunner().invoke(listen_command, [*options.split(), "--check=options"])
+    assert error in f"{result.output}{result.exception}"
+
+
+def test_service_needs_the_commands_variables_and_records_no_webhook_url(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setenv("TOPIC", "alerts")
+    words = ["listen", f"--state-dir={tmp_path}", "--exec=cat", "--confirm=Post?", "--on-result"]
+    assert "TOPIC" in plan_service([*words, 'cp "$RESTANTE_RESULT_FILE" "$TOPIC"']).missing
+    with pytest.raises(ConfigurationError, match="--on-result contains"):
+        plan_service([*words, "curl https://hooks.slack.com/services/T0/B0/a"])
