@@ -13,76 +13,34 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 from bench import results
-from bench.harness.scenario import Context, Outcome, Target
-from bench.harness.servers import database_settings
+from bench.harness.databases import NAMES, read_settings, start_backend
+from bench.harness.scenario import Context, Target
 from bench.harness.system import MachineLoad
 from bench.peers import PEERS
-from bench.scenarios import (
-    ask,
-    doorbell,
-    fanout,
-    growth,
-    herd,
-    idle,
-    large_pushes,
-    noisy_neighbor,
-    outbox,
-    polls,
-    streams,
-    throughput,
-    worker,
-)
-from testkit import servers
+from bench.scenarios import idle, noisy_neighbor, snapshot, throughput, worker
 
 SCENARIOS = {
     "worker": worker.run,
     "throughput": throughput.run,
-    "doorbell": doorbell.run,
-    "ask": ask.run,
-    "snapshot": growth.run_snapshot,
-    "growth": growth.run,
     "idle": idle.run,
-    "streams": streams.run,
-    "fanout": fanout.run,
-    "outbox": outbox.run,
-    "large_pushes": large_pushes.run,
-    "polls": polls.run,
-    "herd": herd.run,
     "noisy_neighbor": noisy_neighbor.run,
+    "snapshot": snapshot.run,
 }
 RESULTS_FOLDER = Path(__file__).with_name("results")
 
 
-def main(scenarios: Mapping[str, Callable[[Context], Outcome]], args: argparse.Namespace) -> None:
-    """Run the scenarios that `args` selects, and print and save their results."""
+def main() -> None:
+    """Run the selected scenarios, and print and save their results."""
+    args = _make_parser().parse_args()
     sys.stdout.reconfigure(line_buffering=True)  # Show progress when the output is redirected.
     args.rounds = args.rounds or (1 if args.short else 5)
     start = time.monotonic()
-    targets: list[Target] = []
-    with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=args.folder)))
-        folder.chmod(0o711)  # PostgreSQL may run as another user.
-        databases = [_start(kind, folder, args.pool_gib, stack) for kind in args.kinds.split(",")]
-        conditions = {
-            "commit": _describe_commit(),
-            "machine": _machine(),
-            "servers": {server.kind: database_settings(server) for server in databases},
-            "rounds": args.rounds,
-            "short": args.short,
-        }
-        for name in args.scenarios.split(","):
-            print(f"\n{name}")
-            (folder / name).mkdir()
-            load = MachineLoad()
-            outcome = scenarios[name](Context(databases, folder / name, args))
-            results.save(args.out, name, outcome, conditions | {"load": load.to_dict()})
-            targets += outcome.targets
+    targets = [target for name in args.scenarios for target in _run_scenario(name, args)]
     print(f"\nTargets (the run took {time.monotonic() - start:.0f} s):")
     for target in targets:
         print(target)
@@ -91,51 +49,53 @@ def main(scenarios: Mapping[str, Callable[[Context], Outcome]], args: argparse.N
         sys.exit(1)
 
 
-def make_parser(scenarios: Collection[str]) -> argparse.ArgumentParser:
-    """Return the command line's parser for the scenarios with these names."""
+def _run_scenario(name: str, args: argparse.Namespace) -> list[Target]:
+    """Run a scenario on new databases, and save its results."""
+    print(f"\n{name}")
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=args.folder))).absolute()
+        folder.chmod(0o711)  # PostgreSQL may run as another user.
+        tuned = name != "idle"  # A small server runs its database with the default memory.
+        backends = [start_backend(kind, folder / kind, stack, tuned=tuned) for kind in args.kinds]
+        conditions = {
+            "commit": _describe_commit(),
+            "machine": _machine(),
+            "servers": {backend.kind: read_settings(backend) for backend in backends},
+            "rounds": args.rounds,
+            "short": args.short,
+        }
+        load = MachineLoad()
+        outcome = SCENARIOS[name](Context(backends, folder, args))
+        results.save(args.out, name, outcome, conditions | {"load": load.to_dict()})
+    return outcome.targets
+
+
+def _make_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="make bench", description=__doc__)
     add = parser.add_argument
-    add("--short", action="store_true", help="use smaller sizes (about 20 minutes)")
-    add(
-        "--scenarios",
-        default=",".join(scenarios),
-        help=f"comma-separated scenarios to run, from: {', '.join(scenarios)}",
-    )
-    add(
-        "--kinds", default="mariadb,mysql", help="database servers to run on (default: %(default)s)"
-    )
-    add(
-        "--batches",
-        default="1,10,100",
-        help="batch sizes for the throughput scenario (default: %(default)s)",
-    )
-    add(
-        "--rounds",
-        type=int,
-        help="rounds for the worker, throughput and outbox scenarios (default: 5, or 1 with --short)",
-    )
+    for option, default, meaning in (
+        ("--scenarios", SCENARIOS, "scenarios to run"),
+        ("--kinds", NAMES, "databases to run Restante on"),
+        ("--peers", PEERS, "other queues to compare with"),
+        ("--batches", ("1", "100"), "batch sizes for throughput"),
+    ):
+        add(
+            option,
+            type=lambda text: text.replace(",", " ").split(),
+            default=",".join(default),
+            help=f"{meaning} (default: %(default)s)",
+        )
+    add("--short", action="store_true", help="use one round and shorter measurements")
+    add("--rounds", type=int, help="rounds for worker and throughput (default: 5)")
     add(
         "--seconds",
         type=float,
-        default=1.2,
-        help="length of each phase in the throughput scenario, and half the length of a worker "
-        "trial (default: %(default)s)",
+        default=0.8,
+        help="length of each phase in throughput, and half the length of a worker trial "
+        "(default: %(default)s)",
     )
-    add(
-        "--peers",
-        help=f"other queues to compare with, from: {', '.join(PEERS)} (default: "
-        f"{worker.DEFAULT_PEERS} for worker, {throughput.DEFAULT_PEERS} for throughput)",
-    )
-    add(
-        "--rows",
-        default="100000,1000000",
-        help="completed events in each large inbox of the growth scenario (default: %(default)s)",
-    )
-    add(
-        "--idle-events",
-        help=f"finished events in the idle scenario (default: {idle.SIZES}, or "
-        f"{idle.SHORT_SIZES} with --short)",
-    )
+    add("--agents", type=int, default=10, help="agents in idle (default: %(default)s)")
+    add("--events", type=int, default=10_000, help="stored events in idle (default: %(default)s)")
     add(
         "--noise",
         help="comma-separated floods for noisy_neighbor (default: ordinary,anonymous,costly)",
@@ -143,14 +103,8 @@ def make_parser(scenarios: Collection[str]) -> argparse.ArgumentParser:
     add(
         "--quiet-seconds",
         type=float,
-        default=2.0,
+        default=0.5,
         help="maximum time to wait for an idle CPU before each measurement (default: %(default)s)",
-    )
-    add(
-        "--pool-gib",
-        type=int,
-        default=2,
-        help="buffer pool size of each database server, in GiB (default: %(default)s)",
     )
     add("--folder", help="parent folder for the servers' data (use a real disk)")
     add(
@@ -162,15 +116,6 @@ def make_parser(scenarios: Collection[str]) -> argparse.ArgumentParser:
     )
     add("--strict", action="store_true", help="exit with status 1 if a target is missed")
     return parser
-
-
-def _start(kind: str, folder: Path, pool_gib: int, stack: ExitStack) -> servers.Server:
-    """Start a database server with default durability and enough memory for a large inbox."""
-    redo_log = "--innodb-log-file-size" if kind == "mariadb" else "--innodb-redo-log-capacity"
-    options = [f"--innodb-buffer-pool-size={pool_gib}G", f"{redo_log}=1G"]
-    server = servers.start(kind, folder / kind, options=options)
-    stack.callback(server.stop)
-    return server
 
 
 def _describe_commit() -> str:
@@ -200,4 +145,4 @@ def _machine() -> dict[str, Any]:
 
 
 if __name__ == "__main__":
-    main(SCENARIOS, make_parser(SCENARIOS).parse_args())
+    main()

@@ -11,15 +11,16 @@ import tempfile
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from bench.harness.clients import HTTPClient
+from bench.harness.clients import HTTPClient, complete_events
 from bench.harness.load import CLIENTS, PHASES, run_trial
 from bench.harness.servers import RestanteServer
 from bench.harness.system import MachineLoad, cpu_seconds
-from bench.harness.tables import ARCHIVE, CONTENT, EVENTS
+from restante.storage.tables.inbox import agent_inbox, archived_event, event_content
 from testkit.group import start_group
 from testkit.servers import Server, start
 from testkit.serving import RestanteCommand
 
+ARCHIVE = archived_event.name
 EMPTY_CLAIMS = 500
 STORAGE_EVENTS = 20_000
 
@@ -41,7 +42,7 @@ def main() -> None:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=args.folder)))
         server = _start_database(args.kind, folder / args.kind, args.server_option, stack)
-        app = stack.enter_context(closing(RestanteServer(server, "bench", folder)))
+        app = stack.enter_context(closing(RestanteServer(server, folder)))
         _print_empty_claim_cost(server, app)
         _print_storage(server, app)
         print(f"{'':42}{'events/s':>10}{'p99 ms':>9}   CPU µs per event: database, web")
@@ -91,8 +92,7 @@ def _print_empty_claim_cost(server: Server, app: RestanteServer) -> None:
 
 def _print_storage(server: Server, app: RestanteServer) -> None:
     """Print the bytes that an event with a 300-byte payload takes in tables and in the binary log."""
-    body = b'{"text":"' + b"x" * 289 + b'"}'
-    tables, settings = (EVENTS, CONTENT), {"RESTANTE_PUBLIC_URL": app.served.url}
+    tables, settings = (agent_inbox.name, event_content.name), dict(app.served.settings)
 
     def maintain() -> None:
         RestanteCommand(app.url, settings=settings).run("maintain", "--once", timeout_seconds=300)
@@ -101,9 +101,7 @@ def _print_storage(server: Server, app: RestanteServer) -> None:
         # Only the second pass counts, because by then InnoDB reuses the space of settled events.
         for _ in range(2):
             tables_before, log_before = _table_bytes(server, *tables), _log_bytes(server)
-            for _ in range(0, STORAGE_EVENTS, 100):
-                client.publish([body] * 100)
-                client.ack(client.claim(100))
+            complete_events(client, STORAGE_EVENTS)
     table_bytes = (_table_bytes(server, *tables) - tables_before) / STORAGE_EVENTS
     log_bytes = (_log_bytes(server) - log_before) / STORAGE_EVENTS
     print(f"  bytes per completed event: tables {table_bytes:,.0f}, binary log {log_bytes:,.0f}")

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import argparse
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from html import escape
 from pathlib import Path
 
+from bench.harness.databases import NAMES
 from bench.harness.load import PHASES
 from bench.harness.scenario import Result
-from bench.peers.base import REFERENCE
 from bench.peers.restante_http import TITLES
 from bench.results import Results, load
 
@@ -25,7 +25,6 @@ CHART = ROOT / "docs/images/performance.svg"
 SCENARIOS = ("worker", "throughput", "noisy_neighbor", "snapshot", "idle")
 """The scenarios that the pages show."""
 BLOCK = re.compile(r"(\[//\]: # \(bench\.report (\w+)\)).*?(\[//\]: # \(end\))", re.DOTALL)
-DATABASES = {"mariadb": "MariaDB", "mysql": "MySQL"}
 CPU_PARTS = ("client", "web", "database")
 CHART_WIDTH, BARS_LEFT, BARS_WIDTH, ROW_HEIGHT = 720, 196, 420, 28
 
@@ -71,70 +70,68 @@ def format_conditions(results: Results) -> str:
     run = results["worker"]
     machine = run["machine"]
     databases = ", ".join(
-        f"{DATABASES[kind]} {settings['version'].partition('-')[0]}"
+        f"{NAMES[kind]} {settings['version'].partition('-')[0]}"
         for kind, settings in run["servers"].items()
     )
     notes = [
         f"Code: commit `{run['commit']}`, measured on {run['measured_at'][:10]}",
         "Machine: {processors} cores (`{processor}`), {memory_gib} GiB of memory".format(**machine),
         f"Software: Python {machine['python']}, {databases}",
+        *(
+            f"{peer}: `{versions}`"
+            for peer, versions in run["results"]["settings"].items()
+            if versions
+        ),
         f"Rounds: {run['rounds']}. Each rate is the median of these interleaved rounds",
     ]
-    stolen = (f"{entry['load']['stolen_percent']}% in `{name}`" for name, entry in results.items())
-    notes.append(f"CPU time taken by the virtual machine's host (steal time): {', '.join(stolen)}")
+    stolen = max(entry["load"]["stolen_percent"] for entry in results.values())
+    notes.append(f"CPU time taken by the virtual machine's host (steal time): at most {stolen}%")
     if shortened := [f"`{name}`" for name, entry in results.items() if entry["short"]]:
         notes.append(f"Shortened with `--short`: {', '.join(shortened)}")
     return _format_notes(notes)
 
 
 def format_summary(worker: Result) -> str:
-    """Format each default worker's rate and median latency, fastest first."""
+    """Format each worker's rate, and its median latency when it was idle."""
     return _format_table(
-        ["Worker", "Events per second", "From publish to handler"],
+        ["Worker", "Events per second", "From publish to an idle worker"],
         [
-            [row["system"], f"{row['rate']:,.0f}", f"{row['p50_ms']:.1f} ms"]
-            for row in sorted(worker["rows"], key=lambda row: -row["rate"])
+            [row["system"], f"{row['rate']:,.0f}", f"{row['idle_ms']:.1f} ms"]
+            for row in worker["rows"]
         ],
     )
 
 
 def format_worker(results: Result) -> str:
-    """Format the drain rates and the latencies of the default workers, fastest first."""
-    rows = sorted(results["rows"], key=lambda row: -row["rate"])
-    share = f"Share of {REFERENCE}"
-    rates = _format_table(
-        ["Worker", "Events per second", "Range", share, "CPU µs per event"],
+    """Format the drain rates and the latencies of the workers."""
+    table = _format_table(
+        ["Worker", "Events per second", "CPU µs per event", "Idle latency", "Steady latency"],
         [
             [
                 row["system"],
-                f"{row['rate']:,.0f}",
-                f"{min(row['rates']):,} to {max(row['rates']):,}",
-                "-" if row["share"] is None else f"{row['share']:.2f}",
+                _format_rate(row),
                 _format_cpu(row),
+                f"{row['idle_ms']:.1f} ms",
+                f"{row['steady_ms']:.1f} ms",
             ]
-            for row in rows
+            for row in results["rows"]
         ],
     )
-    latencies = _format_table(
-        ["Publish to handler", "Median", "99th percentile"],
-        [[row["system"], f"{row['p50_ms']:.1f} ms", f"{row['p99_ms']:.1f} ms"] for row in rows],
-    )
-    legend = "CPU time is given as worker + web server + database or broker."
-    return _join_blocks(rates, legend, latencies, _format_notes(results["notes"]))
+    return _join_blocks(table, _format_notes(results["notes"]))
 
 
 def format_throughput(results: Result) -> str:
-    """Format the rates, their shares of the reference's, and the CPU time per event."""
+    """Format a table of rates for each phase."""
     cells = {(row["system"], row["phase"], row["batch"]): row for row in results["rows"]}
     systems = [name for name in results["settings"] if any(key[0] == name for key in cells)]
     batches = sorted({batch for _, _, batch in cells})
 
-    def format_phase(phase: str, format_cell: Callable[[Result], str]) -> str:
+    def format_phase(phase: str) -> str:
         header = [PHASES[phase].capitalize(), *(f"Batches of {batch}" for batch in batches)]
         rows = []
         for system in systems:
             found = (cells.get((system, phase, batch)) for batch in batches)
-            rows.append([system, *(format_cell(row) if row else "-" for row in found)])
+            rows.append([system, *(_format_rate(row) if row else "-" for row in found)])
         return _format_table(header, rows)
 
     notes = results["notes"] + [
@@ -143,20 +140,14 @@ def format_throughput(results: Result) -> str:
         for row in results["rows"]
         if row["ran_empty"]
     ]
-    return _join_blocks(
-        f"Events per second, and in parentheses the share of {REFERENCE}'s rate:",
-        *(format_phase(phase, _format_rate_and_share) for phase in PHASES),
-        "CPU microseconds per event, as clients + web server + database or broker:",
-        *(format_phase(phase, _format_cpu) for phase in PHASES),
-        _format_notes(notes),
-    )
+    return _join_blocks(*map(format_phase, PHASES), _format_notes(notes))
 
 
 def format_noisy_neighbor(results: Sequence[Result]) -> str:
     """Format the quiet tenant's latencies and errors, by database and flood."""
     cells = ("{p50_ms:,.1f} ms", "{p99_ms:,.0f} ms", "{max_ms:,.0f} ms", "{errors}")
     rows = [
-        [f"{DATABASES[result['kind']]}, {name}", *(cell.format_map(flood) for cell in cells)]
+        [f"{NAMES[result['kind']]}, {name}", *(cell.format_map(flood) for cell in cells)]
         for result in results
         for name, flood in {"none": result["quiet"], **result["floods"]}.items()
     ]
@@ -165,33 +156,35 @@ def format_noisy_neighbor(results: Sequence[Result]) -> str:
     return f"{table}\n\nThe peak memory of a server process was {peak_mib} MiB."
 
 
-def format_snapshot(results: Result) -> str:
-    """Format how many times as long each operation takes while a snapshot is open."""
-    ratios: dict[str, dict[str, str]] = {}
-    for timing in results["timings"]:
-        label = f"{DATABASES[timing['kind']]}, {timing['case']}"
-        ratios.setdefault(label, {})[timing["operation"]] = f"{timing['ratio']:.1f}"
-    operations = map(str.capitalize, next(iter(ratios.values())))
-    rows = ([label, *cells.values()] for label, cells in ratios.items())
-    return _format_table(["Time relative to no snapshot", *operations], rows)
+def format_snapshot(results: Sequence[Result]) -> str:
+    """Format how many times as long each request takes while a snapshot is open."""
+    rows = [
+        [
+            f"{NAMES[result['kind']]}, a snapshot open for {result['events']:,} events",
+            *(f"{result[request]:.1f}" for request in ("publish", "claim", "ack")),
+        ]
+        for result in results
+    ]
+    return _format_table(["Time relative to no snapshot", "Publish", "Claim", "Ack"], rows)
 
 
 def format_idle(results: Sequence[Result]) -> str:
-    """Format an idle server's statements and CPU time, with the largest history."""
-    rows = []
-    for result in results:
-        costs = result["per_second"]
-        states = {"no clients": costs[max(costs, key=int)], "one stream": result["one_stream"]}
-        rows += [
-            [
-                f"{DATABASES[result['kind']]}, {state}",
-                f"{cost['statements']:.1f}",
-                f"{cost['server_cpu_ms'] / 1000:.1%}",
-                f"{cost['database_cpu_ms'] / 1000:.1%}",
-            ]
-            for state, cost in states.items()
-        ]
-    return _format_table(["Setup", "Statements per second", "Server CPU", "Database CPU"], rows)
+    """Format what a small server and its database need together, with a column per database."""
+    states = {
+        "no_clients": "CPU, no clients",
+        "one_worker": "CPU, one connected worker",
+        "six_events": "CPU, six events a minute",
+    }
+    rows = [
+        [label, *(f"{sum(result['cpu_cores'][state].values()):.1%}" for result in results)]
+        for state, label in states.items()
+    ]
+    rows += [
+        ["Memory", *(f"{sum(result['memory_mib'].values()):,} MiB" for result in results)],
+        ["Disk space per event", *(f"{result['event_bytes']:,} bytes" for result in results)],
+    ]
+    size = "{agents:,} agents, {events:,} completed events".format_map(results[0])
+    return _format_table([size, *(NAMES[result["kind"]] for result in results)], rows)
 
 
 def format_missed_targets(results: Results) -> str:
@@ -219,9 +212,9 @@ def draw_chart(worker: Result) -> str:
     """
     panels = (
         ("Events per second while draining a backlog (more is better)", "rate", "{:,.0f}"),
-        ("Median time from publish to handler (less is better)", "p50_ms", "{:.1f} ms"),
+        ("Median time from publish to an idle worker (less is better)", "idle_ms", "{:.1f} ms"),
     )
-    rows = sorted(worker["rows"], key=lambda row: -row["rate"])
+    rows = worker["rows"]
     shapes, sentences, y = [], [], 0
     for heading, key, template in panels:
         y += 36
@@ -244,7 +237,7 @@ def draw_chart(worker: Result) -> str:
     height = y + 12
     size = f'width="{CHART_WIDTH - 1}" height="{height - 1}"'
     elements = [
-        '<title id="title">One worker with default settings and an empty handler</title>',
+        '<title id="title">One worker with an empty handler</title>',
         f'<desc id="description">{" ".join(sentences)}</desc>',
         f'<rect x="0.5" y="0.5" {size} rx="10" fill="#fbfcfe" stroke="#dbe1ea"/>',
         *shapes,
@@ -258,8 +251,9 @@ def draw_chart(worker: Result) -> str:
     )
 
 
-def _format_rate_and_share(row: Result) -> str:
-    return f"{row['rate']:,.0f}" + ("" if row["share"] is None else f" ({row['share']:.2f})")
+def _format_rate(row: Result) -> str:
+    """Format the median, and the range of the rounds."""
+    return f"{row['rate']:,.0f} ({min(row['rates']):,} to {max(row['rates']):,})"
 
 
 def _format_cpu(row: Result) -> str:

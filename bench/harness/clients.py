@@ -1,4 +1,4 @@
-"""Clients that publish, claim and ack: over HTTP or through the engine."""
+"""Clients that publish, claim and ack over HTTP."""
 
 from __future__ import annotations
 
@@ -12,20 +12,12 @@ from typing import Any, Protocol
 
 import orjson
 
-from bench.baselines.sql import PROJECT
-from restante.errors import RestanteError
-from restante.inbox.leasing.claim import ClaimOptions, claim
-from restante.inbox.leasing.settle import Ack, settle_many
-from restante.inbox.publishing.publication import Publication
-from restante.inbox.publishing.publish import publish
-from restante.permissions.principal import Principal, PrincipalKind, Project
-from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
-from restante.storage.ids import Prefix, decode_id, encode_id
-from restante.storage.transaction import Database
+from restante.storage.ids import Prefix, encode_id
 from testkit.signer import Signer
 
+PROJECT = "bench"
 PAYLOAD_BYTES = 300
-MAX_IDLE_SECONDS = 1.5
+MAX_IDLE_SECONDS = 15.0
 """Reconnect after this much idle time, because the server may be about to close the connection."""
 
 
@@ -58,20 +50,16 @@ class Client(Publisher, Protocol):
 
 @dataclass(frozen=True)
 class Agent:
-    """An agent, with its own access token and the producer's. The Flask baseline needs neither."""
+    """An agent, with its own access token and the producer's."""
 
     raw_id: bytes
-    token: str | None = None
-    producer_token: str | None = None
-    client_secret: str = ""
+    token: str
+    producer_token: str
+    client_secret: str
 
     @property
     def id(self) -> str:
         return encode_id(Prefix.AGENT, self.raw_id)
-
-    @property
-    def headers(self) -> dict[str, str]:
-        return {"Authorization": f"Bearer {self.token}"}
 
 
 class HTTPConnection:
@@ -81,25 +69,18 @@ class HTTPConnection:
         self._connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
         self._last_used = time.monotonic()
 
-    def send(
+    def fetch(
         self, method: str, path: str, body: bytes | None, headers: Mapping[str, str]
-    ) -> tuple[int, bytes]:
-        """Send a request and return the response's status and body."""
+    ) -> bytes:
+        """Send a request and return the body. Raises RuntimeError unless the status is 200 or 201."""
         if time.monotonic() - self._last_used > MAX_IDLE_SECONDS:
             self._connection.close()
         self._connection.request(method, path, body, headers)
         response = self._connection.getresponse()
         content = response.read()
         self._last_used = time.monotonic()
-        return response.status, content
-
-    def fetch(
-        self, method: str, path: str, body: bytes | None, headers: Mapping[str, str]
-    ) -> bytes:
-        """Send a request and return the body. Raises RuntimeError unless the status is 200 or 201."""
-        status, content = self.send(method, path, body, headers)
-        if status not in (200, 201):
-            raise RuntimeError(f"{method} {path} returned {status}: {content[:300]!r}")
+        if response.status not in (200, 201):
+            raise RuntimeError(f"{method} {path} returned {response.status}: {content[:300]!r}")
         return content
 
     def close(self) -> None:
@@ -115,24 +96,6 @@ class HTTPClient:
         self._signer: Signer | None = None
 
     def publish(self, bodies: Sequence[bytes]) -> None:
-        self._publish(bodies)
-
-    def ask(self, body: bytes) -> None:
-        """Publish one event, and wait until another client has acknowledged it."""
-        (event,) = self._publish([body])
-        path = f"/api/v1/events/{event['event_id']}?wait_seconds=30"
-        headers = {"Authorization": f"Bearer {self._agent.producer_token}"}
-        if (
-            orjson.loads(self._connection.fetch("GET", path, None, headers))["status"]
-            != "completed"
-        ):
-            raise RuntimeError("The event was not completed.")
-
-    def wait_and_claim(self) -> Sequence[Any]:
-        """Claim one event with a long poll."""
-        return self._claim({"limit": 1, "wait_seconds": 30})["events"]
-
-    def _publish(self, bodies: Sequence[bytes]) -> Sequence[Any]:
         events = [
             {
                 "recipients": [self._agent_id],
@@ -145,7 +108,6 @@ class HTTPClient:
         created = self._post("/api/v1/events", {"events": events}, self._agent.producer_token)
         if len(created["events"]) != len(bodies):
             raise RuntimeError("Some events were not published.")
-        return created["events"]
 
     def claim(self, limit: int) -> Sequence[Any]:
         return self._claim({"limit": limit})["events"]
@@ -169,7 +131,7 @@ class HTTPClient:
         return self._post(path, body, self._agent.token, self._signer)
 
     def _post(
-        self, path: str, body: dict[str, Any], token: str | None, signer: Signer | None = None
+        self, path: str, body: dict[str, Any], token: str, signer: Signer | None = None
     ) -> Any:
         content = orjson.dumps(body)
         headers = {"Content-Type": "application/json", "Authorization": f"Bearer {token}"}
@@ -179,29 +141,19 @@ class HTTPClient:
 
 
 class SettleAndClaimClient(HTTPClient):
-    """Sends its acks inside the next claim, as the SDK workers do.
+    """Signs its claims, and sends its acks inside the next claim, as the SDK workers do."""
 
-    Args:
-        port: The server's port.
-        agent: The owner of the inbox.
-        signed: Sign each claim, and give it a `claim_id`.
-
-    """
-
-    def __init__(self, port: int, agent: Agent, *, signed: bool = False) -> None:
+    def __init__(self, port: int, agent: Agent) -> None:
         super().__init__(port, agent)
         self._finished: Sequence[Any] = ()
-        if signed:
-            key = self._post_as_agent("signing-keys", {})
-            self._signer = Signer(key["key_id"], key["secret"], f"127.0.0.1:{port}")
+        key = self._post_as_agent("signing-keys", {})
+        self._signer = Signer(key["key_id"], key["secret"], f"127.0.0.1:{port}")
 
     def claim(self, limit: int) -> Sequence[Any]:
         finished, self._finished = self._finished, ()
-        fields: dict[str, Any] = {"limit": limit}
+        fields: dict[str, Any] = {"limit": limit, "claim_id": secrets.token_hex(16)}
         if finished:
             fields["ack"] = _build_acks(finished)
-        if self._signer:
-            fields["claim_id"] = secrets.token_hex(16)
         response = self._claim(fields)
         _check_acks(response, len(finished))
         return response["events"]
@@ -225,48 +177,9 @@ def _check_acks(response: Mapping[str, Any], count: int) -> None:
         raise RuntimeError(f"An ack was rejected: {results[:2]}")
 
 
-class EngineClient:
-    """Calls the engine in this process, with one transaction per operation."""
-
-    def __init__(self, database: Database, producer: Principal, agent_id: bytes) -> None:
-        self.database, self.producer = database, producer
-        self.project = producer.projects[PROJECT]
-        scopes = frozenset(
-            ProjectScope(PROJECT, verb) for verb in (ScopeAction.READ, ScopeAction.CLAIM)
-        )
-        self.agent = Principal(
-            producer.tenant_id, PrincipalKind.AGENT, agent_id, "agent", scopes, producer.projects
-        )
-
-    def publish(self, bodies: Sequence[bytes], *, priority: int = 0) -> None:
-        to = (self.agent.id,)
-        publications = [
-            Publication(recipients=to, project=PROJECT, type="bench", priority=priority, payload=b)
-            for b in bodies
-        ]
-        self.database.run(lambda session: publish(session, self.producer, publications))
-
-    def claim(self, limit: int) -> Sequence[Any]:
-        request = ClaimOptions(projects=(self.project,), limit=limit, consumer="bench")
-        result = self.database.run(lambda session: claim(session, self.agent, request))
-        return [orjson.loads(event) for event in result.events]
-
-    def ack(self, claimed: Sequence[Any]) -> None:
-        acks = [Ack(decode_id(Prefix.EVENT, e["event_id"]), e["claim_generation"]) for e in claimed]
-        results = self.database.run(lambda session: settle_many(session, self.agent, acks))
-        if any(isinstance(result, RestanteError) for result in results):
-            raise RuntimeError(f"An ack was rejected: {results[:2]}")
-
-    def payloads(self, claimed: Sequence[Any]) -> list[Any]:
-        return [event["payload"] for event in claimed]
-
-    def close(self) -> None:
-        self.database.engine.dispose()
-
-
-def build_producer(
-    tenant_id: bytes, service_id: bytes, projects: Mapping[str, Project]
-) -> Principal:
-    """Build the principal of a service that may publish to every project of a tenant."""
-    scopes = frozenset({TenantScope.EVENTS_PUBLISH})
-    return Principal(tenant_id, PrincipalKind.SERVICE, service_id, "producer", scopes, projects)
+def complete_events(client: Client, count: int) -> None:
+    """Publish, claim and acknowledge `count` events, in batches."""
+    payloads = itertools.islice(generate_payloads(0), count)
+    while bodies := list(itertools.islice(payloads, 100)):
+        client.publish(bodies)
+        client.ack(client.claim(len(bodies)))

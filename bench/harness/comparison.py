@@ -37,12 +37,9 @@ class Comparison:
         self.peers, self._before_trial = peers, before_trial
         self.failures = [f"{name} did not start: {reason}" for name, reason in skipped.items()]
 
-    def run_round(
-        self, number: int, trial: Callable[[Peer], Any], batch: int = 1
-    ) -> Iterator[tuple[Peer, Any]]:
-        """Run a trial on each peer that supports `batch`. Odd rounds run in reverse order."""
-        eligible = [peer for peer in self.peers if batch <= peer.max_publish_batch]
-        for peer in reversed(eligible) if number % 2 else eligible:
+    def run_round(self, number: int, trial: Callable[[Peer], Any]) -> Iterator[tuple[Peer, Any]]:
+        """Run a trial on each peer. Odd rounds run in reverse order."""
+        for peer in reversed(self.peers) if number % 2 else self.peers:
             self._before_trial()
             try:
                 result = trial(peer)
@@ -55,23 +52,21 @@ class Comparison:
                 yield peer, result
 
     def describe(self) -> Result:
-        """Return the settings of all systems, and what a reader must know about the results."""
+        """Return the settings of all systems, and notes on anything that went wrong."""
         notes = [f"{peer.title} is not durable" for peer in self.peers if not peer.durable]
-        notes += [f"{peer.title}: {peer.caveat}" for peer in self.peers if peer.caveat]
         settings = {peer.title: peer.settings for peer in self.peers}
         return {"settings": settings, "notes": notes + self.failures}
 
 
-def summarize(samples: Sequence[Sample], reference: Sequence[Sample]) -> Result:
-    """Return the medians of all rounds. `share` compares the rate with that of `reference`."""
+def summarize(samples: Sequence[Sample]) -> Result:
+    """Return the medians of all rounds."""
     rate = median(sample.rate for sample in samples)
     cpu_us = defaultdict(list)
     for sample in samples:
         for name, value in sample.cpu_us.items():
             cpu_us[name].append(value)
     return {
-        "rate": round(rate, 1),
+        "rate": round(rate),
         "rates": [round(sample.rate) for sample in samples],
-        "share": round(rate / median(each.rate for each in reference), 4) if reference else None,
         "cpu_us": {name: round(median(values), 1) for name, values in cpu_us.items()},
     }

@@ -1,22 +1,15 @@
-"""Start and observe the servers under test: Restante and the Flask baseline."""
+"""Start the Restante server under test."""
 
 from __future__ import annotations
 
 import base64
 import json
-import os
-import socket
-import sys
-import time
-from collections.abc import Callable, Mapping
 from contextlib import closing
 from pathlib import Path
-from typing import NamedTuple
 from urllib.parse import urlencode
 
-from bench.baselines.sql import PROJECT
-from bench.harness.clients import Agent, HTTPConnection
-from bench.harness.system import cpu_seconds
+from bench.harness.clients import PROJECT, Agent, HTTPConnection
+from bench.harness.databases import Backend
 from restante.accounts.agents import create_agent
 from restante.accounts.enrollment import EnrolledClient
 from restante.accounts.projects import create_project
@@ -26,42 +19,30 @@ from restante.session import Session
 from restante.storage.engine import make_engine
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.transaction import Database
-from testkit.ports import free_port
-from testkit.processes import Process
-from testkit.servers import Server
-from testkit.serving import ROOT, RestanteCommand, Served
-from testkit.waiting import wait_until
+from restante_server.connection_budget import DEFAULT_WORKERS
+from testkit.serving import RestanteCommand, UnforkedServer
 
 AGENT_SCOPES = (f"agent:{PROJECT}:read", f"agent:{PROJECT}:claim")
 PRODUCER_SCOPES = ("tenant:events:publish",)
-STARTUP_WORK_SECONDS = 5.0
-"""Time for the work caused by opening connections to finish, before idle cost is measured."""
-
-
-class IdleCost(NamedTuple):
-    """Statements per second (including commits), and the workers' CPU use in percent of a core."""
-
-    statements: float
-    cpu_percent: float
+DATABASE = "bench"
 
 
 class RestanteServer:
     """`restante serve` on a new database with one tenant, project and producer."""
 
-    def __init__(
-        self,
-        server: Server,
-        database_name: str,
-        folder: Path,
-        *,
-        require_signatures: bool = False,
-        workers: int = 2,
-    ) -> None:
-        self._server, self.folder = server, folder
-        self.url = server.create_database(database_name)
-        RestanteCommand(self.url).upgrade()
+    def __init__(self, backend: Backend, parent: Path, *, require_signatures: bool = False) -> None:
+        self.backend, self.folder = backend, parent / f"{backend.kind}-web"
+        self.folder.mkdir()
+        self.url = backend.create_database(DATABASE)
+        settings = {"RESTANTE_INSTANCE": str(self.folder / "instance")}
+        RestanteCommand(self.url, settings=settings).upgrade()
         self.database = Database(make_engine(self.url, slots=2))
-        self.served = Served(self.url, log=folder / "restante.log", workers=workers)
+        self.served = UnforkedServer(
+            self.url,
+            log=self.folder / "restante.log",
+            workers=1 if backend.kind == "sqlite" else DEFAULT_WORKERS,
+            settings=settings,
+        )
         self.served.wait_until_ready()
         self.port = self.served.port
         self._agent_count = 0
@@ -91,30 +72,12 @@ class RestanteServer:
         return self.served.worker_pids()
 
     def server_pids(self) -> dict[str, list[int]]:
-        return {"web": self.worker_pids(), "database": [self._server.pid]}
-
-    def measure_idle_cost(self, seconds: float, wait: Callable[[float], None]) -> IdleCost:
-        """Measure the load on the servers while nothing is published.
-
-        Args:
-            seconds: How long to measure.
-            wait: Services open connections for at most the given seconds. Called repeatedly.
-
-        """
-        _wait_for(STARTUP_WORK_SECONDS, wait)
-        pids = self.worker_pids()
-        start, cpu, statements = time.monotonic(), cpu_seconds(*pids), self._count_statements()
-        _wait_for(seconds, wait)
-        elapsed = time.monotonic() - start
-        cpu = cpu_seconds(*pids) - cpu
-        return IdleCost((self._count_statements() - statements) / elapsed, 100 * cpu / elapsed)
+        database = [] if self.backend.kind == "sqlite" else [self.backend.pid]
+        return {"web": [self.served.process.pid], "database": database}
 
     def close(self) -> None:
         self.database.engine.dispose()
-        self.served.stop()
-
-    def _count_statements(self) -> int:
-        return int(self._server.execute("SHOW GLOBAL STATUS LIKE 'Questions'")[0][1])
+        self.served.kill()
 
     def fetch_token(self, prefix: Prefix, client: EnrolledClient, scopes: tuple[str, ...]) -> str:
         """Return an access token for a client of any tenant."""
@@ -134,57 +97,3 @@ def _create_tenant(session: Session, *, require_signatures: bool) -> tuple[bytes
     create_project(session, tenant.id, PROJECT)
     scopes = list(PRODUCER_SCOPES)
     return tenant.id, create_service(session, tenant.id, name="producer", scopes=scopes)
-
-
-def _wait_for(seconds: float, wait: Callable[[float], None]) -> None:
-    deadline = time.monotonic() + seconds
-    while (remaining := deadline - time.monotonic()) > 0:
-        wait(min(0.1, remaining))
-
-
-class FlaskServer:
-    """An application from `bench.baselines`, served like Restante: gunicorn, two gevent workers."""
-
-    def __init__(self, module: str, folder: Path, env: Mapping[str, str]) -> None:
-        self._app, self._log, self._env = f"bench.baselines.{module}:app", folder / "flask.log", env
-        self.port = free_port()
-        self._start()
-
-    def worker_pids(self) -> list[int]:
-        pid = self._process.pid
-        return list(map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split()))
-
-    def restart(self) -> None:
-        """Kill the server and start it again on the same port."""
-        self._process.kill_group()
-        wait_until(lambda: not is_listening(self.port), "the Flask workers to exit")
-        self._start()
-
-    def close(self) -> None:
-        self._process.stop()
-
-    def _start(self) -> None:
-        command = [
-            *(sys.executable, "-m", "gunicorn", self._app, "--bind", f"127.0.0.1:{self.port}"),
-            *("--worker-class", "gevent", "--workers", "2", "--worker-connections", "12000"),
-            *("--keep-alive", "20", "--log-level", "warning", "--no-control-socket"),
-        ]
-        self._process = Process(command, log=self._log, env={**os.environ, **self._env}, cwd=ROOT)
-        wait_until(lambda: is_listening(self.port), "Flask to start", timeout_seconds=30)
-
-
-def is_listening(port: int) -> bool:
-    try:
-        socket.create_connection(("127.0.0.1", port), timeout=1).close()
-    except OSError:
-        return False
-    return True
-
-
-def database_settings(server: Server) -> dict[str, str]:
-    """Return a database server's version and durability settings."""
-    rows = server.execute(
-        "SHOW GLOBAL VARIABLES WHERE variable_name IN ('version', 'sync_binlog', 'log_bin',"
-        " 'innodb_flush_log_at_trx_commit', 'innodb_doublewrite')"
-    )
-    return {str(name): str(value) for name, value in rows}

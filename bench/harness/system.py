@@ -8,6 +8,8 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
+
 IDLE_PERCENT = 15.0
 
 
@@ -59,10 +61,11 @@ class CPUMeter:
         return {name: cpu_seconds(*pids) - self._start[name] for name, pids in self._groups.items()}
 
 
-def rss_kib(*pids: int) -> int:
-    """Return the total resident memory of processes."""
-    lines = (line for pid in pids for line in Path(f"/proc/{pid}/status").read_text().splitlines())
-    return sum(int(line.split()[1]) for line in lines if line.startswith("VmRSS:"))
+def memory_mib(*pids: int) -> float:
+    """Return the memory of processes and their children. Shared pages count once (PSS)."""
+    parents = [psutil.Process(pid) for pid in pids]
+    children = [child for parent in parents for child in parent.children(recursive=True)]
+    return sum(process.memory_full_info().pss for process in parents + children) / 2**20
 
 
 def peak_rss_kib(pid: int) -> int:

@@ -10,24 +10,34 @@ import shutil
 import sys
 import sysconfig
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from importlib.metadata import version
 from pathlib import Path
 from pkgutil import resolve_name
 
+from bench.harness.scenario import Context
+from bench.harness.servers import RestanteServer
 from bench.peers.base import Peer, Workspace
+from bench.peers.restante_http import RestantePeer
 from testkit.debian import cache, download_lock
 from testkit.unavailable import Unavailable, run
 
 PEERS = {
-    "pgqueuer": "bench.peers.postgres:PGQueuer",
-    "procrastinate": "bench.peers.postgres:Procrastinate",
-    "pgmq": "bench.peers.postgres:PGMQ",
-    "celery": "bench.peers.celery_rabbitmq:CeleryRabbitMQ",
     "nats": "bench.peers.jetstream:JetStream",
-    "redis": "bench.peers.redis_streams:RedisStreams",
+    "rabbitmq": "bench.peers.rabbitmq:RabbitMQ",
+    "pgqueuer": "bench.peers.postgres:PGQueuer",
 }
 REQUIREMENTS = Path(__file__).with_name("requirements.txt")
+
+
+def start_systems(context: Context, stack: ExitStack) -> tuple[list[Peer], dict[str, str]]:
+    """Start Restante on each database, and then the peers. The result is that of `start_peers`."""
+    systems: list[Peer] = []
+    for backend in context.backends:
+        app = RestanteServer(backend, context.folder, require_signatures=True)
+        systems.append(RestantePeer(stack.enter_context(closing(app))))
+    peers, skipped = start_peers(context.args.peers, context.folder, stack)
+    return systems + peers, skipped
 
 
 def start_peers(
@@ -37,23 +47,23 @@ def start_peers(
     if not names:
         return [], {}
     try:
-        workspace = Workspace(folder, stack, install_libraries())
+        install_libraries()
     except Unavailable as error:
         return [], dict.fromkeys(names, str(error))
     peers, skipped = [], {}
     for name in names:
         class_path = PEERS[name]
         try:
-            peer = resolve_name(class_path)(workspace)
-            peer.settings += "; " + ", ".join(f"{lib} {version(lib)}" for lib in peer.libraries)
+            peer = resolve_name(class_path)(Workspace(folder, stack))
+            peer.settings += "".join(f", {lib} {version(lib)}" for lib in peer.libraries)
             peers.append(peer)
         except Exception as error:  # noqa: BLE001 - one failing peer must not end the run
             skipped[name] = " ".join(str(error).split()) or type(error).__name__
     return peers, skipped
 
 
-def install_libraries() -> Path:
-    """Create or update the peers' environment, make it importable, and return its interpreter."""
+def install_libraries() -> None:
+    """Create or update the peers' environment, and make it importable."""
     folder = cache() / "peers"
     python, installed = folder / "bin" / "python", folder / "requirements.txt"
     with download_lock("peers"):
@@ -68,4 +78,3 @@ def install_libraries() -> Path:
             shutil.copy(REQUIREMENTS, installed)  # Last, so an interrupted install is repeated.
     # Append, so that the project's own version of a shared library takes precedence.
     sys.path.append(sysconfig.get_path("purelib", "venv", {"base": str(folder)}))
-    return python

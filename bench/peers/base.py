@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import itertools
+import secrets
+import socket
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import ExitStack
 from functools import wraps
@@ -10,16 +12,17 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from bench.harness.clients import Publisher
-from bench.harness.load import CLIENTS, ClientFactory
-from bench.harness.servers import is_listening
+from bench.harness.load import ClientFactory
 from testkit.processes import Process
 from testkit.unavailable import Unavailable
 from testkit.waiting import wait_until
 
 START_TIMEOUT_SECONDS = 120.0
 _trial_numbers = itertools.count(1)
-REFERENCE = "PGQueuer"
-"""The title of the peer that all rates are compared with."""
+USER, PASSWORD = "bench", secrets.token_hex(16)
+"""The credentials that the brokers require."""
+PREFETCH = 100
+"""The most unacknowledged messages that a broker's worker holds."""
 
 Handler = Callable[[dict[str, Any]], None]
 """Receives the parsed payload of an event."""
@@ -30,7 +33,7 @@ class WorkerQueue(NamedTuple):
 
     Attributes:
         open_publisher: Connects to the queue. It is called in the publisher's process.
-        run_worker: Runs the system's own worker with default settings, until SIGTERM.
+        run_worker: Runs one worker until SIGTERM.
         count_unacked: Asks the server how many events have no committed ack.
 
     """
@@ -44,21 +47,17 @@ class Peer:
     """A queue system under comparison. Its constructor takes a `Workspace` and starts the server.
 
     Attributes:
-        name: Identifies the peer on the command line.
         title: Identifies the peer in results.
         libraries: Python distributions whose versions appear in the report.
         durable: Whether the server's settings put an event on disk before a publish returns.
         settings: The version and durability settings, as the server reports them.
-        caveat: A note that readers need in order to interpret the results.
 
     """
 
-    name = title = ""
+    title = ""
     libraries: tuple[str, ...] = ()
-    max_publish_batch = max_claim_batch = 1_000_000
     durable = True
     settings = ""
-    caveat = ""
     process: Process
 
     def prepare(self) -> ClientFactory:
@@ -67,7 +66,7 @@ class Peer:
 
     def prepare_worker(self) -> WorkerQueue:
         """Create an empty queue for one worker."""
-        raise NotImplementedError(f"{self.title} has no worker.")
+        raise NotImplementedError
 
     def server_pids(self) -> dict[str, list[int]]:
         """Return the processes of each kind of server. A broker counts as a database."""
@@ -78,10 +77,10 @@ class Peer:
 
 
 class Workspace:
-    """A folder for private servers, the stack that stops them, and the peers' interpreter."""
+    """A folder for private servers, and the stack that stops them."""
 
-    def __init__(self, folder: Path, stack: ExitStack, python: Path) -> None:
-        self.folder, self.stack, self.python = folder, stack, python
+    def __init__(self, folder: Path, stack: ExitStack) -> None:
+        self.folder, self.stack = folder, stack
 
     def subfolder(self, name: str) -> Path:
         (self.folder / name).mkdir(exist_ok=True)
@@ -102,16 +101,17 @@ class Workspace:
         def is_ready() -> bool:
             if not process.is_running():
                 raise Unavailable(f"{name} exited during startup: {process.tail(4)}")
-            return is_listening(port)
+            with socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", port)) == 0
 
         wait_until(is_ready, f"{name} on port {port}", timeout_seconds=START_TIMEOUT_SECONDS)
         return process
 
 
-def new_queue_names() -> list[str]:
-    """Return one unused queue name per client."""
+def new_queue_names(count: int) -> list[str]:
+    """Return queue names that no earlier trial has used."""
     trial = next(_trial_numbers)
-    return [f"bench_{trial}_{index}" for index in range(CLIENTS)]
+    return [f"bench_{trial}_{index}" for index in range(count)]
 
 
 def blocking(method: Callable[..., Coroutine[Any, Any, Any]]) -> Callable[..., Any]:

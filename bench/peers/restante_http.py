@@ -8,28 +8,27 @@ from sqlalchemy import func, select
 
 import restante_agent
 from bench.harness.clients import HTTPClient, SettleAndClaimClient
+from bench.harness.databases import NAMES, read_settings
 from bench.harness.load import CLIENTS, ClientFactory
-from bench.harness.servers import RestanteServer, database_settings
+from bench.harness.servers import RestanteServer
 from bench.peers.base import Handler, Peer, WorkerQueue
 from restante.lifecycle import State
 from restante.storage.tables.inbox import agent_inbox
-from testkit.servers import Server
 
-TITLES = {"mariadb": "Restante on MariaDB", "mysql": "Restante on MySQL"}
-SIGNED = ", signed claims"
+TITLES = {kind: f"Restante on {name}" for kind, name in NAMES.items()}
 
 
 class RestantePeer(Peer):
     """Uses the HTTP API, with one inbox per client."""
 
-    def __init__(self, server: Server, app: RestanteServer) -> None:
+    def __init__(self, app: RestanteServer) -> None:
         self.app = app
-        self.title = TITLES[server.kind]
-        settings = database_settings(server)
-        self.durable = settings["innodb_flush_log_at_trx_commit"] == "1" and (
-            settings["log_bin"] == "OFF" or settings["sync_binlog"] == "1"
-        )
-        self.settings = " ".join(f"{name}={value}" for name, value in settings.items())
+        self.title = TITLES[app.backend.kind]
+        if app.backend.kind != "sqlite":  # On SQLite, Restante always syncs.
+            settings = read_settings(app.backend)
+            self.durable = settings["innodb_flush_log_at_trx_commit"] == "1" and (
+                settings["log_bin"] == "OFF" or settings["sync_binlog"] == "1"
+            )
 
     def prepare(self) -> ClientFactory:
         agents = self.app.create_agents(CLIENTS)
@@ -56,17 +55,3 @@ class RestantePeer(Peer):
 
     def server_pids(self) -> dict[str, list[int]]:
         return self.app.server_pids()
-
-
-class SignedRestantePeer(RestantePeer):
-    """Signs its claims, and sends a `claim_id`. Single events show that cost most clearly."""
-
-    max_publish_batch = 1
-
-    def __init__(self, server: Server, app: RestanteServer) -> None:
-        super().__init__(server, app)
-        self.title += SIGNED
-
-    def prepare(self) -> ClientFactory:
-        agents = self.app.create_agents(CLIENTS)
-        return lambda index: SettleAndClaimClient(self.app.port, agents[index], signed=True)

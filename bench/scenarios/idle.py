@@ -1,121 +1,114 @@
-"""Measure the cost of an idle server as its history of finished events grows, and with one stream."""
+"""Measure the CPU time, memory and disk space of a server that is idle or nearly idle.
+
+All databases are measured during the same minutes, because together they leave the CPU mostly idle.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
-from contextlib import closing
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from itertools import islice
 
-from bench.harness.clients import Agent, HTTPClient, generate_payloads
-from bench.harness.scenario import Context, Outcome, Result, Target
-from bench.harness.seed import without_fsync
-from bench.harness.servers import RestanteServer
-from bench.harness.sse import StreamGroup
-from bench.harness.system import cpu_seconds
-from restante.storage.tables.accounts import project
-from testkit.large_inbox import Amounts, fill
-from testkit.servers import Server
-from testkit.waiting import wait_until
+from sqlalchemy import text
 
-SIZES, SHORT_SIZES = "1000,100000,10000000", "1000,100000"
-MAX_GROWTH = {"statements": 1.2, "rows_read": 1.2, "database_cpu_ms": 1.5}
-"""The limits for the largest history relative to the smallest. They only allow for noise."""
-MAX_STATEMENTS = 10
-"""Per second, without streams."""
-SETTLE_SECONDS = 15.0
-"""The jobs react to the last change within one sampling interval."""
-FLUSH_TIMEOUT_SECONDS = 600.0
+from bench import report
+from bench.harness.clients import HTTPClient, complete_events, generate_payloads
+from bench.harness.databases import Backend
+from bench.harness.scenario import Context, Outcome, Result
+from bench.harness.servers import DATABASE, RestanteServer
+from bench.harness.system import CPUMeter, memory_mib
+from bench.harness.workers import IDLE_SECONDS, HandlerLog, start_worker, wait_until
+from bench.peers.restante_http import RestantePeer
+from restante.storage.tables import metadata
+
+EVENT_INTERVAL_SECONDS = 10
+SETTLE_SECONDS = 10
+"""Time for the databases and the background jobs to finish the work that the history caused."""
+
+
+class Installation:
+    """A server whose agents have a history of completed events."""
+
+    def __init__(self, context: Context, backend: Backend, stack: ExitStack) -> None:
+        self.app = stack.enter_context(closing(RestanteServer(backend, context.folder)))
+        self.result: Result = {"kind": backend.kind, "cpu_cores": {}}
+        agents, per_agent = context.args.agents, context.args.events // context.args.agents
+        self._empty_bytes = _count_used_bytes(self.app)
+        for _ in range(agents):
+            with closing(HTTPClient(self.app.port, *self.app.create_agents(1))) as client:
+                complete_events(client, per_agent)
+        if backend.kind != "sqlite":
+            # Write the history to disk now, so that the measurement does not include that work.
+            tables = ", ".join(f"{DATABASE}.{table}" for table in metadata.tables)
+            backend.execute(f"FLUSH TABLES {tables} FOR EXPORT")
+        self.result |= {"agents": agents, "events": agents * per_agent}
+
+    def start_worker(self, stack: ExitStack, events: int) -> None:
+        """Start a worker that expects the given number of events."""
+        self._queue, self._log = RestantePeer(self.app).prepare_worker(), HandlerLog(events)
+        stack.enter_context(start_worker(self._queue, self._log, self.app.folder / "worker.log"))
+
+    def deliver(self, number: int, body: bytes) -> None:
+        """Publish an event on a new connection, and wait until the worker has handled it."""
+        with closing(self._queue.open_publisher()) as publisher:
+            publisher.publish([body])
+        wait_until(lambda: self._log.called_at[number], "the worker to handle an event")
+
+    def measure_size(self) -> Result:
+        memory = {name: round(memory_mib(*pids)) for name, pids in self.app.server_pids().items()}
+        growth = _count_used_bytes(self.app) - self._empty_bytes
+        return {"memory_mib": memory, "event_bytes": round(growth / self.result["events"])}
 
 
 def run(context: Context) -> Outcome:
-    option = context.args.idle_events or context.size(SIZES, short=SHORT_SIZES)
-    sizes = sorted(map(int, option.split(",")))
-
-    def measure(server: Server) -> Result:
-        costs, seeded = {}, 0
-        with closing(
-            RestanteServer(server, "bench_idle", context.subfolder(server, "idle"))
-        ) as app:
-            (agent,) = app.create_agents(1)
-            _complete_one_event(app, agent)
-            for size in sizes:
-                start = time.monotonic()
-                _add_finished_events(server, app, agent, size - seeded)
-                seeded, seed_seconds = size, time.monotonic() - start
-                cost = _measure_cost(server, app, context.size(60, short=30))
-                costs[str(size)] = cost | {"seed_seconds": seed_seconds}
-            (listener,) = app.create_agents(1)  # The first agent's token may have expired.
-            with closing(StreamGroup(app.port, [listener], 1)):
-                one_stream = _measure_cost(server, app, context.size(60, short=10))
-        server.execute("DROP DATABASE bench_idle")
-        return {"per_second": costs, "one_stream": one_stream}
-
-    return context.run_on_each_server(measure, check)
-
-
-def check(result: Result) -> Iterator[Target]:
-    costs = result["per_second"]
-    fewest, most = min(costs, key=int), max(costs, key=int)
-    statements = max(cost["statements"] for cost in costs.values())
-    yield Target(f"{result['kind']}: idle statements per second", statements, MAX_STATEMENTS)
-    if fewest == most:
-        return
-    for key, bound in MAX_GROWTH.items():
-        name = f"{result['kind']}: idle {key}, {int(most):,} vs {int(fewest):,} events"
-        small, large = costs[fewest][key], costs[most][key]
-        yield Target(name, large / small, bound, detail=f"{large:.1f} vs {small:.1f} per second")
+    count = context.size(6, short=1)
+    idle_seconds = count * EVENT_INTERVAL_SECONDS / 2
+    warmup, *events = enumerate(islice(generate_payloads(0), 1 + count))
+    with ExitStack() as stack:
+        installations = [Installation(context, backend, stack) for backend in context.backends]
+        time.sleep(SETTLE_SECONDS)
+        with _record_cpu(installations, "no_clients"):
+            time.sleep(idle_seconds)
+        for each in installations:
+            each.start_worker(stack, 1 + count)
+            each.deliver(*warmup)
+        time.sleep(IDLE_SECONDS)
+        with _record_cpu(installations, "one_worker"):
+            time.sleep(idle_seconds)
+        with _record_cpu(installations, "six_events"):
+            for event in events:
+                for each in installations:
+                    each.deliver(*event)
+                time.sleep(EVENT_INTERVAL_SECONDS)
+        results = [each.result | each.measure_size() for each in installations]
+    print(report.format_idle(results))
+    return Outcome(results, [])
 
 
-def _complete_one_event(app: RestanteServer, agent: Agent) -> None:
-    """Create the event whose envelope the seeded events copy."""
-    with closing(HTTPClient(app.port, agent)) as client:
-        client.publish([next(generate_payloads(1))])
-        client.ack(client.claim(1))
+@contextmanager
+def _record_cpu(installations: Sequence[Installation], state: str) -> Iterator[None]:
+    """Add the share of a core that each installation uses during the block to its result."""
+    start, meters = time.monotonic(), [CPUMeter(each.app.server_pids()) for each in installations]
+    yield
+    seconds = time.monotonic() - start
+    for each, meter in zip(installations, meters, strict=True):
+        shares = {name: round(cpu / seconds, 5) for name, cpu in meter.read().items()}
+        each.result["cpu_cores"][state] = shares
 
 
-def _add_finished_events(server: Server, app: RestanteServer, agent: Agent, count: int) -> None:
-    with without_fsync(server), app.database.engine.connect() as connection:
-        project_id = connection.execute(project.select()).one().project_id
-        amounts = Amounts(count, 0, 0, 0, 0, 0)
-        fill(connection, agent.raw_id, amounts, project_id=project_id, elsewhere_id=project_id)
-        connection.invalidate()  # Drop the temporary tables of `fill`.
-    _flush_pages(server)
-
-
-def _flush_pages(server: Server) -> None:
-    """Write the seeded pages to disk, so that the measurement does not include that work."""
-    ((original,),) = server.execute("SELECT @@GLOBAL.innodb_max_dirty_pages_pct")
-    ((low_mark,),) = server.execute("SELECT @@GLOBAL.innodb_max_dirty_pages_pct_lwm")
-    change = (
-        "SET GLOBAL innodb_max_dirty_pages_pct = {}, GLOBAL innodb_max_dirty_pages_pct_lwm = {}"
-    )
-    server.execute(change.format(0, 0))
-    try:
-        wait_until(
-            lambda: _read_status(server, "Innodb_buffer_pool_pages_dirty") < 100,
-            "the database to write its dirty pages",
-            timeout_seconds=FLUSH_TIMEOUT_SECONDS,
-        )
-    finally:
-        server.execute(change.format(original, low_mark))
-
-
-def _measure_cost(server: Server, app: RestanteServer, seconds: float) -> dict[str, float]:
-    """Return the statements, rows read and milliseconds of CPU time per second."""
-
-    def read_totals() -> dict[str, float]:
-        return {
-            "statements": _read_status(server, "Questions"),
-            "rows_read": _read_status(server, "Handler_read%"),
-            "database_cpu_ms": 1000 * cpu_seconds(server.pid),
-            "server_cpu_ms": 1000 * cpu_seconds(app.served.process.pid),
-        }
-
-    time.sleep(SETTLE_SECONDS)
-    before = read_totals()
-    time.sleep(seconds)
-    return {key: (total - before[key]) / seconds for key, total in read_totals().items()}
-
-
-def _read_status(server: Server, pattern: str) -> int:
-    return sum(int(value) for _, value in server.execute(f"SHOW GLOBAL STATUS LIKE '{pattern}'"))
+def _count_used_bytes(app: RestanteServer) -> int:
+    """Return the size of the pages that hold rows and indexes, without free pages and logs."""
+    with app.database.engine.connect() as connection:
+        if app.backend.kind == "sqlite":
+            query = (
+                "SELECT (page_count - freelist_count) * page_size"
+                " FROM pragma_page_count, pragma_freelist_count, pragma_page_size"
+            )
+        else:
+            connection.execute(text(f"ANALYZE TABLE {', '.join(metadata.tables)}")).all()
+            query = (
+                "SELECT SUM(stat_value) * @@innodb_page_size FROM mysql.innodb_index_stats"
+                " WHERE database_name = DATABASE() AND stat_name = 'n_leaf_pages'"
+            )
+        return int(connection.scalar(text(query)))

@@ -10,14 +10,15 @@ from http.client import HTTPException
 from itertools import chain, cycle, islice
 from typing import Any
 
+from bench import report
 from bench.harness.clients import Agent, HTTPClient, HTTPConnection, generate_payloads
+from bench.harness.databases import Backend
 from bench.harness.noise import Noise, RawRequest
 from bench.harness.scenario import Context, Outcome, Result, Target, percentile
 from bench.harness.servers import RestanteServer
 from bench.harness.system import peak_rss_kib
 from bench.scenarios.noisy_tenant import ORDINARY_KINDS, STRANGER_KINDS, NoisyTenant
 from testkit.processes import raise_open_file_limit
-from testkit.servers import Server
 
 MAX_MEDIAN_RATIO = 5.0
 MAX_PEAK_RSS_MIB = 512
@@ -30,7 +31,9 @@ WARMUP_SECONDS = 3.0
 
 
 def run(context: Context) -> Outcome:
-    return context.run_on_each_server(lambda server: _measure(context, server), check)
+    results = [{"kind": each.kind, **_measure(context, each)} for each in context.backends]
+    print(report.format_noisy_neighbor(results))
+    return Outcome(results, [target for result in results for target in check(result)])
 
 
 def check(result: Result) -> Iterator[Target]:
@@ -51,22 +54,21 @@ def check(result: Result) -> Iterator[Target]:
     )
 
 
-def _measure(context: Context, server: Server) -> Result:
-    seconds = context.size(40, short=8)
+def _measure(context: Context, backend: Backend) -> Result:
+    seconds = context.size(10, short=3)
     raise_open_file_limit(2 * (CONNECTIONS + HELD_POLLS))
-    folder = context.subfolder(server, "noisy_neighbor")
-    with closing(RestanteServer(server, "bench_noisy_neighbor", folder)) as app:
+    with closing(RestanteServer(backend, context.folder)) as app:
         agents = app.create_agents(4)
         tenant = NoisyTenant(app)
         floods = _build_floods(tenant, context.args.noise)
         _render_documentation(app.port)
-        probe(app.port, agents, _stop_after(WARMUP_SECONDS))
-        quiet = probe(app.port, agents, _stop_after(seconds / 2))
+        _probe(app.port, agents, _stop_after(WARMUP_SECONDS))
+        quiet = _probe(app.port, agents, _stop_after(seconds / 2))
         results = {}
         for name, scripts in floods.items():
             with closing(Noise(app.port, scripts)) as noise:
                 # The start of the flood counts too, because a real one comes without a warning.
-                results[name] = probe(app.port, agents, _stop_after(seconds))
+                results[name] = _probe(app.port, agents, _stop_after(seconds))
                 statuses = noise.take_statuses()
             results[name]["noise_per_second"] = _count_served(statuses.values()) / seconds
             results[name]["noise_statuses"] = {k: dict(v) for k, v in sorted(statuses.items())}
@@ -117,7 +119,7 @@ def _stop_after(seconds: float) -> Callable[[], bool]:
     return lambda: time.monotonic() >= end
 
 
-def probe(port: int, agents: Sequence[Agent], is_done: Callable[[], bool]) -> Result:
+def _probe(port: int, agents: Sequence[Agent], is_done: Callable[[], bool]) -> Result:
     """Publish, claim and ack at a steady rate, on several connections so as to reach each worker."""
     clients, payloads = [HTTPClient(port, agent) for agent in agents], generate_payloads(11)
     latencies: list[float] = []

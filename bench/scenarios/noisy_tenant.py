@@ -11,8 +11,7 @@ from typing import Any
 import orjson
 from sqlalchemy import update
 
-from bench.baselines.sql import PROJECT
-from bench.harness.clients import HTTPConnection
+from bench.harness.clients import PROJECT, HTTPConnection
 from bench.harness.noise import RawRequest
 from bench.harness.servers import RestanteServer
 from restante.accounts.agents import create_agent

@@ -55,49 +55,48 @@ def context(tmp_path: Path) -> Context:
 @pytest.fixture
 def rows() -> list[Result]:
     def trials(*rates: int) -> list[WorkerTrial]:
-        return [WorkerTrial(rate, {"client": 10, "database": 20}, [2 / rate]) for rate in rates]
+        return [WorkerTrial(rate, {"client": 10, "database": 20}) for rate in rates]
 
     systems = {
         "Restante on MariaDB": trials(900),
         "Restante on MySQL": trials(900),
         "PGQueuer": trials(500, 1000, 4000),
     }
-    return list(build_rows(systems))
+    bursts = {system: [[0.01, 0.005]] for system in systems}
+    bursts["PGQueuer"] = [[0.004, 0.001, 0.002], [0.006, 0.002, 0.003]]
+    return list(build_rows(systems, bursts))
 
 
 def test_trial_measures_a_worker_that_handles_each_event_once(context: Context) -> None:
-    trial = run_trial(context, ScriptedPeer([2, 0, 1]), 3, publishes=0)
+    trial = run_trial(context, ScriptedPeer([2, 0, 1]), 3)
     assert trial.rate > 0
     assert trial.cpu_us.keys() == {"client"}
 
 
 def test_trial_fails_if_an_event_is_handled_twice(context: Context) -> None:
     with pytest.raises(RuntimeError, match="1 events were not handled exactly once"):
-        run_trial(context, ScriptedPeer([0, 1, 1, 2]), 3, publishes=0)
+        run_trial(context, ScriptedPeer([0, 1, 1, 2]), 3)
 
 
 def test_trial_fails_if_events_return_to_the_queue(context: Context) -> None:
     with pytest.raises(RuntimeError, match="2 events returned to the queue"):
-        run_trial(context, ScriptedPeer([0, 1, 2], requeued=2), 3, publishes=0)
+        run_trial(context, ScriptedPeer([0, 1, 2], requeued=2), 3)
 
 
-def test_tables_show_medians_and_latencies(rows: list[Result]) -> None:
+def test_table_separates_the_first_event_of_a_burst_from_the_others(rows: list[Result]) -> None:
     page = format_worker({"rows": rows, "notes": []})
-    assert "| PGQueuer | 1,000 | 500 to 4,000 | 1.00 | 10 + 0 + 20 |" in page
-    assert "| PGQueuer | 2.0 ms | 4.0 ms |" in page
+    assert "| PGQueuer | 1,000 (500 to 4,000) | 10 + 0 + 20 | 5.0 ms | 2.0 ms |" in page
 
 
-def test_each_database_has_its_own_rate_and_latency_targets(rows: list[Result]) -> None:
-    rows[0]["p50_ms"] = rows[1]["p50_ms"] = 10.0
+def test_worker_on_mariadb_must_match_pgqueuer(rows: list[Result]) -> None:
     targets = [target.to_dict() for target in check(rows)]
     page = format_missed_targets({"worker": {"targets": targets}})
-    assert "met 2 of its 4 targets" in page
+    assert "met 0 of its 1 targets" in page
     assert "| mariadb: one default worker vs PGQueuer | 0.900 | at least 1 |" in page
-    assert "| mariadb: time from publish to handler vs PGQueuer | 5.000 | at most 4.5 |" in page
 
 
 def test_chart_has_proportional_bars_and_a_text_alternative(rows: list[Result]) -> None:
     chart = fromstring(draw_chart({"rows": rows}))  # noqa: S314 - our own output
     widths = [int(bar.attrib["width"]) / BARS_WIDTH for bar in chart.iterfind(f"{SVG}g/{SVG}rect")]
-    assert widths == pytest.approx([1, 0.9, 0.9, 0.9, 1, 1], abs=0.01)
-    assert "PGQueuer 1,000; Restante on MariaDB 900" in chart.findtext(f"{SVG}desc", "")
+    assert widths == pytest.approx([0.9, 0.9, 1, 1, 1, 0.5], abs=0.01)
+    assert "Restante on MySQL 900; PGQueuer 1,000" in chart.findtext(f"{SVG}desc", "")

@@ -1,1 +1,0 @@
-"""Minimal implementations that the scenarios compare Restante with."""

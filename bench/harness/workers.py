@@ -1,0 +1,80 @@
+"""Run a queue's worker in its own process, and record the calls of its handler."""
+
+from __future__ import annotations
+
+import gc
+import mmap
+import multiprocessing
+import os
+import signal
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from bench.peers.base import WorkerQueue
+from testkit.processes import die_with_parent
+
+IDLE_SECONDS = 2.0
+"""After this time without events, Restante's worker has left its long poll and needs its stream."""
+POLL_SECONDS = 0.005
+TIMEOUT_SECONDS = 60.0
+
+
+class HandlerLog:
+    """Records the handler's calls by event id, in memory that forked processes share."""
+
+    def __init__(self, events: int) -> None:
+        self._calls = mmap.mmap(-1, events)
+        self.called_at = memoryview(mmap.mmap(-1, 8 * events)).cast("d")
+
+    def record(self, payload: dict[str, Any]) -> None:
+        self.called_at[payload["id"]] = time.monotonic()
+        self._calls[payload["id"]] += 1
+
+    def has_any(self) -> bool:
+        return self._calls.find(b"\1") >= 0
+
+    def has_first(self, count: int) -> bool:
+        return self._calls.find(b"\0", 0, count) < 0
+
+    def check_exactly_once(self) -> None:
+        if wrong := len(self._calls) - self._calls[:].count(1):
+            raise RuntimeError(f"{wrong} events were not handled exactly once.")
+
+
+@contextmanager
+def start_worker(queue: WorkerQueue, log: HandlerLog, log_file: Path) -> Iterator[int]:
+    """Run the queue's worker in a forked process group, and yield its process id."""
+    tie_to_parent = die_with_parent()
+
+    def main() -> None:
+        os.setsid()
+        tie_to_parent()
+        with log_file.open("w") as output:
+            os.dup2(output.fileno(), 1)
+            os.dup2(output.fileno(), 2)
+        gc.freeze()  # The benchmark's own objects must not slow down the worker's collections.
+        queue.run_worker(log.record)
+
+    process = multiprocessing.get_context("fork").Process(target=main)
+    process.start()
+    try:
+        yield process.pid
+    except RuntimeError as error:
+        raise RuntimeError(f"{log_file.read_text()[-2000:]}\n{error}") from error
+    finally:
+        process.terminate()
+        process.join(10)
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        process.join()
+
+
+def wait_until(condition: Callable[[], object], description: str) -> None:
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while not condition():
+        if time.monotonic() > deadline:
+            raise RuntimeError(f"Timed out waiting for {description}.")
+        time.sleep(POLL_SECONDS)

@@ -1,1 +1,0 @@
-"""The benchmark scenarios that need the tests' fixtures. bench/README.md describes them."""
