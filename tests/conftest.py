@@ -18,7 +18,9 @@ from sqlalchemy import Engine
 from xdist.remote import Producer
 from xdist.scheduler import LoadFileScheduling
 
+from restante.operations import incarnation
 from restante.storage.engine import make_engine
+from restante.storage.transaction import Database
 from restante_server.logs import make_formatter
 from testkit import postgres
 from testkit.factories import AgentInbox, Tenant, make_tenant
@@ -296,6 +298,8 @@ def migrated_on(worker_folder: Path, worker_name: str) -> Callable[[str], str]:
             databases[kind] = create_migrated(kind, f"restante_{worker_name}_served", worker_folder)
         engine = make_engine(databases[kind])
         empty_tables(engine)
+        # The migration creates this row. Without it, processes that start together each add one.
+        Database(engine).run(incarnation.begin)
         engine.dispose()
         return databases[kind]
 
