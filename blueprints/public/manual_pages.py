@@ -159,8 +159,7 @@ def _rewrite_link(link: Token, name: str) -> None:
     if "://" in target or not path:
         return
     resolved = normpath(join(name, "..", path)).removesuffix(".md")
-    for page_name in (resolved, f"{resolved}/{INDEX}"):
-        if page_name in list_page_names():
-            link.attrSet("href", f"/docs/{page_name}{mark}{anchor}")
-            return
-    link.attrs = {"class": "not-served"}
+    if resolved in list_page_names():
+        link.attrSet("href", f"/docs/{resolved}{mark}{anchor}")
+    else:
+        link.attrs = {"class": "not-served"}

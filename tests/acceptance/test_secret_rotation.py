@@ -1,4 +1,4 @@
-"""Test the secret key rotation procedure in docs/how-to/rotate-keys.md."""
+"""Test the secret key rotation procedure in docs/how-to/upgrade-and-back-up.md."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ from tests.support.scripted_model import Script, ScriptedModel, ToolCall, script
 
 pytestmark = pytest.mark.timeout(400)
 
-FRAMEWORK_PAGES = ["use-langgraph.md", "use-pydantic-ai.md", "use-openai-agents.md"]
+FRAMEWORK_PAGES = ["use-an-agent-framework.md", "use-an-agent-framework.md", "use-an-agent-framework.md"]
 QUESTION = "What is the capital of France?"
 AS_AGENT = Block("", "sh", "source instance/demo-agent.env")
 # Most tests discard the sample event first, so that the model sees only their own.
@@ -54,8 +54,8 @@ def in_background(block: Block) -> Block:
 
 
 def ask_and_expect(result: object) -> list[Block]:
-    ask, *_ = read_section("connect-codex.md", "Send a first prompt")
-    assert ask == read_section("connect-claude-code.md", "Send a first prompt")[0]
+    ask, *_ = read_section("connect-claude-code-or-codex.md", "Send a first prompt")
+    assert ask == read_section("connect-claude-code-or-codex.md", "Send a first prompt")[0]
     return [ask, Block("", "text", json.dumps(result))]
 
 
@@ -86,7 +86,7 @@ def call_tools(*calls: ToolCall) -> Script:
 def test_model_variable_selects_a_real_model(checkout: Checkout, page: str) -> None:
     result: dict[str, object] = {"answer": "Done."}
     script = call_tools()
-    if page == "use-pydantic-ai.md":
+    if page == "use-an-agent-framework.md":
         result["needs_review"] = True
         script = call_tools(("final_result", result))
     (start,) = read_section(page, "Use a real model")
@@ -128,7 +128,7 @@ builder.add_edge("answer", "review")
 
 
 def test_checkpointer_skips_finished_nodes_on_retry(checkout: Checkout) -> None:
-    page = "use-langgraph.md"
+    page = "use-an-agent-framework.md"
     with (checkout.folder / "examples/langgraph_agent.py").open("a") as example:
         example.write(FAIL_ONCE)
     program, start = read_section(page, "Resume after a crash with a checkpointer")
@@ -154,7 +154,7 @@ def test_unattended_claude_code_answers_without_tools(checkout: Checkout) -> Non
     path = f"{skip_if_unavailable(launch.install_claude_code).parent}:{os.environ['PATH']}"
     with scripted_model(call_tools()) as model:
         variables = {**launch.claude_code_variables(model.url), "PATH": path}
-        run_unattended(checkout, "connect-claude-code.md", variables)
+        run_unattended(checkout, "connect-claude-code-or-codex.md", variables)
     assert f"{QUESTION} /ship" in json.dumps(model.requests)
     assert launch.PRIVATE_MARKER not in json.dumps(model.requests)
     assert not any(request.get("tools") for request in model.requests)
@@ -166,7 +166,7 @@ def test_unattended_codex_answers_without_shell_or_inbox_tools(checkout: Checkou
     config.parent.mkdir(parents=True)
     with scripted_model(call_tools()) as model:
         config.write_text(launch.CODEX_CONFIG.format(url=model.url))
-        run_unattended(checkout, "connect-codex.md", {"PATH": path})
+        run_unattended(checkout, "connect-claude-code-or-codex.md", {"PATH": path})
     (request,) = model.requests
     assert f"{QUESTION} /ship" in json.dumps(request)
     assert launch.PRIVATE_MARKER not in json.dumps(model.requests)

@@ -131,7 +131,7 @@ def test_node_example_publishes_only_the_committed_order(
         replace(block, text=block.text.replace("npm install pg", link), options={})
         if block.is_command
         else block
-        for block in read_page("publish-from-node")
+        for block in read_page("publish-from-a-web-framework")
     ]
     postgres_server.create_database("node_shop")
     with serve_demo(tmp_path, {"DATABASE_URL": postgres_server.url + "node_shop"}) as checkout:
@@ -150,7 +150,7 @@ def test_alembic_revision_creates_the_outbox(application_database_url: str, tmp_
 
 
 def test_django_migration_creates_the_outbox_and_is_reversible(tmp_path: Path) -> None:
-    (migration,) = find_snippets("publish-from-django", "python")
+    (migration,) = find_snippets("publish-from-a-web-framework", "python")
     url, folder = f"sqlite:///{tmp_path / 'shop.db'}", tmp_path / "shop" / "migrations"
     folder.mkdir(parents=True)
     (folder / "__init__.py").touch()

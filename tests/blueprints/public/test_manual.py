@@ -73,7 +73,7 @@ def test_sidebar_lists_every_page_in_four_groups() -> None:
     assert groups == ["Get started", "How-to guides", "Reference", "Explanation"]
     listed = {url for group in load_sidebar() for _, url in group.links}
     unlisted = {name for name in list_page_names() if f"/docs/{name}" not in listed}
-    assert {name for name in unlisted if "/decisions/0" not in name} == {INDEX}
+    assert unlisted == {INDEX}
 
 
 def test_sidebar_marks_the_current_page(client: FlaskClient) -> None:
@@ -183,8 +183,8 @@ def test_search_query_is_escaped(client: FlaskClient) -> None:
         ("backpressure", "how-to/publish-events"),
         ("request reply", "how-to/publish-events"),
         ("outbox", "how-to/publish-with-an-outbox"),
-        ("django", "how-to/publish-from-django"),
-        ("langgraph", "how-to/use-langgraph"),
+        ("django", "how-to/publish-from-a-web-framework"),
+        ("langgraph", "how-to/use-an-agent-framework"),
         ("monitoring", "how-to/monitor"),
         ("consumer lag", "how-to/monitor"),
         ("queue depth", "how-to/monitor"),

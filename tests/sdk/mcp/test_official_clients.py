@@ -37,7 +37,7 @@ def server(request: pytest.FixtureRequest, agent: Account, tmp_path: Path) -> di
     """Return the URL and a token, or the documented configuration of the proxy."""
     if request.param == "http":
         return {"url": f"{agent.url}/mcp", "token": agent.fetch_token()}
-    (block,) = [b for b in blocks(ROOT / "docs/reference/mcp-tools.md") if '"command"' in b.text]
+    (block,) = [b for b in blocks(ROOT / "docs/reference/mcp.md") if '"command"' in b.text]
     documented = json.loads(block.text)["mcpServers"]["restante"]
     env = {**agent.environment(tmp_path), "RESTANTE_PROJECT": PROJECT}
     return {

@@ -110,7 +110,7 @@ def claude_code() -> Callable[[Session], Process]:
 
     def start(session: Session) -> Process:
         variables = claude_code_variables(session.model_url)
-        return session.run_documented("connect-claude-code.md", program, **variables)
+        return session.run_documented("connect-claude-code-or-codex.md", program, **variables)
 
     return start
 
@@ -135,7 +135,7 @@ def codex() -> Callable[[Session], Process]:
     def start(session: Session) -> Process:
         (session.home / ".codex").mkdir()
         (session.home / ".codex/config.toml").write_text(CODEX_CONFIG.format(url=session.model_url))
-        return session.run_documented("connect-codex.md", program)
+        return session.run_documented("connect-claude-code-or-codex.md", program)
 
     return start
 

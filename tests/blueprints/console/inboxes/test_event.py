@@ -337,5 +337,5 @@ def test_error_without_a_stack_trace_links_to_the_guide(
     assert bob.post(f"A/inbox/{event['event_id']}/reject", body).status_code == 200
     browser = signed_in(world)
     browser.get(f"/events/{event['event_id']}")
-    guide = "/docs/how-to/debug-events-and-conversations#read-a-stack-trace"
+    guide = "/docs/how-to/find-an-event#read-a-stack-trace"
     assert bool(browser.page.all("a", href=guide)) is has_link

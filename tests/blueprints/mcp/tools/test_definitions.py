@@ -86,7 +86,7 @@ def test_every_tool_declares_its_effects() -> None:
 
 
 def test_reference_lists_every_tool_with_its_arguments() -> None:
-    page = prose(ROOT / "docs/reference/mcp-tools.md")
+    page = prose(ROOT / "docs/reference/mcp.md")
     for tool in list_tools():
         schema = tool["inputSchema"]
         jsonschema.Draft202012Validator.check_schema(schema)
