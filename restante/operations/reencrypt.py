@@ -1,7 +1,8 @@
 """Re-encrypt stored secrets with the newest secret key, in batches.
 
 `ENCRYPTED_COLUMNS` lists every encrypted column, and a test checks that none is missing. Keyed
-hashes cannot be recomputed, so they are not listed. docs/how-to/upgrade-and-back-up.md explains what happens to them.
+hashes cannot be recomputed, so they are not listed. docs/how-to/upgrade-and-back-up.md explains what
+happens to them.
 """
 
 from __future__ import annotations
