@@ -147,7 +147,8 @@ image-test: venv ## Build the container image, and run it and the Compose file i
 	@exec $(BIN)/python -m tests.image.run
 
 .PHONY: screenshots
-screenshots: venv ## Save a screenshot of every console page in screenshots/
+screenshots: venv ## Save a screenshot of every console page in screenshots/, and update the README's pictures
+	@$(BIN)/python -m tests.browser.readme_images
 	@exec $(BIN)/python -m tests.browser.screenshots
 
 .PHONY: clean

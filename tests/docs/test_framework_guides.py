@@ -24,7 +24,11 @@ from tests.support.scripted_model import Script, ScriptedModel, ToolCall, script
 
 pytestmark = pytest.mark.timeout(400)
 
-FRAMEWORK_PAGES = ["use-an-agent-framework.md", "use-an-agent-framework.md", "use-an-agent-framework.md"]
+FRAMEWORK_PAGES = [
+    "use-an-agent-framework.md",
+    "use-an-agent-framework.md",
+    "use-an-agent-framework.md",
+]
 QUESTION = "What is the capital of France?"
 AS_AGENT = Block("", "sh", "source instance/demo-agent.env")
 # Most tests discard the sample event first, so that the model sees only their own.

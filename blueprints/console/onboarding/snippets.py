@@ -154,7 +154,9 @@ def build_guides(details: ConnectionDetails) -> list[Guide]:
         Guide("cli", "CLI", "reference/cli", (_INSTALL_PYTHON, environment, listen)),
         Guide("python", "Python", writing, (_INSTALL_PYTHON, environment, *python)),
         Guide("javascript", "JavaScript", writing, (_INSTALL_JAVASCRIPT, environment, *javascript)),
-        _build_harness_guide(details, "claude", "Claude Code", "how-to/connect-claude-code-or-codex"),
+        _build_harness_guide(
+            details, "claude", "Claude Code", "how-to/connect-claude-code-or-codex"
+        ),
         _build_harness_guide(details, "codex", "Codex", "how-to/connect-claude-code-or-codex"),
         Guide(
             "curl",

@@ -134,7 +134,7 @@ def test_unknown_page_returns_404(client: FlaskClient, path: str) -> None:
 def test_search_finds_the_matching_section(client: FlaskClient) -> None:
     page = fetch_page(client, "/docs/search?q=quickstart")
     found = [link for link in page.links if link.startswith("/docs/") and "#" in link]
-    assert found[0] == "/docs/get-started/quickstart#quickstart"
+    assert found[0] == "/docs/get-started/quickstart#quickstart-in-python"
     assert "<mark>" in client.get("/docs/search?q=idempotency").text
 
 

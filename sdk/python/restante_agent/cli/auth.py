@@ -99,7 +99,8 @@ def login(connection: Connection, scopes: tuple[str, ...], *, no_keychain: bool)
         print_json({"url": url, **agent, "scope": scope, **location})
         return
     print_text(f"Logged in as {store.describe()} with {scope or 'no scopes'}.")
-    print_text(f"Saved in {store.path}, encrypted with a key in {result.key_location}.")
+    key_location = result.key_location.removeprefix(f"{store.path.parent}/")
+    print_text(f"Saved in {store.path}, encrypted with a key in {key_location}.")
     if store.place() is KeySource.FILE:
         print_text("Anyone who can read the login file and the key file can use this login.")
     if connection.has_secret:
