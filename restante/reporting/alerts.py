@@ -97,6 +97,10 @@ class StalledEvents:
     count: int
     since: datetime
 
+    @property
+    def is_capped(self) -> bool:
+        return self.count >= SCAN_LIMIT
+
 
 def list_stalled_events(
     session: Session, administrator: Administrator, overviews: Sequence[inbox_reports.InboxOverview]

@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 import pytest
 
+from restante_server.cli.demo import Demo, format_demo_banner
 from tests.docs.command_words import PROGRAMS, assert_parses, find_commands
 from tests.docs.pages import PAGES, ROOT, blocks
 
@@ -63,3 +64,12 @@ def test_documented_make_targets_and_variables_exist(page: Path) -> None:
         for target, rest in re.findall(r"^make ([a-z-]+)([^#\n]*)", block.text, re.MULTILINE):
             assert target in targets, target
             assert set(re.findall(r"\b([A-Z_]+)=", rest)) <= variables, rest
+
+
+def test_readme_quickstart_has_the_commands_that_make_serve_prints() -> None:
+    instance = Path("instance").absolute()
+    demo = Demo(instance / "demo-agent.env", instance / "demo-producer.env")
+    banner = format_demo_banner(demo, "", Path(".venv/bin/restante-agent").absolute(), link="")
+    printed = [line.strip() for line in banner.splitlines() if "restante-agent" in line]
+    shown = [block.text for block in blocks(ROOT / "README.md") if block.is_command]
+    assert shown[:3] == ["make serve", *printed]

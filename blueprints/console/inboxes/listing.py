@@ -269,5 +269,5 @@ def pending_sparkline(pending: Sequence[int | None]) -> tuple[str, str]:
     if not known:
         return "", ""
     hours = SLOTS // 2
-    summary = f"Pending events in the last {hours} h: peak {max(known):,}, latest {known[-1]:,}"
+    summary = f"Pending events in the last {hours} h: peak {max(known):,}"
     return sparkline(pending), summary

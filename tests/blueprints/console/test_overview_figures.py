@@ -44,3 +44,15 @@ def test_events_of_removed_agents_raise_no_alerts(world: World, alice: Caller, b
     browser.get("/overview")
     assert alert_titles(browser) == []
     assert figures(browser)["Pending"] != "0"
+
+
+def test_capped_count_of_expired_leases_is_shown_as_a_minimum(
+    world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("restante.reporting.alerts.SCAN_LIMIT", 1)
+    alice.publish(bob)
+    bob.claim(limit=1, lease_seconds=30)
+    world.pass_time(120)
+    browser = signed_in(world)
+    browser.get("/overview")
+    assert "At least 1 expired lease has not been reclaimed" in alert_titles(browser)

@@ -145,7 +145,7 @@ def test_approved_login_works_for_all_commands_until_logout(
     assert f"({agent}) at {server.served.url} with agent:{PROJECT}:" in output
     assert "logins" not in output
     path = next((machine.folder / "state").glob("*/login.json"))
-    assert f"Saved in {path}, encrypted with a key in {path.with_name('login.key')} (" in output
+    assert f"Saved in {path}, encrypted with a key in login.key (" in output
     assert not re.search(r"rst[a-z]?_", path.read_text())  # Base64 never contains "_".
     assert (path.stat().st_mode & 0o777, path.parent.stat().st_mode & 0o777) == (0o600, 0o700)
 

@@ -153,8 +153,8 @@ def test_sparkline_has_an_accessible_summary(world: World, alice: Caller, bob: C
         for row in browser.page.one("tbody").all("tr")
     }
     assert actual == {
-        "alice": "Pending events in the last 24 h: peak 0, latest 0",
-        "bob": "Pending events in the last 24 h: peak 2, latest 2",
+        "alice": "Pending events in the last 24 h: peak 0",
+        "bob": "Pending events in the last 24 h: peak 2",
     }
 
 
