@@ -12,6 +12,7 @@ import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -55,7 +56,7 @@ def find_snippets(name: str, language: str) -> list[str]:
     return [
         block.text
         for block in read_page(name)
-        if block.language == language and block.options.get("tested-by") == THIS_FILE
+        if block.language == language and block.options == {"tested-by": THIS_FILE}
     ]
 
 
@@ -122,17 +123,23 @@ def test_insert_privilege_is_enough_for_the_application_but_not_for_the_commands
     assert names_the_grants == (application_backend != "sqlite"), result.output
 
 
+def test_excerpts_match_the_examples_that_the_page_runs() -> None:
+    page = read_page("publish-from-a-web-framework")
+    excerpts = [block for block in page if "excerpt" in block.options]
+    assert len(excerpts) == 3
+    for block in excerpts:
+        assert block.text in (ROOT / block.options["excerpt"]).read_text()
+
+
 def test_node_example_publishes_only_the_committed_order(
     postgres_server: PostgresServer, tmp_path: Path
 ) -> None:
     skip_if_unavailable(node)
     link = shlex.join(["ln", "-s", str(skip_if_unavailable(node_postgres.install)), "node_modules"])
-    page = [
-        replace(block, text=block.text.replace("npm install pg", link), options={})
-        if block.is_command
-        else block
-        for block in read_page("publish-from-a-web-framework")
-    ]
+    prepare, *steps, run_example, sent = read_page("publish-from-a-web-framework")
+    command = run_example.text.replace("npm install pg", link)
+    listen, received = next(pair for pair in pairwise(steps) if " listen " in pair[0].text)
+    page = [prepare, replace(run_example, text=command, options={}), sent, listen, received]
     postgres_server.create_database("node_shop")
     with serve_demo(tmp_path, {"DATABASE_URL": postgres_server.url + "node_shop"}) as checkout:
         follow(checkout, page)
