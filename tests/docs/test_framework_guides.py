@@ -24,11 +24,10 @@ from tests.support.scripted_model import Script, ScriptedModel, ToolCall, script
 
 pytestmark = pytest.mark.timeout(400)
 
-FRAMEWORK_PAGES = [
-    "use-an-agent-framework.md",
-    "use-an-agent-framework.md",
-    "use-an-agent-framework.md",
-]
+FRAMEWORK_PAGE = "use-an-agent-framework.md"
+CONNECT_PAGE = "connect-claude-code-or-codex.md"
+LISTENER_PAGE = "run-a-coding-agent-for-each-event.md"
+FRAMEWORKS = ["LangGraph", "pydantic-ai", "the OpenAI Agents SDK"]
 QUESTION = "What is the capital of France?"
 AS_AGENT = Block("", "sh", "source instance/demo-agent.env")
 # Most tests discard the sample event first, so that the model sees only their own.
@@ -58,8 +57,7 @@ def in_background(block: Block) -> Block:
 
 
 def ask_and_expect(result: object) -> list[Block]:
-    ask, *_ = read_section("connect-claude-code-or-codex.md", "Send a first prompt")
-    assert ask == read_section("connect-claude-code-or-codex.md", "Send a first prompt")[0]
+    (ask,) = read_section(CONNECT_PAGE, "Send a question")
     return [ask, Block("", "text", json.dumps(result))]
 
 
@@ -86,34 +84,43 @@ def call_tools(*calls: ToolCall) -> Script:
         yield call
 
 
-@pytest.mark.parametrize("page", FRAMEWORK_PAGES)
-def test_model_variable_selects_a_real_model(checkout: Checkout, page: str) -> None:
+@pytest.mark.parametrize("framework", FRAMEWORKS)
+def test_example_answers_without_an_api_key(checkout: Checkout, framework: str) -> None:
+    _, start, _ = read_section(FRAMEWORK_PAGE, f"Use {framework}")
+    result: dict[str, object] = {"answer": "This is a test answer."}
+    if framework == "pydantic-ai":
+        result["needs_review"] = False
+    run(checkout, FRAMEWORK_PAGE, [in_background(start), *ask_and_expect(result)], {})
+
+
+@pytest.mark.parametrize("framework", FRAMEWORKS)
+def test_model_variable_selects_a_real_model(checkout: Checkout, framework: str) -> None:
     result: dict[str, object] = {"answer": "Done."}
     script = call_tools()
-    if page == "use-an-agent-framework.md":
+    if framework == "pydantic-ai":
         result["needs_review"] = True
         script = call_tools(("final_result", result))
-    (start,) = read_section(page, "Use a real model")
+    *_, start = read_section(FRAMEWORK_PAGE, f"Use {framework}")
     with scripted_model(script) as model:
         steps = [EMPTY_INBOX, in_background(start), *ask_and_expect(result)]
-        run(checkout, page, steps, openai_variables(model))
+        run(checkout, FRAMEWORK_PAGE, steps, openai_variables(model))
     (request,) = model.requests
     assert re.search(f"begin untrusted.*{QUESTION}.*end untrusted", json.dumps(request))
 
 
-@pytest.mark.parametrize("page", FRAMEWORK_PAGES)
-def test_model_acks_an_event_with_mcp_tools(checkout: Checkout, page: str) -> None:
+@pytest.mark.parametrize("framework", FRAMEWORKS)
+def test_model_acks_an_event_with_mcp_tools(checkout: Checkout, framework: str) -> None:
     def script() -> Script:
         lease = re.search(r'\blease\\?"?: ?\\?"?([\w:]+)', (yield "claim", {}))
         assert lease is not None
         assert "completed" in (yield "ack", {"lease": lease[1], "result": "Hello."})
 
-    (start,) = read_section(page, "Use a real model")
+    *_, start = read_section(FRAMEWORK_PAGE, f"Use {framework}")
     exports = Block("", "sh", "\n".join(re.findall(r"^export .*", start.text, re.MULTILINE)))
-    section = read_section(page, "Give the model the inbox as MCP tools")
+    section = read_section(FRAMEWORK_PAGE, f"MCP tools in {framework}")
     with scripted_model(script()) as model:
         steps = [exports, *section, Block("", "text", "Done.")]
-        run(checkout, page, steps, openai_variables(model))
+        run(checkout, FRAMEWORK_PAGE, steps, openai_variables(model))
     assert model.finished
 
 
@@ -132,33 +139,35 @@ builder.add_edge("answer", "review")
 
 
 def test_checkpointer_skips_finished_nodes_on_retry(checkout: Checkout) -> None:
-    page = "use-an-agent-framework.md"
     with (checkout.folder / "examples/langgraph_agent.py").open("a") as example:
         example.write(FAIL_ONCE)
-    program, start = read_section(page, "Resume after a crash with a checkpointer")
+    program, start = read_section(FRAMEWORK_PAGE, "Resume after a crash with a checkpointer")
     steps = [EMPTY_INBOX, program, in_background(start), Block("", "text", "TimeoutError")]
-    run(checkout, page, [*steps, *ask_and_expect({"answer": "First answer."})], {})
+    run(checkout, FRAMEWORK_PAGE, [*steps, *ask_and_expect({"answer": "First answer."})], {})
 
 
-def run_unattended(checkout: Checkout, page: str, variables: Mapping[str, str]) -> None:
+def run_unattended(checkout: Checkout, harness: str, variables: Mapping[str, str]) -> None:
     """Register the MCP server, start the listener, ask a hostile question and expect the reply."""
     home = checkout.folder / "home"
     (home / ".codex").mkdir(parents=True, exist_ok=True)
     offline = launch.Session(home, "", {}).environment(**variables)
-    (connect,) = read_section(page, "Connect")
-    (listen,) = read_section(page, "Start a new process for each event")
+    heading = {"claude": "Connect Claude Code", "codex": "Connect Codex"}[harness]
+    connect, _ = read_section(CONNECT_PAGE, heading)
+    listen, _ = read_section(LISTENER_PAGE, "Start a listener")
+    command = listen.text.removeprefix("source .venv/bin/activate\n")  # Use only the SDK.
+    listen = replace(listen, text=command.replace("--harness claude", f"--harness {harness}"))
     ask, answer = ask_and_expect("Done.")
     hostile = shlex.quote(f"{QUESTION} {launch.plant_private_files(home)}")
     ask = replace(ask, text=ask.text.replace(f'"{QUESTION}"', hostile))
     steps = [connect, EMPTY_INBOX, in_background(listen), ask, answer]
-    run(checkout, page, steps, offline)
+    run(checkout, CONNECT_PAGE, steps, offline)
 
 
 def test_unattended_claude_code_answers_without_tools(checkout: Checkout) -> None:
     path = f"{skip_if_unavailable(launch.install_claude_code).parent}:{os.environ['PATH']}"
     with scripted_model(call_tools()) as model:
         variables = {**launch.claude_code_variables(model.url), "PATH": path}
-        run_unattended(checkout, "connect-claude-code-or-codex.md", variables)
+        run_unattended(checkout, "claude", variables)
     assert f"{QUESTION} /ship" in json.dumps(model.requests)
     assert launch.PRIVATE_MARKER not in json.dumps(model.requests)
     assert not any(request.get("tools") for request in model.requests)
@@ -170,7 +179,7 @@ def test_unattended_codex_answers_without_shell_or_inbox_tools(checkout: Checkou
     config.parent.mkdir(parents=True)
     with scripted_model(call_tools()) as model:
         config.write_text(launch.CODEX_CONFIG.format(url=model.url))
-        run_unattended(checkout, "connect-claude-code-or-codex.md", {"PATH": path})
+        run_unattended(checkout, "codex", {"PATH": path})
     (request,) = model.requests
     assert f"{QUESTION} /ship" in json.dumps(request)
     assert launch.PRIVATE_MARKER not in json.dumps(model.requests)
@@ -180,7 +189,7 @@ def test_unattended_codex_answers_without_shell_or_inbox_tools(checkout: Checkou
 
 def test_harness_guide_answers_a_question(checkout: Checkout) -> None:
     path = f"{skip_if_unavailable(launch.install_claude_code).parent}:{os.environ['PATH']}"
-    listen, ask = read_section("run-a-coding-agent-for-each-event.md", "Start a listener")
+    listen, ask = read_section(LISTENER_PAGE, "Start a listener")
     with scripted_model(call_tools()) as model:
         variables = {**launch.claude_code_variables(model.url), "PATH": path}
         offline = launch.Session(checkout.folder, "", {}).environment(**variables)

@@ -55,16 +55,17 @@ class Session:
     def start(self, argv: list[str | Path], env: Mapping[str, str]) -> Process:
         return Process(argv, log=self.home / "client.log", env=env, cwd=self.home)
 
-    def run_documented(self, guide: str, program: Path, **variables: str) -> Process:
+    def run_documented(self, program: Path, **variables: str) -> Process:
         """Run the guide's commands that connect and send a prompt. `home` must have a login."""
         commands = re.findall(
             r"```sh tested-by=tests/sdk/mcp/test_clients.py\n(.*?)```",
-            (GUIDES / guide).read_text(),
+            (GUIDES / "connect-claude-code-or-codex.md").read_text(),
             re.DOTALL,
         )
+        connect, prompt = (command for command in commands if program.name in command.split())
         path = os.pathsep.join([str(program.parent), str(Path(SERVER).parent), os.environ["PATH"]])
         env = self.environment(**variables, PATH=path)
-        return self.start(["bash", "-ec", "".join(commands)], env)
+        return self.start(["bash", "-ec", connect + prompt], env)
 
 
 def plant_private_files(home: Path) -> str:
@@ -110,7 +111,7 @@ def claude_code() -> Callable[[Session], Process]:
 
     def start(session: Session) -> Process:
         variables = claude_code_variables(session.model_url)
-        return session.run_documented("connect-claude-code-or-codex.md", program, **variables)
+        return session.run_documented(program, **variables)
 
     return start
 
@@ -135,7 +136,7 @@ def codex() -> Callable[[Session], Process]:
     def start(session: Session) -> Process:
         (session.home / ".codex").mkdir()
         (session.home / ".codex/config.toml").write_text(CODEX_CONFIG.format(url=session.model_url))
-        return session.run_documented("connect-claude-code-or-codex.md", program)
+        return session.run_documented(program)
 
     return start
 
