@@ -1,36 +1,37 @@
-"""Check the role permissions and their table in docs/reference/scopes-and-roles.md."""
+"""Check the role permissions and their lists in docs/reference/scopes-and-roles.md."""
 
 from __future__ import annotations
 
+import re
+
 from restante.permissions.roles import RULES, Permission, Role, role_allows
+from restante.permissions.scopes import ScopeAction, TenantScope
 from tests.docs.pages import ROOT
 
-
-def render_roles_table() -> str:
-    """Render the Markdown table in docs/reference/scopes-and-roles.md."""
-    header = [
-        "Permission",
-        "Allows you to",
-        *(f"`{role}`" for role in Role),
-        "Requires recent sign-in",
-        "Service scope",
-    ]
-    rows = [
-        [
-            f"`{permission}`",
-            rule.description,
-            *("yes" if role in rule.roles else "" for role in Role),
-            "yes" if rule.requires_sudo else "",
-            f"`{rule.scope}`" if rule.scope else "",
-        ]
-        for permission, rule in RULES.items()
-    ]
-    return "\n".join(f"| {' | '.join(row)} |" for row in [header, ["---"] * len(header), *rows])
+PAGE = ROOT / "docs/reference/scopes-and-roles.md"
+INTRODUCTIONS = {
+    frozenset({Role.OPERATOR, Role.TENANT_ADMIN}): "An `operator` can:",
+    frozenset({Role.TENANT_ADMIN}): "A `tenant_admin` can also:",
+    frozenset({Role.PLATFORM_ADMIN}): "A `platform_admin` can:",
+}
 
 
-def test_roles_page_shows_current_permission_table() -> None:
-    page = (ROOT / "docs/reference/scopes-and-roles.md").read_text()
-    assert page.endswith(f"\n\n{render_roles_table()}\n")
+def render_permissions() -> str:
+    """Render each role's permissions as a Markdown list."""
+    lists = {roles: f"{text}\n\n" for roles, text in INTRODUCTIONS.items()}
+    for rule in RULES.values():
+        mark = "\N{DAGGER}" if rule.requires_sudo else ""
+        lists[frozenset(rule.roles)] += f"- {rule.description}{mark}\n"
+    return "\n".join(lists.values())
+
+
+def test_roles_page_shows_current_permissions() -> None:
+    assert PAGE.read_text().endswith(f"\n\n{render_permissions()}")
+
+
+def test_roles_page_lists_every_scope() -> None:
+    listed = re.findall(r"^\| `(\S+)` \|", PAGE.read_text(), re.MULTILINE)
+    assert set(listed) == {*ScopeAction, *TenantScope}
 
 
 def test_every_permission_has_a_rule() -> None:

@@ -8,7 +8,7 @@ from restante.inbox.leasing import claim_order
 from restante.lifecycle import State
 from testkit.factories import AgentInbox
 from tests.races.players import Player, at_once, stop_after
-from tests.races.verbs import acking, cancelling, claiming, ids
+from tests.races.verbs import acking, cancelling, claiming, ids, publishing
 
 pytestmark = pytest.mark.servers_only
 
@@ -54,6 +54,15 @@ def test_claims_of_different_inboxes_do_not_block(inbox: AgentInbox) -> None:
         for player in (first, second):
             assert player.tries == 1
             player.roll_back()
+
+
+def test_open_claim_takes_no_gap_lock_that_blocks_a_publish(inbox: AgentInbox) -> None:
+    first = inbox.publish().event_id
+    claimer = Player(inbox.database, claiming(inbox, limit=50), holding=True)
+    Player(inbox.database, publishing(inbox)).answer()
+    assert ids(claimer.commit()) == [first]
+    assert len(inbox.take()) == 1
+    assert inbox.database.retries == {}
 
 
 def test_open_claim_does_not_block_ack_or_cancel(inbox: AgentInbox) -> None:
