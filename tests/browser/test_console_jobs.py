@@ -144,7 +144,6 @@ def test_agent_approved_by_device_code_can_claim(server: SeededServer, page: Pag
 
     device = said("/oauth/device_authorization")
     page.goto(device["verification_uri_complete"])
-    page.get_by_role("button", name="Continue").click()
     page.get_by_label("The device shows exactly this code").check()
     page.get_by_role("button", name="Approve device").click()
     expect(page.get_by_role("heading", level=1)).to_contain_text(

@@ -124,7 +124,6 @@ def test_guide_leads_to_a_handled_webhook(page: Page, stack: ExitStack, tmp_path
 
     login = laptop.start(*find_blocks("Log in an agent", "sh"))
     page.goto(wait_for_output(login, r"https://\S+user_code=\S+"))
-    press(page, "Continue")
     page.get_by_label("The device shows exactly this code").check()
     press(page, "Create agent and approve device")
     assert login.popen.wait(90) == 0, login.tail()

@@ -28,7 +28,6 @@ class Phone:
         url = wait_until(lambda: re.search(r"(\S+user_code=\S+)\n", login.tail()), "the URL")
         assert url is not None
         self.page.goto(url[1])
-        self.submit("Continue")
         self.page.get_by_label("The device shows exactly this code").check()
         self.submit(re.compile(r"[Aa]pprove"))  # The label differs for a new agent.
         assert login.popen.wait(60) == 0, login.tail()

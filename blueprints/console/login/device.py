@@ -1,7 +1,7 @@
 """Approval of device logins (RFC 8628).
 
-Opening a link neither looks up nor approves a code (sections 3.3.1 and 5.4). The operator must submit
-the code, and confirm that the device shows it.
+A link with a code shows the request, but never approves it. Against phishing, the operator must
+confirm that the device shows the same code (sections 3.3.1 and 5.4).
 """
 
 from __future__ import annotations
@@ -50,9 +50,10 @@ _NOT_CONFIRMED = "To approve the device, confirm that it shows exactly this code
 @blueprint.get("/device")
 @permission_required(Permission.DEVICES_APPROVE)
 def new(session: Session) -> ResponseReturnValue:
-    """Ask for the user code, filled in from the link if there is one."""
-    user_code = request.args.get("user_code", "")[:_MAX_CODE_LENGTH]
-    return render_template("console/login/device_code.html", user_code=user_code)
+    """Show the request whose code is in the link, or ask for a code."""
+    if _user_code():
+        return _render_review(session, _find_device(session))
+    return render_template("console/login/device_code.html", user_code="")
 
 
 @blueprint.post("/device")
@@ -96,7 +97,7 @@ def deny(session: Session) -> ResponseReturnValue:
 
 
 def _find_device(session: Session) -> DeviceRequest | None:
-    """Look up the submitted code. Only a POST may call this."""
+    """Look up the code. A wrong code counts towards the rate limit, also in a link."""
     operator, audit = current_user.operator, current_user.origin
     return find_device_request(session, _user_code(), operator=operator, audit=audit)
 
@@ -192,7 +193,7 @@ def _render_decision(device: DeviceRequest | None) -> ResponseReturnValue:
 
 
 def _user_code() -> str:
-    return request.form.get("user_code", "")[:_MAX_CODE_LENGTH]
+    return request.values.get("user_code", "")[:_MAX_CODE_LENGTH]
 
 
 def _agent() -> str:

@@ -67,7 +67,6 @@ class Operator:
 
     def decide(self, action: str, code: str, *, agent: str | None = None, **typed: str) -> None:
         self.page = parse(self.http.get("/device", params={"user_code": code}).text)
-        self.send("/device")
         if agent is not None:
             self.send("/device", agent=agent)
         same = {"same": "yes"} if action == "/device/approve" else {}

@@ -89,22 +89,27 @@ def test_device_is_reviewed_approved_and_logs_in(
     assert entry.request_id == browser.answer.headers["X-Request-Id"]
 
 
-def test_jo_081_link_prefills_the_code_without_approving(
+def test_jo_081_link_shows_the_request_without_approving(
     world: World, browser: Browser, agent: Caller
 ) -> None:
     waiting = device(world, agent.id)
     before = audit_entries(world)
     for _ in range(2):
-        browser.get(f"/device?user_code={waiting.user_code}")
+        browser.get(f"/device?user_code={waiting.user_code}&same=yes")
         assert browser.answer.status_code == 200
-    typed = browser.page.one("input", name="user_code")
-    assert typed.attributes["value"] == waiting.user_code
-    assert "dock-tablet" not in browser.answer.text
-    assert audit_entries(world) == before
-    assert poll_device(world, waiting, agent.id) is DevicePollError.PENDING
-    browser.send("/device")
-    assert "This code came from the link" not in browser.answer.text
     assert browser.heading == "Approve this device for dock-tablet?"
+    assert waiting.user_code in browser.page.text
+    assert "Continue only if you just started this login yourself." in browser.page.text
+    assert audit_entries(world) == before
+    assert browser.send("/device/approve").status_code == 422, "a link cannot confirm the code"
+    assert poll_device(world, waiting, agent.id) is DevicePollError.PENDING
+    browser.send("/device/approve", same="yes")
+    assert browser.heading == "Device approved for dock-tablet"
+
+
+def test_wrong_codes_in_links_are_rate_limited(browser: Browser) -> None:
+    statuses = [browser.get(f"/device?user_code={WRONG_CODE}").status_code for _ in range(11)]
+    assert statuses == [404] * 10 + [429]
 
 
 def test_approval_requires_confirming_the_code(
@@ -246,7 +251,7 @@ def test_signed_out_user_returns_to_device_page_after_sign_in(world: World, agen
     begun = browser.signs_in(make_operator(world, role=Role.TENANT_ADMIN))
     assert begun.headers["Location"] == f"/device?user_code={waiting.user_code}"
     browser.get(begun.headers["Location"])
-    assert browser.page.one("input", name="user_code").attributes["value"] == waiting.user_code
+    assert browser.page.form("/device/approve")["user_code"] == waiting.user_code
     again = signed_in(world, email="b@example.com", role=Role.TENANT_ADMIN)
     assert again.answer.headers["Location"] == "/overview", "the next URL is stored per browser"
 
