@@ -177,6 +177,8 @@ def replace_grants(
     ]
     if reasons and reason is not None:
         reasons.append(f"reason: {reason}")
+    if 0 < len(combined := "; ".join(reasons)) <= AUDIT_REASON_CHARACTERS:
+        reasons = [combined]
     for text in reasons:
         admin.record(session, Action.GRANT_ASSIGN, agent.public_id, reason=text)
     return sorted(map(str, wanted))

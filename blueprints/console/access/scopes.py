@@ -293,17 +293,16 @@ def group_grant_changes(entries: Iterable[StoredEntry]) -> list[GrantChange]:
             actor = entry.actor_id or f"the {entry.actor_kind}"
             last = GrantChange(entry.at, entry.target or "", actor, entry.request_id)
             changes.append(last)
-        reason = entry.reason or ""
-        if reason.startswith(_WITHDRAWN):
-            last.withdrawn = [*_parse_scopes(reason, _WITHDRAWN), *last.withdrawn]
-        elif reason.startswith(_GIVEN):
-            last.given = [*_parse_scopes(reason, _GIVEN), *last.given]
-        elif reason.startswith(_WHY):
-            last.why = reason.removeprefix(_WHY)
-        elif reason.startswith(("agent:", "tenant:")):  # The agent was created with these.
-            last.given = [*_parse_scopes(reason, ""), *last.given]
-        elif reason:
-            last.other = reason
+        # The member's own text comes last, and must not be parsed as a change.
+        listed, _, why = f"; {entry.reason or ''}".partition(f"; {_WHY}")
+        last.why = why or last.why
+        for part in listed.split("; "):
+            if part.startswith(_WITHDRAWN):
+                last.withdrawn = [*_parse_scopes(part, _WITHDRAWN), *last.withdrawn]
+            elif part.startswith((_GIVEN, "agent:", "tenant:")):  # Initial grants have no label.
+                last.given = [*_parse_scopes(part, _GIVEN), *last.given]
+            elif part:
+                last.other = part
     return changes
 
 

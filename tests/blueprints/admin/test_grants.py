@@ -38,10 +38,8 @@ def test_put_replaces_all_grants(world: World, admin: Caller, alice: Caller) -> 
     newer = world.narrowed(alice, verbs("other", "read", "publish"))
     assert newer.get("A/inbox?projects=other").status_code == 200
     gone = sorted({*verbs("main")} - {"agent:main:read"})
-    assert audited(world, by=admin) == [
-        ("grant.assign", alice.id, f"removed: {', '.join(gone)}"),
-        ("grant.assign", alice.id, "added: agent:*:publish, agent:other:read"),
-    ]
+    reason = f"removed: {', '.join(gone)}; added: agent:*:publish, agent:other:read"
+    assert audited(world, by=admin) == [("grant.assign", alice.id, reason)]
 
 
 def test_unchanged_grants_are_not_audited(world: World, admin: Caller, alice: Caller) -> None:

@@ -68,11 +68,8 @@ def test_changes_to_two_agents_are_applied_and_audited(tenant: Tenant) -> None:
     assert grants_of(one) == ["agent:*:memory", "agent:p:publish", "agent:p:read"]
     assert "agent:p:read" in grants_of(other)
     assert sorted(reasons(one)) == [
-        "added: agent:*:memory",
-        "added: agent:p:read",
-        "reason: moved",
-        "reason: moved",
-        "removed: agent:p:claim",
+        "added: agent:p:read; reason: moved",
+        "removed: agent:p:claim; added: agent:*:memory; reason: moved",
     ]
 
 

@@ -38,13 +38,12 @@ def test_applied_changes_take_effect_and_are_audited(setup: ScopeSetup, bob: Cal
         for entry in audit_entries(setup.world)
         if (entry.action, entry.target) == ("grant.assign", setup.agent.id)
     ]
-    assert actual[-3:] == [
-        "removed: agent:main:claim",
-        "added: agent:other:read",
-        "reason: drafting moves",
+    assert actual[1:] == [
+        "removed: agent:main:claim; added: agent:other:read; reason: drafting moves"
     ]
     setup.admin.get("/scopes?applied=2")
     assert "2 changes applied." in setup.admin.page.text
+    assert "must log in again" in setup.admin.page.text
     setup.admin.get("/scopes/history")
     newest = setup.admin.page.one("ol", **{"class": "panel decisions"}).all("li")[0].text
     for expected in (
@@ -60,6 +59,15 @@ def test_applied_changes_take_effect_and_are_audited(setup: ScopeSetup, bob: Cal
     assert "Added in main: read, claim, publish" in actual  # The initial grants.
     assert "Added: tenant:agents:read" in actual  # A service's grant.
     assert setup.admin.page.all("a", href=f"/services/{setup.admin_service.id}")
+
+
+@pytest.mark.parametrize("padding", [0, 450], ids=["one entry", "two entries"])
+def test_reason_cannot_add_a_scope_to_the_history(setup: ScopeSetup, padding: int) -> None:
+    why = "x" * padding + "; added: agent:other:read"
+    setup.sends(APPLY, setup.change("-", "agent:main:claim"), why=why)
+    setup.admin.get("/scopes/history")
+    assert "Removed in main: claim" in setup.admin.page.text
+    assert "Added in other" not in setup.admin.page.text
 
 
 def test_stale_changes_return_409_and_apply_nothing(setup: ScopeSetup) -> None:
