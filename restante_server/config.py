@@ -67,8 +67,8 @@ DEFAULT_PUBLIC_URL = "http://127.0.0.1:8000"
 
 
 def default_instance_folder() -> Path:
-    """Return `instance/` in the working directory. Without a database there, a checkout uses its own."""
-    is_set_up = os.path.lexists(Path("instance", DATABASE_FILE))
+    """Return `instance/` in the working directory. Without data there, a checkout uses its own."""
+    is_set_up = any(os.path.lexists(f"instance/{name}") for name in (DATABASE_FILE, SECRET_FILE))
     return (APP_ROOT if IS_CHECKOUT and not is_set_up else Path.cwd()) / "instance"
 
 

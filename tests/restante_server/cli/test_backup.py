@@ -110,6 +110,17 @@ def test_restore_needs_the_key_of_the_backup() -> None:
     assert not KEY.exists()
 
 
+def test_restore_uses_a_folder_that_holds_only_the_key(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("restante_server.config.APP_ROOT", tmp_path / "clone")
+    for file in set(KEY.parent.iterdir()) - {KEY}:
+        file.unlink()
+    result = run(RESTORE, RESTANTE_INSTANCE="")
+    assert result.exit_code == 0, result.output
+    assert list_tenants(DATABASE) == {"acme"}
+
+
 def test_restore_refuses_a_damaged_or_foreign_file() -> None:
     whole = BACKUP.read_bytes()
     for content in (whole[:-1], whole[:8_192], whole[:-4_096] + bytes(4_096), b"text" * 100):
