@@ -50,6 +50,7 @@ from restante_server.cli import connection_check
 from restante_server.cli.base import command
 from restante_server.cli.output import print_result
 from restante_server.cli.proxy_check import check_proxy
+from restante_server.cli.public_url import find_public_url
 from restante_server.cli.self_test import RoundTrip, explain_error, refusal_remedy
 from restante_server.config import Settings, SettingsError, is_loopback, load_settings
 from restante_server.connection_budget import DEFAULT_WORKERS, PoolSizes
@@ -111,6 +112,8 @@ def check_settings(settings: Settings) -> Iterator[Finding]:
 
 def check_passkeys(settings: Settings) -> Iterator[Finding]:
     """Report that operators can sign in only with one-time links."""
+    if url := find_public_url(settings):
+        settings = settings.model_copy(update={"public_url": url})
     if settings.passkey_obstacle == "ip_address":
         yield Finding(
             Severity.NOTE if settings.localhost_url else Severity.WARNING,

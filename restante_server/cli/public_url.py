@@ -15,9 +15,9 @@ def save_public_url(settings: Settings) -> None:
     write_private(_get_file(settings), settings.public_url + "\n")
 
 
-def find_public_url() -> str | None:
+def find_public_url(settings: Settings | None = None) -> str | None:
     """Return the configured URL, or else the URL of the last local server on this database."""
-    settings = load_settings()
+    settings = settings or load_settings()
     if settings.has_public_url:
         return settings.public_url
     try:

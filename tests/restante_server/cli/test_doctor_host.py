@@ -22,6 +22,7 @@ from restante_server.cli.doctor import (
     check_sqlite_size,
     check_timer_lag,
 )
+from restante_server.cli.public_url import save_public_url
 from restante_server.config import Settings
 from restante_server.environment import SettingsError
 from testkit.serving import SECRET_KEY
@@ -157,6 +158,12 @@ def test_warns_about_overdue_timers(lag: int | None, told: int) -> None:
 def test_reports_that_passkeys_need_a_host_name(url: str, levels: list[str]) -> None:
     findings = check_passkeys(settings(public_url=url))
     assert levels_and_subjects(findings) == [(level, "passkeys") for level in levels]
+
+
+def test_passkey_advice_has_the_port_of_the_last_server(tmp_path: Path) -> None:
+    save_public_url(settings(instance=tmp_path, public_url="http://127.0.0.1:8001"))
+    (finding,) = check_passkeys(settings(instance=tmp_path))
+    assert finding.message.endswith(" http://localhost:8001.")
 
 
 @pytest.mark.parametrize(("total_mib", "enough_mib"), [(1_000, 50), (1_000_000, 1_024)])
