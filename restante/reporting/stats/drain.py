@@ -69,7 +69,11 @@ def estimate_drain(slots: Sequence[HistorySlot], now: datetime) -> DrainEstimate
         return DrainEstimate(Trend.NOT_DRAINING)
     per_minute = abs(change) / ((last.at - first.at) / timedelta(minutes=1))
     if change > 0:
-        return DrainEstimate(Trend.GROWING, per_minute)
+        backlogs = [sample.depth.backlog for sample in samples if sample.at >= first.at]
+        is_burst = sum(later > earlier for earlier, later in pairwise(backlogs)) == 1
+        return (
+            DrainEstimate(Trend.UNKNOWN) if is_burst else DrainEstimate(Trend.GROWING, per_minute)
+        )
     return DrainEstimate(
         Trend.DRAINING, per_minute, timedelta(minutes=last.depth.backlog / per_minute)
     )

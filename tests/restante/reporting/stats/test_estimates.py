@@ -44,6 +44,11 @@ def test_drain_estimate_follows_the_backlog(backlogs: list[int], expected: Drain
     assert estimate_drain(build_slots(backlogs, completed=100), NOW) == expected
 
 
+@pytest.mark.parametrize("backlogs", [[0, 0, 50], [0, 0, 50, 50], [0, 0, 50, 40]])
+def test_one_burst_does_not_count_as_growth(backlogs: list[int]) -> None:
+    assert estimate_drain(build_slots(backlogs), NOW) == DrainEstimate(Trend.UNKNOWN)
+
+
 def test_cancelled_events_do_not_count_as_draining() -> None:
     assert estimate_drain(build_slots([15, 3, 3]), NOW) == DrainEstimate(Trend.NOT_DRAINING)
     partly_cancelled = estimate_drain(build_slots([900, 500, 300], completed=2), NOW)
