@@ -28,16 +28,22 @@ class SchemaError(RestanteError):
 
 
 def check(engine: Engine, migrations: Path) -> None:
-    """Check that the schema has this release's revision or a later one.
+    """Check that the schema has this release's revision or a compatible later one.
 
     Raises:
-        SchemaError: The schema is missing, older, partly upgraded or of an unknown revision.
+        SchemaError: The schema is missing, older, partly upgraded, incompatible or unknown.
 
     """
+    found, wanted = revision(engine), newest(migrations)
+    is_newer = is_later(found, migrations)
+    if is_newer and (missing := find_missing(engine)):
+        raise SchemaError(
+            f"The schema is at the newer revision {found}, and lacks {missing[0]}, which this "
+            "release needs. Install the newer release, or restore a backup from before the upgrade."
+        )
+    if found == wanted or is_newer:
+        return
     with engine.connect() as connection:
-        found, wanted = revision_through(connection), newest(migrations)
-        if found == wanted or is_later(found, migrations):
-            return
         if find_lock_holder(connection) is not None:
             raise SchemaError("`restante db upgrade` is still running. Wait until it has finished.")
         if inspect(connection).has_table(JOURNAL_TABLE):

@@ -53,6 +53,15 @@ def test_newer_schema_is_accepted_and_not_changed(engine: Engine) -> None:
     assert migrate.upgrade(engine, MIGRATIONS) == "9999"
 
 
+def test_newer_schema_without_a_needed_table_is_rejected(engine: Engine) -> None:
+    migrate.upgrade(engine, MIGRATIONS)
+    set_revision(engine, "9999")
+    with engine.begin() as connection:
+        connection.execute(text("DROP TABLE restante_sample"))
+    with pytest.raises(SchemaError, match=r"9999.*restante_sample.*restore"):
+        schema.check(engine, MIGRATIONS)
+
+
 @pytest.mark.parametrize("revision", ["3f2a9c1d7e44", "0000", "99999", "0001a"])
 def test_unknown_revision_is_rejected_instead_of_compared(engine: Engine, revision: str) -> None:
     migrate.upgrade(engine, MIGRATIONS)
