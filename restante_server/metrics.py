@@ -151,7 +151,7 @@ QUEUE_TIMEOUTS = _counter(
     "Requests that got 503 because they waited too long for their tenant's share, by queue.",
     "queue",
 )
-for _value in ("settle", "normal", "bulk", "anonymous", "token", "memory", "connection"):
+for _value in ("normal", "urgent", "liveness", "large", "memory", "connection"):
     QUEUE_SECONDS.labels(_value)
     QUEUE_TIMEOUTS.labels(_value)
 STREAMS = Gauge(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator
 from datetime import datetime
@@ -12,6 +13,7 @@ from sqlalchemy import event
 from restante.reporting.stats import depths
 from restante.reporting.stats.depths import Depth, InboxDepth
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure, latest_samples
+from restante_server.fairness.scheduler import Queue
 from restante_server.jobs import stats
 from restante_server.jobs.base import Job
 from restante_server.jobs.stats import TOP_INBOXES
@@ -38,6 +40,11 @@ def test_metric_count_does_not_grow_with_inboxes() -> None:
         metrics.sample = figures
         shown.append(len(metrics.render().splitlines()))
     assert shown[0] == shown[1]
+
+
+def test_queue_labels_match_the_scheduler() -> None:
+    labels = re.findall(r'queue="(\w+)"', Metrics().render().decode())
+    assert set(labels) == {*Queue, "memory", "connection"}
 
 
 def statements(database: TestDatabase, one: Job) -> list[str]:
