@@ -1,4 +1,4 @@
-# Adds MySQL to compose.yaml. See "Move to MySQL" in docs/how-to/deploy.md.
+# Adds MySQL to compose.yaml. See "Move to MySQL" in docs/how-to/customize-a-deployment.md.
 # Set DATABASE_PASSWORD in .env. The password is part of a URL, so use only letters and digits.
 x-on-mysql: &on-mysql
   environment:

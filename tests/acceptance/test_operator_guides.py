@@ -87,7 +87,7 @@ def test_documented_commands_back_up_and_restore_sqlite(tmp_path: Path) -> None:
 def test_documented_commands_create_the_first_admin(
     installation: dict[str, str], tmp_path: Path
 ) -> None:
-    (commands,) = find_blocks("how-to/deploy", "Create the first admin")
+    (commands,) = find_blocks("how-to/customize-a-deployment", "Create the first admin")
     assert commands.count("/opt/restante/bin/") == len(commands.splitlines())
     output = run_shell(commands.replace("/opt/restante/bin/", ""), tmp_path, installation)
     assert "/sign-in/" in output

@@ -21,6 +21,7 @@ from tests.docs.command_words import assert_parses
 from tests.docs.pages import ROOT, blocks
 
 DEPLOY = ROOT / "deploy"
+CUSTOMIZE = "customize-a-deployment"
 UNITS = sorted((DEPLOY / "systemd").glob("*.service"))
 DOCKERFILE = (DEPLOY / "docker" / "Dockerfile").read_text()
 COMPOSE = yaml.safe_load((DEPLOY / "docker" / "compose.yaml").read_text())
@@ -93,7 +94,7 @@ def test_systemd_analyze_accepts_unit(path: Path, tmp_path: Path) -> None:
 
 
 def test_install_instructions_match_systemd_unit() -> None:
-    install, start = find_blocks("Install with systemd", "sh")
+    install, start = find_blocks("Install with systemd", "sh", page=CUSTOMIZE)
     values = unit(DEPLOY / "systemd" / "restante.service")
     assert f"{values['Service.ExecStart'][0].split()[0]} " in start
     (settings,) = values["Service.EnvironmentFile"]
@@ -105,13 +106,15 @@ def test_install_instructions_match_systemd_unit() -> None:
 
 
 def test_upgrade_instructions_match_install_instructions() -> None:
-    install, start = (text.splitlines() for text in find_blocks("Install with systemd", "sh"))
+    install, start = (
+        text.splitlines() for text in find_blocks("Install with systemd", "sh", page=CUSTOMIZE)
+    )
     (upgrade,) = find_blocks("Upgrade", "sh", page="upgrade-and-back-up")
     assert upgrade.splitlines() == [*install[1:3], *start[:2], "systemctl restart restante"]
 
 
 def test_env_file_parses_the_same_in_shell_and_systemd(tmp_path: Path) -> None:
-    (shown,) = find_blocks("Install with systemd", "ini")
+    (shown,) = find_blocks("Install with systemd", "ini", page=CUSTOMIZE)
     file = tmp_path / "restante.env"
     file.write_text(f"{shown}\n")
     read = subprocess.run(

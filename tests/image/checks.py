@@ -149,7 +149,7 @@ def check_compose(program: Sequence[str], folder: Path) -> None:
     create_agent(shell("docker compose ps -q restante"))
     run_agent("publish", "--to=packer", "--type=order", '{"order": 1042}')
     back_up, restore = find_blocks("Manage the server", "sh")
-    (move,) = find_blocks("Move to MySQL", "sh")
+    (move,) = find_blocks("Move to MySQL", "sh", page="customize-a-deployment")
     for commands in (back_up, "docker compose down --volumes", restore, move):
         shell(commands)
     assert "already set up.\nDatabase: mysql" in shell("docker compose run --rm init")
