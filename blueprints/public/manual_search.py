@@ -33,7 +33,7 @@ _HEADING_SCORE = 10
 _EXACT_HEADING_SCORE = 5
 _PHRASE_SCORE = 10
 _INTRODUCTION_SCORE = 3
-_DECISIONS = "explanation/decisions/"
+_DECISIONS = "explanation/decisions"
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,7 @@ class ManualSearchResult:
 
 
 def search(query: str) -> list[ManualSearchResult]:
-    """Return the 30 best sections. Decision records come after all other pages."""
+    """Return the 30 best sections. Design decisions come after all other pages."""
     words = dict.fromkeys(_WORD.findall(query[:MAX_QUERY_LENGTH].lower()))
     wording = " ".join(list(words)[:MAX_QUERY_WORDS])
     stems = [_SUFFIX.sub("", word) for word in words][:MAX_QUERY_WORDS]
@@ -64,7 +64,7 @@ def search(query: str) -> list[ManualSearchResult]:
             score += _INTRODUCTION_SCORE
         if len(stems) > 1 and phrase.search(f"{section.title} {section.text}"):
             score += _PHRASE_SCORE
-        return page.name.startswith(_DECISIONS), -score, number
+        return page.name == _DECISIONS, -score, number
 
     ranked = sorted(set(scores[0]).intersection(*scores[1:]), key=rank)
     best = [_all_sections()[number] for number in ranked[:MAX_RESULTS]]

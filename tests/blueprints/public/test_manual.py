@@ -138,6 +138,12 @@ def test_search_finds_the_matching_section(client: FlaskClient) -> None:
     assert "<mark>" in client.get("/docs/search?q=idempotency").text
 
 
+def test_search_lists_design_decisions_last() -> None:
+    is_decision = [result.page.name == "explanation/decisions" for result in search("CORS")]
+    assert set(is_decision) == {False, True}
+    assert is_decision == sorted(is_decision)
+
+
 def test_search_requires_all_words(client: FlaskClient) -> None:
     assert "No results" in client.get("/docs/search?q=idempotency+xyzzy").text
     assert "Search the docs" in client.get("/docs/search").text
