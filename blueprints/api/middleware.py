@@ -3,8 +3,8 @@
 CORS applies to `/api/v1/` except the admin API. Origins are compared exactly, and credentials are
 not allowed. An authenticated response is shared with the origins that the caller's tenant lists.
 For a preflight, or a request that fails before authentication, the tenant is unknown, so it is
-enough that any tenant lists the origin (decision 0014). The origins in RESTANTE_MCP_ALLOWED_ORIGINS
-may call `/mcp` and the endpoints of its login.
+enough that any tenant lists the origin. The origins in RESTANTE_MCP_ALLOWED_ORIGINS may call `/mcp`
+and the endpoints of its login. See docs/explanation/decisions.md#allow-cors-origins-per-tenant.
 
 Log lines and spans contain only ids, never request content.
 """

@@ -1,7 +1,8 @@
 """Keep the queue, lease and timer tables in step with the event rows.
 
 The three tables do the work of secondary indexes on `agent_inbox`, but hold only the events that
-need an entry (decision record 0017). An event's entries follow from its row alone:
+need an entry (docs/explanation/decisions.md#index-events-in-narrow-tables). An event's entries
+follow from its row alone:
 
 | state                | entries                                              |
 |----------------------|------------------------------------------------------|

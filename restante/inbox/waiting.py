@@ -6,7 +6,8 @@ the mark is set (see `reports`). That lock orders the two: either the transactio
 the request sees the outcome when it reads the event again after marking it.
 
 The options are in `event_content`, which claims and timers do not lock when they choose events. A
-waiting request therefore never makes them skip an event in an inbox (decision record 0018).
+waiting request therefore never makes them skip an event in an inbox.
+See docs/explanation/decisions.md#mark-awaited-events.
 """
 
 from __future__ import annotations

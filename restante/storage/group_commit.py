@@ -6,7 +6,8 @@ form the next group. An idle process starts a request at once.
 
 These transactions never wait for an inbox (see `may_wait`). The operation returns `Postponed` for a
 request whose inbox is locked, and the request moves to a queue for that inbox alone. If a group
-fails, each of its requests runs again in its own transaction. Decision record 0011 has the reasons.
+fails, each of its requests runs again in its own transaction.
+See docs/explanation/decisions.md#use-group-commit.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Hot-path statements that are compiled once and sent in batches.
 
 They are written in SQLAlchemy Core like all other statements. Executing through SQLAlchemy adds 45
-to 250 µs per statement, which is half the time of a single-event request (decision record 0010).
+to 250 µs per statement, which is half the time of a single-event request.
+See docs/explanation/decisions.md#precompile-frequent-statements.
 """
 
 from __future__ import annotations

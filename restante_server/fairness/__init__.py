@@ -1,4 +1,5 @@
 """Share a process's requests, memory and database connections fairly between tenants.
 
-Start reading at `scheduler`. Decision record 0020 has the reasons.
+Start reading at `scheduler`.
+See docs/explanation/decisions.md#give-each-tenant-a-share-of-requests.
 """

@@ -80,14 +80,14 @@ def test_documented_python_modules_exist(page: Path) -> None:
             assert place.with_suffix(".py").exists() or (place / "__main__.py").exists(), module
 
 
-def test_every_decision_is_listed() -> None:
-    folder = ROOT / "docs/explanation/decisions"
-    listed = re.findall(
-        r"^\| \[(\d{4})\]\((\S+)\)", (folder / "README.md").read_text(), re.MULTILINE
-    )
-    pages = sorted(page.name for page in folder.glob("[0-9]*.md"))
-    assert [file for _, file in listed] == pages
-    assert [number for number, _ in listed] == [page[:4] for page in pages]
-    assert all((folder / page).read_text().startswith(f"# {page[:4]} ") for page in pages), (
-        "a page begins with its number"
-    )
+def test_every_decision_that_the_code_cites_is_listed() -> None:
+    page = prose(ROOT / "docs/explanation/decisions.md")
+    listed = {title.lower().replace(" ", "-") for title in re.findall(r"\n### (.+)", page)}
+    cited = {
+        anchor
+        for package in ("blueprints", "restante", "restante_server")
+        for file in (ROOT / package).rglob("*.py")
+        for anchor in re.findall(r"decisions\.md#([\w-]+)", file.read_text())
+    }
+    assert cited
+    assert cited <= listed

@@ -3,7 +3,7 @@
 Concurrent claims skip each other's rows, so a claim must lock only the rows that it takes. Within
 one project a single range of `queue_entry` does that. No key is ordered across projects, so a claim over
 several projects merges their queues without locks and then locks the first rows by primary key
-(decision 0001).
+(docs/explanation/decisions.md#claim-from-one-index-range).
 """
 
 from __future__ import annotations

@@ -5,7 +5,8 @@ it has seen from any process. Every transaction checks in its first round trip t
 exist. Replicas apply commits in order, so these few marks stand for all earlier commits.
 
 A process that misses a mark sets `rewound_at` in the incarnation row. The same check then stops all
-other processes, until `restante db restored` starts a new incarnation. See decision record 0019.
+other processes, until `restante db restored` starts a new incarnation.
+See docs/explanation/decisions.md#detect-lost-commits.
 """
 
 # ruff: noqa: S608 - The SQL contains only ids, numbers and times that the database or this module made.
