@@ -156,7 +156,10 @@ def find_operator(session: Session, email: str, tenant_id: bytes | None = None) 
     has_email = operator.c.email == email.translate(_ASCII_LOWERCASE)
     matches = find_operators(session, has_email, *conditions)
     if not matches:
-        raise NotFound(f"No member has the email address {email[:MAX_EMAIL_LENGTH]!r}.")
+        raise NotFound(
+            f"No member has the email address {email[:MAX_EMAIL_LENGTH]!r}. To see the members, "
+            "run `restante operator list`."
+        )
     if len(matches) > 1:
         raise AmbiguousOperator
     return matches[0]

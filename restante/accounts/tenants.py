@@ -77,7 +77,7 @@ def find_tenant(session: Session, text: str, *, even_if_deleting: bool = False) 
     """
     found = lookup_tenant(session, text)
     if found is None:
-        raise NotFound(f"No tenant has the ID or name {text!r}.")
+        raise NotFound(f"No tenant has the ID or name {text!r}. Run `restante tenant list`.")
     if found.status is TenantStatus.DELETING and not even_if_deleting:
         raise NotFound(
             f"The tenant {text!r} is being deleted, which cannot be undone. Run `restante tenant "

@@ -257,7 +257,9 @@ def find_agent(session: Session, admin: Administrator, reference: str) -> Client
     """Return the tenant's agent with this name or ID, or raise NotFound."""
     found = lookup_client(session, admin.tenant_id, PrincipalKind.AGENT, reference)
     if found is None:
-        raise NotFound(f"No agent in this tenant has the ID or name {reference!r}.")
+        raise NotFound(
+            f"No agent in this tenant has the ID or name {reference!r}. Run `restante agent list`."
+        )
     return found
 
 

@@ -25,6 +25,7 @@ from restante.accounts.names import REASON_MESSAGE, REASON_PATTERN
 from restante.errors import RestanteError, ValidationFailed
 from restante_server.cli.output import JSON_KEY
 from restante_server.cli.transactions import select_tenant
+from restante_server.cli.usage import SuggestingGroup
 from restante_server.config import SettingsError, warn_about_unknown_variables
 from restante_server.escaping import escape_unprintable
 
@@ -46,6 +47,13 @@ class Command(click.Command):
         super().__init__(name, epilog=format_examples(*examples) if examples else None, **options)
         if all(parameter.name != "json" for parameter in self.params):
             json_option(self)
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as error:
+            names = [option.opts[0] for option in self.params if isinstance(option, click.Option)]
+            ctx.fail(f"No such option {error.option_name!r}. The options are {', '.join(names)}.")
 
     def invoke(self, ctx: click.Context) -> Any:
         ctx.meta[JSON_KEY] = ctx.params.pop("json")
@@ -81,7 +89,7 @@ class Command(click.Command):
             ) from None
 
 
-class Group(click.Group):
+class Group(SuggestingGroup):
     """A group whose `command` decorator creates a `Command`."""
 
     command_class = Command

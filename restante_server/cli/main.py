@@ -14,6 +14,7 @@ from typing import Any
 import click
 
 from restante import __version__
+from restante_server.cli.usage import SuggestingGroup
 
 COMMANDS = {
     "agent": ("account_groups:agent", "Manage agents: clients that have an inbox."),
@@ -36,7 +37,15 @@ COMMANDS = {
     "source": ("sources:source", "Manage inbound webhooks, which turn deliveries into events."),
     "tenant": ("account_groups:tenant", "Manage tenants, which are isolated from each other."),
 }
-"""The location in this package and the summary of each command, in the order of the help."""
+"""The location in this package and the summary of each command."""
+
+SECTIONS = {
+    "Run the server": ("init", "serve", "doctor"),
+    "Manage access": ("agent", "service", "operator", "project", "tenant", "client"),
+    "Manage events": ("source", "quarantine", "event"),
+    "Maintain the server": ("db", "keys", "secrets", "audit", "egress", "maintain", "leak-test"),
+}
+"""The headings of the help, with their commands in order."""
 
 
 EXAMPLES = """\b
@@ -55,10 +64,12 @@ class _LazyCommands(UserDict[str, Any]):
         return resolve_name(f"{__package__}.{location}")
 
 
-class _Group(click.Group):
+class _Group(SuggestingGroup):
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, summary) for name, (_, summary) in COMMANDS.items()])
+        width = max(map(len, COMMANDS))
+        for heading, names in SECTIONS.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), COMMANDS[name][1]) for name in names])
 
 
 @click.group(cls=_Group, commands=_LazyCommands(COMMANDS), epilog=EXAMPLES)

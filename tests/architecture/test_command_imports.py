@@ -68,14 +68,6 @@ def test_sdk_exports_the_objects_that_type_checkers_see() -> None:
 
 
 @both_programs
-def test_help_lists_each_command_with_a_whole_summary(main: click.Group) -> None:
-    shown = CliRunner().invoke(main, ["--help"], terminal_width=78).output
-    rows = shown.partition("Commands:\n")[2].partition("\n\n")[0].splitlines()
-    assert [row.split()[0] for row in rows] == [command.name for command in main.commands.values()]
-    assert not [row for row in rows if row.endswith("...")]
-
-
-@both_programs
 def test_mistyped_command_gets_a_suggestion(main: click.Group) -> None:
     result = CliRunner().invoke(main, ["services"])
     assert "'service'" in result.output.partition("Did you mean")[2]

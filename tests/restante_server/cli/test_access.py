@@ -64,3 +64,9 @@ def test_unknown_names_and_other_tenants_are_refused(cli: Cli) -> None:
     for reference in (other.id, "carol", "\udcff", "\x1b[2J"):
         assert "No agent in this tenant" in cli.error("agent disable --tenant acme", reference)
     cli.error("agent disable carol --tenant", "\udcff")
+
+
+def test_unknown_name_error_names_the_list_command(cli: Cli) -> None:
+    assert "`restante agent list`" in cli.error("agent show --tenant acme nobody")
+    assert "`restante tenant list`" in cli.error("agent list --tenant nobody")
+    assert "`restante operator list`" in cli.error("operator link --email nobody@example.com")

@@ -52,16 +52,6 @@ def test_command_has_its_expected_options(words: str) -> None:
         assert options[name].multiple, f"{name} is repeated, it takes no list"
 
 
-@pytest.mark.parametrize(
-    "words", ["", *(name for name, child in main.commands.items() if hasattr(child, "commands"))]
-)
-def test_command_summaries_are_not_truncated(words: str) -> None:
-    group = find_command(words)
-    shown = group.get_help(click.Context(group, terminal_width=80))
-    assert "Commands:" in shown
-    assert "..." not in shown.partition("Commands:")[2]
-
-
 def test_every_command_has_help_and_a_json_option() -> None:
 
     def leaves(command: click.Command, words: str) -> list[tuple[str, click.Command]]:

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import sys
+from pathlib import Path
+
 import pytest
 
+from restante_agent.cli.command_check import check_command
 from restante_agent.cli.options import Connection
 from restante_agent.cli.output import exit_with_error
-from restante_agent.errors import InvalidClient, Problem, ValidationFailed
+from restante_agent.errors import ConfigurationError, InvalidClient, Problem, ValidationFailed
 
 
 def test_credentials_are_not_blamed_for_a_suspension() -> None:
@@ -21,3 +25,15 @@ def test_missing_type_names_the_option(capsys: pytest.CaptureFixture[str]) -> No
     with pytest.raises(SystemExit):
         exit_with_error(error, as_json=False)
     assert "--type" in capsys.readouterr().err
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows searches the current folder.")
+def test_script_that_cannot_start_gets_its_remedy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("handle").touch()
+    with pytest.raises(ConfigurationError, match=r"Use \./handle"):
+        check_command(["handle"])
+    with pytest.raises(ConfigurationError, match=r"chmod \+x \./handle"):
+        check_command(["./handle"])

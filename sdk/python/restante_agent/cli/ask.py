@@ -14,8 +14,8 @@ from restante_agent.cli.options import (
     id_argument,
     idempotency_option,
     json_argument,
-    json_object,
     json_option,
+    json_payload,
     option_with_default,
     own_project_option,
     pass_connection,
@@ -76,7 +76,7 @@ def agents(connection: Connection, **filters: str | None) -> None:
 @click.command()
 @pass_connection
 @json_option
-@json_argument("payload", json_object)
+@json_argument("payload", json_payload)
 @click.option("--to", "--recipient", "to", help="Name or ID of the agent.")
 @click.option("--capability", help="Instead of --to, ask any agent that has this capability.")
 @option_with_default(
@@ -108,7 +108,7 @@ def agents(connection: Connection, **filters: str | None) -> None:
 def ask(connection: Connection, **question: Any) -> None:
     """Send a question to an agent, wait, and print its result as JSON.
 
-    PAYLOAD is a JSON object, @file, or - for stdin.
+    PAYLOAD is text, a JSON object, @file, or - for stdin. Text is sent as {"text": …}.
 
     The exit code is 8 after a timeout. The question stays open, and `restante-agent receipt` shows
     its result later. The exit code is 9 if the question ends without a result, or if

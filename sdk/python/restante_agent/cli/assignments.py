@@ -14,8 +14,8 @@ from restante_agent.cli.options import (
     id_argument,
     idempotency_option,
     json_argument,
-    json_object,
     json_option,
+    json_payload,
     own_project_option,
     pass_connection,
     publish_project_option,
@@ -23,13 +23,14 @@ from restante_agent.cli.options import (
     warn_if_report_is_ignored,
 )
 from restante_agent.cli.output import print_fields, print_json, to_json_text
+from restante_agent.cli.usage import SuggestingGroup
 
 assignment_argument = id_argument(
     "assignment_id", "asg_", "For an event (evt_…), run `restante-agent receipt`."
 )
 
 
-@click.group()
+@click.group(cls=SuggestingGroup)
 def assignment() -> None:
     """Send tasks to any suitable agent. To wait for the result, use `ask --capability`."""
 
@@ -37,7 +38,7 @@ def assignment() -> None:
 @assignment.command("create")
 @pass_connection
 @json_option
-@json_argument("payload", json_object)
+@json_argument("payload", json_payload)
 @click.option("--capability", help="Capability that the agent must have.")
 @click.option(
     "--candidate",
@@ -68,7 +69,7 @@ def assignment() -> None:
 def create_assignment(connection: Connection, candidates: tuple[str, ...], **task: Any) -> None:
     """Assign a task. The state is unroutable if no agent is eligible.
 
-    PAYLOAD is a JSON object, @file, or - for stdin.
+    PAYLOAD is text, a JSON object, @file, or - for stdin. Text is sent as {"text": …}.
     """
     with connection.client() as client:
         warn_if_report_is_ignored(client, task["report"])

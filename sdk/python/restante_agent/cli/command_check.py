@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -29,9 +31,7 @@ def check_command(argv: Sequence[str], option: str = "--exec") -> None:
     """Raise ConfigurationError for a missing program or script, or for invalid shell syntax."""
     program, *arguments = argv
     if (path := shutil.which(program)) is None:
-        raise ConfigurationError(
-            f"Cannot find the program {program!r}. Check its name, its permissions and PATH."
-        )
+        raise ConfigurationError(_describe_missing(program))
     # If `env` cannot find the interpreter, the command starts, and then fails every event.
     for name in read_interpreter(Path(path))[1:]:
         if _INTERPRETER.fullmatch(name) and shutil.which(name) is None:
@@ -50,6 +50,14 @@ def check_command(argv: Sequence[str], option: str = "--exec") -> None:
         raise ConfigurationError(
             f"Cannot find the script {arguments[0]!r}. Check its path in {option}."
         )
+
+
+def _describe_missing(program: str) -> str:
+    if sys.platform == "win32" or not os.path.isfile(program):  # noqa: PTH113 - never raises
+        return f"Cannot find the program {program!r}. Check its name, its permissions and PATH."
+    if "/" not in program:
+        return f"Cannot find the program {program!r} on PATH. Use ./{program} for the file here."
+    return f"The file {program!r} is not executable. Run `chmod +x {shlex.quote(program)}`."
 
 
 def _check_shell_line(line: str, option: str) -> None:

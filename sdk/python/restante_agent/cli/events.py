@@ -16,6 +16,7 @@ from restante_agent.cli.options import (
     Connection,
     causation_option,
     event_options,
+    id_argument,
     idempotency_option,
     json_object,
     json_option,
@@ -42,6 +43,7 @@ from restante_agent.worker.settle import ack_or_reject
 FOLLOW_WAIT_SECONDS = 30
 FOLLOW_RETRY_SECONDS = 5
 
+event_argument = id_argument("event_id", "evt_", "Use the ID that `claim` printed.")
 generation_option = click.option(
     "--generation", type=int, required=True, help="The claim generation that `claim` printed."
 )
@@ -72,7 +74,7 @@ generation_option = click.option(
 def publish(connection: Connection, idempotency_key: str | None, **fields: Any) -> None:
     """Publish an event to one or more agents.
 
-    PAYLOAD is a JSON object, @file, or - for stdin.
+    PAYLOAD is text, a JSON object, @file, or - for stdin. Text is sent as {"text": …}.
     """
     publication = Publication(**fields)
     with connection.client() as client:
@@ -121,7 +123,7 @@ def claim(connection: Connection, projects: tuple[str, ...], **options: Any) -> 
 @click.command()
 @pass_connection
 @json_option
-@click.argument("event_id")
+@event_argument
 @generation_option
 @click.option(
     "--result", type=json_result, metavar="JSON", help="Any JSON value, @file, or - for stdin."
@@ -141,7 +143,7 @@ def ack(connection: Connection, event_id: str, generation: int, result: Any) -> 
 @click.command()
 @pass_connection
 @json_option
-@click.argument("event_id")
+@event_argument
 @generation_option
 @click.option(
     "--delay", "delay_seconds", type=float, help="Seconds until the event can be claimed again."
@@ -184,7 +186,7 @@ def release(
 @click.command()
 @pass_connection
 @json_option
-@click.argument("event_id")
+@event_argument
 @generation_option
 @click.option("--reason", required=True, help="Reason for the rejection.")
 def reject(connection: Connection, event_id: str, generation: int, reason: str) -> None:
@@ -197,7 +199,7 @@ def reject(connection: Connection, event_id: str, generation: int, reason: str) 
 @click.command()
 @pass_connection
 @json_option
-@click.argument("event_id")
+@event_argument
 @generation_option
 @click.option("--lease", "lease_seconds", type=int, help="New lease duration in seconds from now.")
 @click.option(

@@ -19,6 +19,7 @@ from restante_agent.cli.env_file import env_file_option
 from restante_agent.cli.environment import remove_secrets
 from restante_agent.cli.event_filter import EventFilter, SkipCounter
 from restante_agent.cli.harness.options import HarnessOptions, harness_options
+from restante_agent.cli.listen_help import ListenCommand
 from restante_agent.cli.options import (
     Connection,
     json_option,
@@ -42,10 +43,12 @@ from restante_agent.worker.loop import GIVE_UP_SECONDS, MAX_WAITING
 from restante_agent.worker.settle import Action
 
 
-@click.command()
+@click.command(cls=ListenCommand)
 @pass_connection
 @json_option
-@click.option("--exec", "command", help="Command to run. Shell syntax is allowed.")
+@click.option(
+    "--exec", "command", metavar="COMMAND", help="Command to run. Shell syntax is allowed."
+)
 @harness_options
 @result_options
 @click.option(
@@ -166,28 +169,19 @@ def listen(
     quiet: bool,
     **options: Any,
 ) -> None:
-    """Run a command for each event.
+    """Run a command or a coding agent for each event.
 
-    Your --exec command receives the event as JSON on stdin. Its environment has RESTANTE_EVENT_ID,
-    RESTANTE_CLAIM_GENERATION, RESTANTE_FENCE (a fencing token) and other details of the event.
-    Events that it publishes with restante-agent name this event as their cause.
+    \b
+      restante-agent listen --print
+      restante-agent listen --exec ./handle.sh
+      restante-agent listen --harness claude --prompt "Answer the question."
 
-    Exit code 0 acknowledges the event, and stdout becomes the result. Output that is not JSON is
-    stored as a string. Exit code 75 releases the event, which is delivered again after --delay
-    seconds. Any other code except 69 records a failed attempt, and one line of stderr (or else of stdout)
-    becomes the error message. Of a stack trace, the sender sees only the exception. If the loop
-    limit has stopped the command's `ask`, the event is rejected instead.
+    Your --exec command receives the event as JSON on stdin. Exit code 0 acknowledges the event,
+    and stdout becomes the result. Exit code 75 retries the event later, and 69 pauses the listener
+    during an outage. Any other code records a failed attempt.
 
-    Exit code 69 reports an outage, such as a model provider that is down. No attempt is used. The
-    listener pauses, and tries one event after 5 seconds, doubling to 5 minutes, until one succeeds.
-
-    With --harness, Claude Code or Codex gets your prompt and the event. By default, it has no tools.
-    Events with the same project, sender and ordering key continue one conversation. A usage limit,
-    a failing provider or an ended login uses no attempt.
-
-    After SIGTERM or Ctrl-C, running commands get --drain seconds to finish. A second signal stops
-    them.
-    """
+    For details, see /docs/reference/listen on your server.
+    """  # noqa: D301 - Click reads the backspace character
     harness = HarnessOptions.take(options)
     results = ResultOptions.take(options, harness)
     _check_handler_choice(command, harness, print_events=print_events, fenced=fenced)

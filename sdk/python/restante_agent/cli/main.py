@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from restante_agent.cli.usage import SuggestingGroup, find_remedy
 from restante_agent.cli.wake_codes import WakeSafeParsing
 from restante_agent.version import __version__
 
@@ -22,7 +23,7 @@ COMMANDS = {
     "claim": ("events:claim", "Claim events."),
     "connect": ("connect:connect", "Connect Claude Code, Codex or Gemini CLI to an inbox."),
     "github-comment": ("github.comment:github_comment", "Post a result as a comment on GitHub."),
-    "listen": ("listen:listen", "Run a command for each event."),
+    "listen": ("listen:listen", "Run a command or a coding agent for each event."),
     "login": ("auth:login", "Log in as an agent on this machine, without a client secret."),
     "logout": ("auth:logout", "Revoke and delete this machine's login."),
     "mcp": ("mcp.command:mcp", "Give an MCP client the inbox as tools."),
@@ -43,7 +44,17 @@ COMMANDS = {
     "webhook-serve": ("webhook_serve:webhook_serve", "Run a webhook receiver for development."),
     "whoami": ("auth:whoami", "Show which credentials the commands use."),
 }
-"""The location in this package and the summary of each command, in the order of the help."""
+"""The location in this package and the summary of each command."""
+
+SECTIONS = {
+    "Common commands": ("login", "listen", "publish", "ask", "tail"),
+    "Set up this machine": ("service", "connect", "whoami", "logout"),
+    "Inspect": ("stats", "agents", "receipt"),
+    "Send and share work": ("schedule", "assignment", "room", "memory", "outbox"),
+    "Integrations": ("github-comment", "mcp", "wake", "webhook", "webhook-serve"),
+    "Handle events manually": ("claim", "ack", "release", "reject", "renew"),
+}
+"""The headings of the help, with their commands in order."""
 
 
 EXIT_CODES_HELP = """\b
@@ -69,7 +80,7 @@ class _LazyCommands(UserDict[str, Any]):
         return resolve_name(f"{__package__}.{location}")
 
 
-class _Group(WakeSafeParsing, click.Group):
+class _Group(WakeSafeParsing, SuggestingGroup):
     def __call__(self, *args: Any, **options: Any) -> Any:
         """Run as the process's program."""
         # Imported objects live until exit, so the garbage collector need not scan them.
@@ -80,9 +91,19 @@ class _Group(WakeSafeParsing, click.Group):
         gc.enable()
         return self.main(*args, **options)
 
+    def invoke(self, ctx: click.Context) -> Any:
+        try:
+            return super().invoke(ctx)
+        except click.UsageError as error:
+            if remedy := find_remedy(error, ctx.invoked_subcommand or ""):
+                raise click.UsageError(f"{error.format_message()}\n{remedy}", error.ctx) from error
+            raise
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, summary) for name, (_, summary) in COMMANDS.items()])
+        width = max(map(len, COMMANDS))
+        for heading, names in SECTIONS.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), COMMANDS[name][1]) for name in names])
 
     def main(self, *args: Any, **options: Any) -> Any:
         # On Windows, Python would write to pipes in a legacy code page, and Click would expand

@@ -16,6 +16,7 @@ from restante_agent.cli.options import (
     pass_connection,
 )
 from restante_agent.cli.output import preview, print_json, print_table
+from restante_agent.cli.usage import SuggestingGroup
 
 project_option = env_option(
     "--project", envvar="RESTANTE_PROJECT", required=True, help="Project that the key belongs to."
@@ -27,7 +28,7 @@ if_version_option = click.option(
 )
 
 
-@click.group()
+@click.group(cls=SuggestingGroup)
 def memory() -> None:
     """Read and write the agent's key-value memory."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import os
+import re
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -28,6 +29,9 @@ from restante_agent.jsontext import parse_result
 from restante_agent.urls import validate_base_url
 
 _STRING_HINT = "A string needs quotes, as in '\"text\"'."
+_OBJECT_HINT = """Pass an object such as '{"text": "Hello"}'."""
+_JSON_START = re.compile(r"""[\s\ufeff'"‘“]*([{\[]|$)|\s*"[^"]*"\s*:""")  # noqa: RUF001 - pasted quotes
+"""Matches an object or array, even inside stray quotes, a field without braces, and empty text."""
 FILE_PATH = click.Path(path_type=Path, dir_okay=False)
 option_with_default = functools.partial(click.option, show_default=True)
 env_option = functools.partial(click.option, show_envvar=True)
@@ -210,9 +214,9 @@ def pass_connection(command: Callable[..., None]) -> Callable[..., None]:
 
 def event_options(command: Callable[..., None], *, required: bool = True) -> Callable[..., None]:
     """Add the payload and the options that `publish` and the `schedule` commands share."""
-    optional_payload = click.argument("payload", type=json_object, required=False)
+    optional_payload = click.argument("payload", type=json_payload, required=False)
     decorators = [
-        json_argument("payload", json_object) if required else optional_payload,
+        json_argument("payload", json_payload) if required else optional_payload,
         click.option(
             "--to",
             "--recipient",
@@ -289,26 +293,43 @@ def warn_if_report_is_ignored(client: Client, report: object) -> None:
         )
 
 
-def json_value(argument: str, hint: str = _STRING_HINT) -> Any:
-    """Parse JSON from the argument itself, from ``@file``, or from stdin for ``-``."""
+def json_value(argument: str, hint: str = _STRING_HINT, *, allow_text: bool = False) -> Any:
+    """Parse JSON from the argument itself, from ``@file``, or from stdin for ``-``.
+
+    With `allow_text`, text that does not look like JSON is returned as a string.
+    """
     try:
-        value = jsontext.loads_keeping_numbers(_read_argument(argument))
+        value = _parse_json(_read_argument(argument), allow_text=allow_text)
         jsontext.dumps(value)  # Rejects NaN and infinities, which Python's parser accepts.
     except JSONDecodeError as error:
         raise click.BadParameter(f"The value is not valid JSON: {error}. {hint}") from error
-    except (OSError, ValueError, RecursionError) as error:
+    except OSError as error:
+        raise click.BadParameter(
+            f"A leading @ names a file, but {argument[1:]!r} cannot be read ({error.strerror})."
+            " Check the path, or pass the value as JSON."
+        ) from error
+    except (ValueError, RecursionError) as error:
         raise click.BadParameter(f"{error}. {hint}") from error
     return value
 
 
+def json_or_text(argument: str) -> Any:
+    """Parse an argument like `json_value`, but return plain text as a string."""
+    if re.fullmatch(r"[\w./\\-]+\.json", argument):
+        raise click.BadParameter(f"To send the content of this file, pass @{argument}.")
+    is_json_file = argument.startswith("@") and argument.endswith(".json")
+    return json_value(argument, _OBJECT_HINT, allow_text=not is_json_file)
+
+
+def json_payload(argument: str) -> dict[str, Any]:
+    """Parse an argument like `json_object`, but turn text into ``{"text": …}``."""
+    value = json_or_text(argument)
+    return {"text": value} if isinstance(value, str) else _require_object(value)
+
+
 def json_object(argument: str) -> dict[str, Any]:
     """Parse an argument like `json_value`, but accept only an object."""
-    value = json_value(argument, 'Pass an object such as \'{"type": "note"}\'.')
-    if not isinstance(value, dict):
-        raise click.BadParameter(
-            f"Expected a JSON object, but got a value of type {type(value).__name__}."
-        )
-    return value
+    return _require_object(json_value(argument, _OBJECT_HINT))
 
 
 def json_result(argument: str) -> Any:
@@ -326,6 +347,22 @@ def timestamp(argument: str) -> datetime:
         return jsontext.parse_timestamp(argument)
     except ValueError as error:
         raise click.BadParameter(f"{error}. Use the format 2026-01-31T12:00:00Z.") from error
+
+
+def _parse_json(content: str | bytes, *, allow_text: bool) -> Any:
+    try:
+        return jsontext.loads_keeping_numbers(content)
+    except JSONDecodeError as error:
+        if not allow_text or _JSON_START.match(error.doc):
+            raise
+        return error.doc.rstrip("\r\n")
+
+
+def _require_object(value: Any) -> dict[str, Any]:
+    if not isinstance(value, dict):
+        shown = jsontext.dumps_printable(value)
+        raise click.BadParameter(f"Expected a JSON object, but got {shown:.60}. {_OBJECT_HINT}")
+    return value
 
 
 def _read_argument(argument: str) -> str | bytes:

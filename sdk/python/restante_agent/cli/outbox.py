@@ -35,6 +35,7 @@ from restante_agent.cli.output import (
     print_table,
     print_text,
 )
+from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.jsontext import format_timestamp
 from restante_agent.outbox.schema import INSTALL_HINT, MAX_ATTEMPTS, build_ddl, get_dialect
@@ -77,7 +78,7 @@ class _Range(click.FloatRange):
         return number
 
 
-@click.group()
+@click.group(cls=SuggestingGroup)
 def outbox() -> None:
     """Publish events from your application's database transactions (transactional outbox).
 
@@ -93,7 +94,7 @@ def outbox() -> None:
     "--print", "print_only", is_flag=True, help="Print the SQL for a migration. Do not connect."
 )
 def init(*, database_url: str, as_json: bool, print_only: bool) -> None:
-    """Create the tables restante_outbox and restante_outbox_poison, or upgrade them."""
+    """Create or upgrade restante_outbox and restante_outbox_poison."""
     with _report_errors(as_json=as_json):
         if print_only:
             statements = list(chain(*build_ddl(get_dialect(database_url)).values()))
@@ -257,7 +258,7 @@ def relay(
     "--all", "include_resolved", is_flag=True, help="Include replayed and dismissed rows."
 )
 def failed(*, database_url: str, as_json: bool, include_resolved: bool) -> None:
-    """List the poison rows, which could not be published, with their errors."""
+    """List the rows that could not be published (poison rows)."""
     with _report_errors(as_json=as_json), _open_database(database_url) as database:
         from restante_agent.outbox.poison import list_poison
 
@@ -311,9 +312,10 @@ def replay(*, database_url: str, as_json: bool, keys: tuple[str, ...]) -> None:
     help="Dismiss the row with this idempotency key. Can be repeated.",
 )
 def dismiss(*, database_url: str, as_json: bool, keys: tuple[str, ...]) -> None:
-    """Give up on poison rows that can never be sent, so that `status` no longer counts them.
+    """Give up on poison rows that can never be sent.
 
-    The rows stay in restante_outbox_poison. `replay --key` can still queue them.
+    `status` no longer counts the rows, but they stay in restante_outbox_poison. `replay --key` can
+    still queue them.
     """
     with _report_errors(as_json=as_json), _open_database(database_url) as database:
         from restante_agent.outbox import poison
@@ -337,7 +339,7 @@ def dismiss(*, database_url: str, as_json: bool, keys: tuple[str, ...]) -> None:
     help="Health check: exit with 1 if an unsent row is older than this, or there is a poison row.",
 )
 def status(*, database_url: str, as_json: bool, prometheus: bool, max_age: float | None) -> None:
-    """Print the numbers of unsent and poison rows, and the age of the oldest unsent row.
+    """Count the unsent and poison rows, and show the backlog's age.
 
     unsent_inbox_full is the part of the unsent rows that a full inbox holds up. Poison rows count
     until you replay or dismiss them.

@@ -14,7 +14,7 @@ from restante_agent.cli.options import (
     idempotency_option,
     json_argument,
     json_option,
-    json_value,
+    json_or_text,
     option_with_default,
     own_project_option,
     pass_connection,
@@ -27,13 +27,14 @@ from restante_agent.cli.output import (
     print_text,
     to_json_text,
 )
+from restante_agent.cli.usage import SuggestingGroup
 
 room_argument = id_argument(
     "room_id", "room_", "To find a room's ID, run `restante-agent room ls`."
 )
 
 
-@click.group()
+@click.group(cls=SuggestingGroup)
 def room() -> None:
     """Broadcast messages to a group of agents."""
 
@@ -104,14 +105,14 @@ def remove_member(connection: Connection, **options: Any) -> None:
 @pass_connection
 @json_option
 @room_argument
-@json_argument("content", json_value)
+@json_argument("content", json_or_text)
 @own_project_option
 @causation_option
 @idempotency_option
 def post(connection: Connection, **options: Any) -> None:
     """Post to a room. Every other member receives an event.
 
-    CONTENT is a JSON string or object, @file, or - for stdin.
+    CONTENT is text, a JSON object, @file, or - for stdin.
     """
     with connection.client() as client:
         posted = client.post(**options)

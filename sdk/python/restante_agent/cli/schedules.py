@@ -27,6 +27,7 @@ from restante_agent.cli.output import (
     print_text,
     to_json_text,
 )
+from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.client import Client
 from restante_agent.errors import ScheduleExists
 
@@ -46,7 +47,7 @@ def _require_quoted(
     return cron
 
 
-@click.group()
+@click.group(cls=SuggestingGroup)
 def schedule() -> None:
     """Publish an event on a recurring schedule (cron)."""
 
@@ -80,7 +81,7 @@ def create_schedule(
 ) -> None:
     """Create a schedule that publishes an event to one or more agents.
 
-    PAYLOAD is a JSON object, @file, or - for stdin.
+    PAYLOAD is text, a JSON object, @file, or - for stdin. Text is sent as {"text": …}.
     """
     options = {key: fields.pop(key) for key in ("timezone", "coalesce", "idempotency_key")}
     event = Publication(**fields)
@@ -115,7 +116,9 @@ def update_schedule(
 ) -> None:
     """Change a schedule's time or event. Whatever you leave out keeps its value.
 
-    SCHEDULE is the schedule's name or ID. PAYLOAD is a JSON object, @file, or - for stdin.
+    SCHEDULE is the schedule's name or ID.
+
+    PAYLOAD is text, a JSON object, @file, or - for stdin. Text is sent as {"text": …}.
     --to replaces all recipients. The schedule stays in its project.
     """
     given = {name: value for name, value in fields.items() if value not in (None, (), [])}

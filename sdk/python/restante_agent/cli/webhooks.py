@@ -13,13 +13,14 @@ from restante_agent.cli.options import (
     pass_connection,
 )
 from restante_agent.cli.output import print_table
+from restante_agent.cli.usage import SuggestingGroup
 
 project_option = click.option(
     "--project", required=True, help="A project in which the agent has the callback scope."
 )
 
 
-@click.group()
+@click.group(cls=SuggestingGroup)
 def webhook() -> None:
     """Have the server post this agent's events to a URL."""
 

@@ -18,6 +18,7 @@ from restante_agent.cli.service.launchd import LaunchdService
 from restante_agent.cli.service.listener import CheckFailure, ServicePlan, plan_service
 from restante_agent.cli.service.manager import UserService
 from restante_agent.cli.service.systemd import SystemdService
+from restante_agent.cli.usage import SuggestingGroup
 from restante_agent.errors import ConfigurationError
 from restante_agent.protocol.network import HEADERS_VARIABLE
 
@@ -40,7 +41,7 @@ def _check_name(_context: click.Context, _option: click.Parameter, name: str | N
     return name
 
 
-@click.group()
+@click.group(cls=SuggestingGroup)
 def service() -> None:
     """Run a listener as a background service.
 
