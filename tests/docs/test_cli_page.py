@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator
 
 import click
+from cli_reference import PAGE, update_tables
 
 from tests.docs.command_words import PROGRAMS
 from tests.docs.pages import ROOT
@@ -25,8 +26,23 @@ COMMANDS = dict(pair for name, program in PROGRAMS.items() for pair in walk(name
 
 def read_rows() -> list[tuple[str, str]]:
     """Return the command name and the options cell of each row in the page's command tables."""
-    page = (ROOT / "docs/reference/cli.md").read_text()
-    return re.findall(r"^\| `(restante[a-z -]*?)(?: [A-Z_]+)*` \|.*\|(.*)\|$", page, re.MULTILINE)
+    page = PAGE.read_text()
+    return re.findall(
+        r"^\| `(restante[a-z -]*?)(?: -- listen)?(?: [][A-Z_.]+)*` \|.*\|(.*)\|$",
+        page,
+        re.MULTILINE,
+    )
+
+
+def test_cli_page_is_current() -> None:
+    page = PAGE.read_text("utf-8")
+    assert page == update_tables(page), "Run `.venv/bin/python scripts/cli_reference.py`."
+
+
+def test_listen_page_names_each_variable_of_a_command() -> None:
+    source = (ROOT / "sdk/python/restante_agent/cli/command_handler.py").read_text("utf-8")
+    page = (ROOT / "docs/reference/listen.md").read_text("utf-8")
+    assert set(re.findall(r"RESTANTE_\w+", source)) <= set(re.findall(r"RESTANTE_\w+", page))
 
 
 def test_cli_page_lists_each_command_once() -> None:

@@ -27,7 +27,7 @@ def cli(server: FakeServer, tmp_path: Path) -> Cli:
 
 def test_jq_passes_only_trusted_authors(cli: Cli) -> None:
     skip_if_unavailable(partial(run, ["jq", "--version"], failing="The test needs jq"))
-    reference = blocks(ROOT / "docs/reference/cli.md")
+    reference = blocks(ROOT / "docs/reference/listen.md")
     (example,) = (block for block in reference if "--only-if" in block.heading)
     inbox = cli.server.inbox
     trusted = inbox.publish({"pull_request": {"author_association": "MEMBER"}})
