@@ -6,6 +6,7 @@ import { isObject, omitNulls, randomId } from "./encoding.js";
 import { ConfigurationError, InvalidScope, NotFound, StaleClaim, UnexpectedResponse } from "./errors.js";
 import { errorFromProblem, parseBody } from "./http.js";
 import { platform } from "./platform.js";
+import { addEventFields, parsePublishArguments, toPublication } from "./publication.js";
 import { syncMemory } from "./sync.js";
 
 const EVENTS_PATH = "/api/v1/events";
@@ -152,7 +153,8 @@ export class Client {
   }
 
   async turn(parts, { projects = [], idempotencyKey } = {}) {
-    const body = parts.publish ? { ...parts, publish: await withDefaults(this.core, parts.publish) } : parts;
+    const publish = parts.publish && (await withDefaults(this.core, [parts.publish].flat().map(toPublication)));
+    const body = publish ? { ...parts, publish } : parts;
     const response = await this.core.request("POST", `${this.core.agentPath}/inbox/turn`, {
       body,
       headers: { "idempotency-key": idempotencyKey ?? randomId() },
@@ -174,12 +176,12 @@ export class Client {
 
   // Publishing
 
-  async publish(publications, options) {
-    return sendPublish(this.core, EVENTS_PATH, publications, options);
+  async publish(...args) {
+    return sendPublish(this.core, EVENTS_PATH, parsePublishArguments(...args));
   }
 
   async publishTo(agentId, publication, options) {
-    return sendPublish(this.core, `${agentPath(agentId)}/events`, publication, options);
+    return sendPublish(this.core, `${agentPath(agentId)}/events`, parsePublishArguments(publication, options));
   }
 
   async receipt(eventId, options) {
@@ -265,7 +267,7 @@ export class Client {
 
   async createSchedule({ event, ...schedule }, options) {
     const project = event.project ?? (await getDefaultProject(this.core));
-    const body = omitNulls({ ...schedule, event: { ...event, project } });
+    const body = omitNulls({ ...schedule, event: { ...toPublication(event), project } });
     return create(this.core, SCHEDULES_PATH, body, "schedule_id", publishScope(project), options);
   }
 
@@ -280,7 +282,7 @@ export class Client {
 
   async updateSchedule(scheduleId, { event, ...changes }, { project } = {}) {
     if (event) {
-      changes.event = { ...event, project: event.project ?? project ?? (await getDefaultProject(this.core)) };
+      changes.event = { ...toPublication(event), project: event.project ?? project ?? (await getDefaultProject(this.core)) };
       // A move needs the scopes of both projects.
       project = event.project && event.project !== project ? undefined : changes.event.project;
     }
@@ -414,7 +416,7 @@ async function fetchPublishableProjects(core, reason, remedy, { optional = false
   );
 }
 
-async function sendPublish(core, path, content, { idempotencyKey } = {}) {
+async function sendPublish(core, path, { content, idempotencyKey }) {
   const key = idempotencyKey ?? randomId();
   // The header's key compares the whole body. The field ignores `causation_id`, so the handlers of two events can still
   // publish the same message only once.
@@ -427,7 +429,7 @@ async function sendPublish(core, path, content, { idempotencyKey } = {}) {
     scope: joinScopes(publications.map(({ project }) => `agent:${project}:publish`)), // Not in the default scope.
     expects: "events",
   });
-  return { ...parseBody(response), replayed: isReplayed(response), idempotency_key: key };
+  return addEventFields({ ...parseBody(response), replayed: isReplayed(response), idempotency_key: key });
 }
 
 function create(core, path, body, expects, scope, { idempotencyKey } = {}) {
@@ -489,6 +491,9 @@ const memoryPath = (core, project, key, agentId) =>
 
 /** Encode one path segment. Throws for values that would make the path point to another resource. */
 function segment(value, name) {
+  if (isObject(value) && name in value) {
+    throw new ConfigurationError(`${name} must be a string, not an object. Pass its ${name} property.`);
+  }
   if (typeof value !== "string" || ["", ".", ".."].includes(value)) {
     throw new ConfigurationError(`${name} must not be ${JSON.stringify(value)}.`);
   }

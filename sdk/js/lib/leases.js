@@ -15,6 +15,9 @@ const MAX_RETRY_SECONDS = 5;
 const MAX_RENEW_SECONDS = 20;
 /** A request that starts this soon after a sleep may fail only because fetch reuses a dead connection. */
 const RECONNECT_SECONDS = 1;
+const EVENT_FIELDS = `event_id sequence_number project type title priority correlation_id causation_id hops reply_to
+  ordering_key ordering_sequence producer payload status attempts max_attempts created_at available_at not_before
+  expires_at corrects redriven schedule claim_generation`.split(/\s+/);
 
 /** Return a run report within the server's limits, so that it cannot fail an ack. Long texts are shortened. */
 function checkRun(report) {
@@ -81,6 +84,17 @@ export class Delivery {
     const isRedelivery = event.attempts > 1 || event.redriven;
     this.links = isRedelivery && this.traceparent !== null ? [this.traceparent] : [];
     this.#clock = clock;
+  }
+
+  // A handler may treat its argument as the event.
+  static {
+    for (const name of EVENT_FIELDS) {
+      Object.defineProperty(this.prototype, name, {
+        get() {
+          return this.event[name];
+        },
+      });
+    }
   }
 
   get signal() {

@@ -9,6 +9,7 @@ import * as errors from "./errors.js";
 import { escapeControls } from "./escape.js";
 import { PROXY_LIMIT } from "./http.js";
 import { Stopped } from "./leases.js";
+import { toPublication } from "./publication.js";
 import { NO_RETRY, retryDelay } from "./timing.js";
 
 /** How long an outcome waits for a claim to carry it. This leaves time to send it within 100 ms. */
@@ -83,6 +84,13 @@ const OUTCOME_CLASSES = { ack: Ack, release: Release, reject: Reject, turn: Turn
 /** Return the API operation for an outcome, or undefined for any other value. */
 const operationOf = (value) => Object.keys(OUTCOME_CLASSES).find((name) => value instanceof OUTCOME_CLASSES[name]);
 
+/** Return a value that a handler returned or threw, with `Reject` read as `new Reject()`. */
+const instantiateOutcome = (value) =>
+  [Ack, Release, Reject, Turn, AttemptFailed, Outage].includes(value) ? new value() : value;
+
+const isFailure = (value) => value instanceof AttemptFailed || value instanceof Outage;
+const isResultOrAck = (value) => value instanceof Ack || !(operationOf(value) || isFailure(value));
+
 /** Return the Ack, Release or Reject that ends the lease. A Turn must have been through normalizeTurn(). */
 export const leaseOutcome = (outcome) =>
   outcome instanceof Turn ? (outcome.ack ?? outcome.release ?? outcome.reject) : outcome;
@@ -92,7 +100,7 @@ const OPTION_TYPES = {
   delay_seconds: ["a number", Number.isFinite],
   error: ["an object", isObject],
   outcome: ["a string", (value) => typeof value === "string"],
-  ack: ["a result or an Ack", (value) => value instanceof Ack || !operationOf(value)],
+  ack: ["a result or an Ack", (value) => isResultOrAck(instantiateOutcome(value))],
   release: ["a Release", (value) => value instanceof Release],
   reject: ["a Reject", (value) => value instanceof Reject],
   publish: ["an array", Array.isArray],
@@ -413,7 +421,9 @@ function releaseForInvalidOutcome(outcome, error) {
 }
 
 /** Return the outcome for a handler's return value, or null if the lease has ended and there is nothing to send. */
-export function outcomeOfResult(delivery, result, log) {
+export function outcomeOfResult(delivery, returned, log) {
+  const result = instantiateOutcome(returned);
+  if (isFailure(result)) return outcomeOfError(delivery, result, log);
   if ((result === undefined || result === null) && delivery.handlerSawStop) return outcomeOfStop(delivery);
   if (result instanceof Turn) return normalizeTurn(delivery, result, log);
   if (result instanceof Reject) {
@@ -432,10 +442,12 @@ export function outcomeOfResult(delivery, result, log) {
 }
 
 /** Return the outcome for a value that a handler threw, or null if there is nothing to send. Never throws. */
-export function outcomeOfError(delivery, error, log, outageErrors = []) {
+export function outcomeOfError(delivery, thrown, log, outageErrors = []) {
+  const error = instantiateOutcome(thrown);
   let outcome = failAttempt("error", UNPRINTABLE);
   let stack;
   try {
+    if (operationOf(error)) return outcomeOfThrownOutcome(delivery, error, log);
     outcome = classifyThrown(delivery, error, outageErrors);
     stack = error?.stack;
     if (outcome?.error) outcome.error = withTrace(outcome.error, formatTrace(error));
@@ -448,6 +460,14 @@ export function outcomeOfError(delivery, error, log, outageErrors = []) {
   return outcome;
 }
 
+function outcomeOfThrownOutcome(delivery, outcome, log) {
+  try {
+    return outcomeOfResult(delivery, outcome, log);
+  } catch (error) {
+    return outcomeOfError(delivery, error, log);
+  }
+}
+
 function classifyThrown(delivery, error, outageErrors) {
   // An aborted fetch() throws either the signal's reason or an AbortError.
   const isAbort = error instanceof Stopped || error?.name === "AbortError";
@@ -458,8 +478,6 @@ function classifyThrown(delivery, error, outageErrors) {
   const release = releaseForOutage(error, outageErrors);
   if (release) return release;
   if (error instanceof AttemptFailed) return new Release({ delay_seconds: error.delay_seconds, error: error.failure });
-  const operation = operationOf(error);
-  if (operation) return failAttempt("handler_result", `An outcome (${operation}) must be returned, not thrown.`);
   return failAttempt(error?.name ?? "error", error?.message ?? safeString(error));
 }
 
@@ -512,7 +530,7 @@ function normalizeTurn(delivery, turn, log) {
   const settlement = outcomeOfResult(delivery, turn[name] ?? new Ack(), log);
   if (settlement instanceof Reject && name !== "reject") return settlement; // An invalid result cancels the whole turn.
   const { project, event_id: eventId } = delivery.event;
-  const publish = fillIn(fillIn(turn.publish ?? [], "project", project), "causation_id", eventId);
+  const publish = fillIn(fillIn((turn.publish ?? []).map(toPublication), "project", project), "causation_id", eventId);
   const memory = Array.isArray(turn.memory)
     ? turn.memory
     : Object.entries(turn.memory ?? {}).map(([key, value]) => ({ project, key, value: value ?? null }));

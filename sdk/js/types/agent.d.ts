@@ -16,7 +16,8 @@ export class Stopped extends Error {
 }
 
 /** A claimed event. Pass `signal` to anything that can be aborted, and check `stopped` in long loops. */
-export interface Delivery<Payload = any> {
+export interface Delivery<Payload = any> extends Readonly<wire.Event<Payload>> {
+  /** The event. `delivery.payload` is short for `delivery.event.payload`, and likewise for its other fields. */
   readonly event: wire.ClaimedEvent<Payload>;
   /** The event's fencing token. It increases with every claim of this event. */
   readonly generation: number;
@@ -103,7 +104,7 @@ export class Outage extends Error {
 
 /** A plain value acks the event with that result. A result that cannot be stored rejects the event. */
 export type HandlerResult = void | undefined | wire.Result | Ack | Release | Reject | Turn;
-/** Handles one event. Throwing anything but an outage fails the attempt. */
+/** Handles one event. It may also throw an outcome. Throwing anything else but an outage fails the attempt. */
 export type Handler = (delivery: Delivery) => HandlerResult | Promise<HandlerResult>;
 
 /** The number of events that a run claimed, and how each ended. Events that were released unstarted do not count. */

@@ -259,6 +259,12 @@ export class Client {
    * @throws {InboxFull} If a recipient's inbox is at its limit.
    */
   publish(publications: wire.Publication | wire.Publication[], options?: Idempotent): Promise<wire.PublishResult>;
+  /** Publish `payload` to agents, by name or ID. The default type is the payload's `type`, or else "message". */
+  publish(
+    to: string | string[],
+    payload: wire.JsonObject,
+    options?: Idempotent & Omit<wire.Publication, "to" | "recipients" | "payload">,
+  ): Promise<wire.PublishResult>;
   /** Publish to one agent, by name or ID. The publication must not have `recipients`. */
   publishTo(agentId: string, publication: wire.Publication, options?: Idempotent): Promise<wire.PublishResult>;
   /** Return the status and result of an event that this client published. Throws NotFound. */

@@ -126,6 +126,8 @@ export interface Failure {
 export interface Publication {
   /** The names or IDs of agents. */
   recipients?: string[];
+  /** An alternative to `recipients`. */
+  to?: string | string[];
   /** Default: the only project in which the client may publish. In a handler's Turn, the event's project. */
   project?: string;
   type?: string;
@@ -186,7 +188,8 @@ export interface PublishedEvent {
   existing?: boolean;
 }
 
-export interface PublishResult {
+/** The inherited fields are those of the only event. With several events, reading them throws a TypeError. */
+export interface PublishResult extends Readonly<PublishedEvent> {
   events: PublishedEvent[];
   idempotency_key: string;
   /** Whether the server had already processed a request with this idempotency key. */

@@ -137,6 +137,23 @@ else:
         "worker.agent",
     )
 
+    _RETRY_REMEDY = (
+        "To retry an event later, use Release(delay_seconds=60). To count the attempt as failed,"
+        " use AttemptFailed(code, message, delay_seconds=60)."
+    )
+    _IMPORT_REMEDIES = {
+        "Retry": _RETRY_REMEDY,
+        "Nack": _RETRY_REMEDY,
+        "Worker": "Use Agent.",
+        "enqueue": "Import it from restante_agent.outbox.",
+        "enqueue_async": "Import it from restante_agent.outbox.",
+        "Receiver": "Import it from restante_agent.webhook.",
+        "VerificationError": "Import it from restante_agent.webhook.",
+        "make_key_fetcher": "Import it from restante_agent.webhook.",
+        "AsgiReceiver": "Import it from restante_agent.webhook_adapters.",
+        "handle_flask_request": "Import it from restante_agent.webhook_adapters.",
+    }
+
     def __getattr__(name: str) -> object:
         """Import a public name on first use, so that short commands start quickly (PEP 562)."""
         if name in __all__:
@@ -144,6 +161,8 @@ else:
                 module = import_module(f"{__name__}.{module_name}")
                 if hasattr(module, name):
                     return globals().setdefault(name, getattr(module, name))
+        if name in _IMPORT_REMEDIES:  # An import would drop the message of an AttributeError.
+            raise ImportError(f"restante_agent has no {name}. {_IMPORT_REMEDIES[name]}")
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
     def __dir__() -> list[str]:

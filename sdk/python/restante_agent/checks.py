@@ -5,15 +5,35 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, ParamSpec, TypeVar
 
 from restante_agent.errors import ConfigurationError
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 USE_ASYNC_AGENT = "Use AsyncAgent with an AsyncClient for an async handler."
 
 
 class HandlerDidNotRun(ConfigurationError):
     """Calling a handler only created a coroutine or a generator."""
+
+
+def call_with_usage(method: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    """Call the function behind a client's method. If the arguments do not fit, show its usage."""
+    try:
+        return method(*args, **kwargs)
+    except TypeError:
+        signature = inspect.signature(method)
+        try:
+            signature.bind(*args, **kwargs)
+        except TypeError as error:
+            _, *parameters = signature.parameters.values()
+            usage = inspect.Signature([inspect.Parameter(p.name, p.kind) for p in parameters])
+            raise TypeError(
+                f"The arguments do not fit ({error}). Call it as client.{method.__name__}{usage}."
+            ) from None
+        raise
 
 
 def check_client(client: object, expected: type, user: str) -> None:

@@ -29,6 +29,7 @@ from restante_agent.auth.login import LoginCredentials
 from restante_agent.auth.signing import SigningKeyFile, SigningState
 from restante_agent.auth.store import SavedLogin, find_login
 from restante_agent.auth.tokens import ClientCredentials
+from restante_agent.checks import call_with_usage
 from restante_agent.errors import ConfigurationError, RestanteError
 from restante_agent.handler_context import get_handler_context
 from restante_agent.messages import (
@@ -65,7 +66,7 @@ T = TypeVar("T")
 def _blocking(build: Callable[Concatenate[Calls, P], Call[T]]) -> Callable[Concatenate[Any, P], T]:
     @wraps(build)
     def method(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return self.perform(build(Calls(self.session), *args, **kwargs))
+        return self.perform(call_with_usage(build, Calls(self.session), *args, **kwargs))
 
     return method
 
@@ -75,7 +76,7 @@ def _async(
 ) -> Callable[Concatenate[Any, P], Awaitable[T]]:
     @wraps(build)
     async def method(self: AsyncApi, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return await self.perform(build(Calls(self.session), *args, **kwargs))
+        return await self.perform(call_with_usage(build, Calls(self.session), *args, **kwargs))
 
     return method
 
@@ -86,7 +87,7 @@ def _blocking_wait(
     @wraps(start)
     def method(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
         client = self.with_options(retry=NO_RETRY)
-        exchange = start(client.session, *args, **kwargs)
+        exchange = call_with_usage(start, client.session, *args, **kwargs)
         with get_handler_context().waiting():
             return client._run(exchange)  # noqa: SLF001 - this is a method of the client
 
@@ -99,7 +100,7 @@ def _async_wait(
     @wraps(start)
     async def method(self: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
         client = self.with_options(retry=NO_RETRY)
-        exchange = start(client.session, *args, **kwargs)
+        exchange = call_with_usage(start, client.session, *args, **kwargs)
         with get_handler_context().waiting():
             return await client._run(exchange)  # noqa: SLF001 - this is a method of the client
 

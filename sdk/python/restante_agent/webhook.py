@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from cryptography.exceptions import InvalidSignature
@@ -62,6 +62,15 @@ class Delivery:
 
     id: str
     body: dict[str, Any]
+
+    if not TYPE_CHECKING:  # Type checkers must still report misspelled attributes.
+
+        def __getattr__(self, name: str) -> Any:
+            if name != "body" and name in self.body:
+                return self.body[name]
+            raise AttributeError(
+                f"A webhook's Delivery has no attribute {name!r}. The event is the dict delivery.body."
+            )
 
 
 @dataclass(frozen=True, slots=True)

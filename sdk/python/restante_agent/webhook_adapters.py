@@ -12,7 +12,7 @@ from urllib.parse import quote, urlsplit
 import anyio.to_thread
 
 from restante_agent.api_types.decoding import decode
-from restante_agent.api_types.leases import ClaimedEvent, Reject, Release
+from restante_agent.api_types.leases import ClaimedEvent, HandlerOutcome, Release
 from restante_agent.checks import (
     check_blocking_function,
     check_client,
@@ -29,11 +29,14 @@ from restante_agent.webhook import (
     Receiver,
     VerificationError,
 )
+from restante_agent.worker.delivery import AttemptFailed, Outage
 from restante_agent.worker.delivery import Delivery as ClaimedDelivery
 from restante_agent.worker.outage import FIRST_WAIT_SECONDS
 from restante_agent.worker.settle import (
     action_for_result,
+    find_raised_outcome,
     get_ending,
+    instantiate_outcome,
     reject_for_loop,
     release_for_outage,
     replace_release,
@@ -100,11 +103,11 @@ def handle_flask_request(
     with caused_by(received.body.get("event_id")):
         try:
             returned = handle(received)
-            check_handler_ran(returned, _USE_ASGI)
+            _check_returned(returned, _USE_ASGI)
         except Exception as error:  # noqa: BLE001 - other errors are raised again
             if response := _respond_to_outage(error):
                 return response
-            returned = _reject_loop_or_raise(error, received, can_settle=client is not None)
+            returned = _find_outcome_or_raise(error, received, can_settle=client is not None)
     if (status := _as_status(returned)) is not None:
         return b"", status, {}
     if client is None:
@@ -172,12 +175,12 @@ class AsgiReceiver:
                 returned = self._handle(received)
                 if inspect.isawaitable(returned):
                     returned = await returned
-                check_handler_ran(returned, "Await it in the handler.")
+                _check_returned(returned, "Await it in the handler.")
             except Exception as error:  # noqa: BLE001 - other errors are raised again
                 if response := _respond_to_outage(error):
                     return response
                 can_settle = self._client is not None
-                returned = _reject_loop_or_raise(error, received, can_settle=can_settle)
+                returned = _find_outcome_or_raise(error, received, can_settle=can_settle)
         if (status := _as_status(returned)) is not None:
             return b"", status, {}
         if self._client is None:
@@ -192,6 +195,13 @@ def combine_headers(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
         name = raw_name.lower()
         headers[name] = f"{headers[name]}, {value}" if name in headers else value
     return headers
+
+
+def _check_returned(returned: object, remedy: str) -> None:
+    """Raise if the handler did not run, or if it returned an error instead of raising it."""
+    check_handler_ran(returned, remedy)
+    if isinstance(error := instantiate_outcome(returned), Outage | AttemptFailed):
+        raise error
 
 
 def _as_status(returned: object) -> int | None:
@@ -210,8 +220,12 @@ def _respond_to_outage(error: Exception) -> _Response | None:
     return b"", 503, {"Retry-After": str(math.ceil(seconds))} if seconds else {}
 
 
-def _reject_loop_or_raise(error: Exception, delivery: Delivery, *, can_settle: bool) -> Reject:
-    """Return a Reject if the loop limit caused a handler's error. Raise any other error."""
+def _find_outcome_or_raise(
+    error: Exception, delivery: Delivery, *, can_settle: bool
+) -> HandlerOutcome:
+    """Return the outcome that a handler raised, or a Reject for the loop limit. Raise other errors."""
+    if outcome := find_raised_outcome(error):
+        return outcome
     reject = reject_for_loop(error)
     if reject is None or not can_settle or delivery.body.get("claim_generation") is None:
         raise error

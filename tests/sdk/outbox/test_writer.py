@@ -227,3 +227,16 @@ def test_invalid_arguments_raise_before_any_statement(
         pytest.raises((ValueError, TypeError), match=message),
     ):
         enqueue(connection, publication, key)
+
+
+def test_enqueue_accepts_the_same_forms_as_publish(sqlite_outbox: Outbox) -> None:
+    message: dict[str, Any] = {"project": "demo", "type": "message", "payload": {}}
+    with sqlite_outbox.engine.begin() as connection:
+        enqueue(connection, "billing", {}, project="demo", idempotency_key="a")
+        enqueue(connection, to="billing", idempotency_key="a", **message)
+        enqueue(connection, {"to": "billing", **message}, "a")
+        with pytest.raises(ValueError, match="project="):
+            enqueue(connection, "billing", {})
+
+    (stored,) = read_publications(sqlite_outbox).values()
+    assert json.loads(stored) == {"recipients": ["billing"], **message}

@@ -97,3 +97,27 @@ test("if_version becomes If-Match, or If-None-Match for version 0", async () => 
   assert.equal(second.query.get("notify"), "true");
   assert.deepEqual(second.body, { value: null });
 });
+
+test("every form of publish sends the same request and returns the event's ID", async () => {
+  const message = { project: "demo", type: "message", payload: { n: 1 } };
+  for (const args of [
+    [AGENT, { n: 1 }, { project: "demo", idempotencyKey: "k" }],
+    [[AGENT], { n: 1 }, { project: "demo", idempotencyKey: "k" }],
+    [{ ...message, to: AGENT }, { idempotencyKey: "k" }],
+    [{ ...message, recipients: AGENT, idempotencyKey: "k" }],
+    [message, { to: AGENT, idempotencyKey: "k" }],
+  ]) {
+    const { inbox, client } = createFixture();
+    const sent = await client.publish(...args);
+    assert.deepEqual(inbox.requests.at(-1).body, { ...message, recipients: [AGENT] });
+    assert.deepEqual([sent.event_id, sent.idempotency_key], [sent.events[0].event_id, "k"]);
+  }
+});
+
+test("a mistake in a call gets an error that names the remedy", async () => {
+  const { client } = createFixture();
+  await assert.rejects(client.publish(AGENT, "Hello"), /payload must be an object/);
+  await assert.rejects(client.publish(), /payload must be an object/);
+  await assert.rejects(client.publish(AGENT, {}, { maxAttempts: 3 }), /Write max_attempts/);
+  await assert.rejects(client.receipt({ event_id: "evt_1" }), /its event_id/);
+});

@@ -153,7 +153,6 @@ test("any thrown value and any invalid option fails the attempt", async () => {
   for (const [handler, pattern] of [
     ...[Object.create(null), { toString: 1 }, proxy].map((odd) => [throwing(odd), /cannot be converted/]),
     [throwing(Symbol("odd")), /odd/],
-    [throwing(new Reject("no")), /returned, not thrown/],
     [() => new Release({ delaySeconds: 60 }), /not delaySeconds/],
     [() => new Release({ delay_seconds: NaN }), /must be a number/],
     [() => new Release(60), /takes . delay_seconds/],
@@ -197,4 +196,21 @@ test("an outage is logged once, and so is its end", async () => {
     () => (failures-- > 0 ? networkFailure() : null),
   );
   assert.match(warnings, /^The server became unavailable at \S+Z\..*\nThe server is available again at \S+Z, after \d+ s\.$/);
+});
+
+test("an outcome can be returned or thrown, as an instance or as its class", async () => {
+  for (const [Outcome, key] of [[Ack, "acked"], [Reject, "rejected"], [Release, "released"], [AttemptFailed, "failed"]]) {
+    for (const handler of [() => Outcome, () => new Outcome(), throwing(Outcome), throwing(new Outcome())]) {
+      const summary = await handleOnce(handler);
+      assert.deepEqual([summary[key], summary.failed], [1, Number(key === "failed")], Outcome.name);
+    }
+  }
+});
+
+test("a delivery has the fields of its event", async () => {
+  const { client, inbox } = createFixture();
+  inbox.publish();
+  const handle = ({ event, payload, event_id }) => assert.deepEqual([payload, event_id], [event.payload, event.event_id]);
+  const summary = await new Agent(client, handle, { stream: false }).run({ untilEmpty: true, handleSignals: false });
+  assert.equal(summary.acked, 1);
 });

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
-from typing import Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from restante_agent.api_types.decoding import decode
 from restante_agent.api_types.memory import MemoryEntry
@@ -139,6 +139,12 @@ class Event:
         number = "" if self.sequence_number is None else f"#{self.sequence_number} "
         title = f" {json.dumps(self.title, ensure_ascii=False)}" if self.title else ""
         return escape_controls(f"{number}{self.type}{title}{sender}: {payload}")
+
+    if not TYPE_CHECKING:
+
+        def __getitem__(self, key: object) -> NoReturn:
+            path = key if hasattr(self, str(key)) else f"payload[{key!r}]"
+            raise TypeError(f"An event is not a dict. Write event.{path}.")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

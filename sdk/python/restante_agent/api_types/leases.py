@@ -78,28 +78,38 @@ class FailureOutcome(StrEnum):
     FAILED = "failed"
 
 
-@dataclass(frozen=True, slots=True)
-class Failure:
+class HandlerOutcome(Exception):
+    """The base class of the outcomes that a handler can either return or raise.
+
+    They are not frozen, because context managers assign an exception's traceback.
+    """
+
+    def __str__(self) -> str:
+        return repr(self)
+
+
+@dataclass(unsafe_hash=True)
+class Failure(HandlerOutcome):
     """The cause of a failed attempt. It becomes the event's `last_error`.
 
     `trace` is a stack trace of up to 16 KiB. The console shows it, and the sender never gets it.
     """
 
-    code: str
-    message: str
+    code: str = "error"
+    message: str = ""
     outcome: FailureOutcome = FailureOutcome.FAILED
     trace: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Ack:
+@dataclass(unsafe_hash=True)
+class Ack(HandlerOutcome):
     """Complete the event. `result` is any JSON value up to the payload limit, or None."""
 
     result: Any = None
 
 
-@dataclass(frozen=True, slots=True)
-class Release:
+@dataclass(unsafe_hash=True)
+class Release(HandlerOutcome):
     """Return the event to the inbox (nack). The attempt counts only if `error` is set.
 
     `outage` is the reason why the agent cannot handle any event. It excludes `error`.
@@ -110,11 +120,11 @@ class Release:
     outage: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Reject:
+@dataclass(unsafe_hash=True)
+class Reject(HandlerOutcome):
     """Move the event to quarantine (the dead-letter queue) without further attempts."""
 
-    reason: str
+    reason: str = "The handler rejected the event."
 
 
 @dataclass(frozen=True, slots=True)

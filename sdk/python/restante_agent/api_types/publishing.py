@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from restante_agent import jsontext
 from restante_agent.api_types.inbox import AnsweredBy
@@ -134,6 +134,27 @@ class PublishResult:
     idempotency_key: str = ""
     replayed: bool = False
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+
+    @property
+    def event_id(self) -> str:
+        """The ID of the only event. Its other fields are available in the same way."""
+        return str(self._get_event_field("event_id"))
+
+    def _get_event_field(self, name: str) -> object:
+        if name not in PublishedEvent.__dataclass_fields__:
+            raise AttributeError(
+                f"A PublishResult has no attribute {name!r}. Read its event_id, and pass that to"
+                " client.receipt() to get the agent's result."
+            )
+        if len(self.events) != 1:
+            raise AttributeError(
+                f"The call published {len(self.events)} events, so there is no single {name}."
+                f" Use events[0].{name}, or loop over events."
+            )
+        return getattr(self.events[0], name)
+
+    if not TYPE_CHECKING:  # Type checkers must still report misspelled attributes.
+        __getattr__ = _get_event_field
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

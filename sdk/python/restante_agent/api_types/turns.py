@@ -6,13 +6,22 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from restante_agent.api_types.leases import AckResult, Reject, Release, ReleaseResult
+from restante_agent.api_types.leases import (
+    AckResult,
+    HandlerOutcome,
+    Reject,
+    Release,
+    ReleaseResult,
+)
 from restante_agent.api_types.memory import MemoryEntry, MemoryWrite
-from restante_agent.api_types.publishing import Publication, PublishedEvent
+from restante_agent.api_types.publication_forms import (
+    PublicationLike,
+)
+from restante_agent.api_types.publishing import PublishedEvent
 
 
-@dataclass(frozen=True, slots=True)
-class Turn:
+@dataclass(unsafe_hash=True)
+class Turn(HandlerOutcome):
     """A handler result that settles the event, publishes and writes memory in one transaction.
 
     Attributes:
@@ -24,7 +33,7 @@ class Turn:
     ack: Any = None
     release: Release | None = None
     reject: Reject | None = None
-    publish: Sequence[Publication] = ()
+    publish: Sequence[PublicationLike] = ()
     memory: Mapping[str, Any] | Sequence[MemoryWrite] = ()
 
 

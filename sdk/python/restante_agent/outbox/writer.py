@@ -8,11 +8,16 @@ import re
 import secrets
 import time
 import uuid
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import closing
 from typing import Any
 
 from restante_agent import jsontext
+from restante_agent.api_types.publication_forms import (
+    PublicationLike,
+    build_publication,
+    normalize_recipients,
+)
 from restante_agent.api_types.publishing import Publication
 from restante_agent.client import run_blocking
 from restante_agent.errors import ConfigurationError, IdempotencyKeyReused, Problem
@@ -25,26 +30,34 @@ _SELECT = "SELECT publication FROM restante_outbox WHERE idempotency_key = {}"
 _MYSQL_DUPLICATE_KEY = 1062
 _MYSQL_NAMES = frozenset({"mysql", "mariadb", "pymysql", "MySQLdb", "aiomysql", "asyncmy"})
 _VALID_KEY = re.compile(rf"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]{{1,{MAX_KEY_LENGTH}}}")
+_AGENT_NAME = re.compile(r"[a-z][\w-]*")
 _ASYNC_PACKAGES = frozenset({"aiomysql", "aiosqlite", "asyncmy", "asyncpg"})
 
 
 def enqueue(
     connection: Any,
-    publication: Publication | Mapping[str, Any] | str | bytes,
+    publication: PublicationLike | str | bytes | Sequence[str] | None = None,
+    payload: object = None,
+    *,
     idempotency_key: str | None = None,
+    **fields: Any,
 ) -> str:
     """Add a publication to the outbox, as part of the connection's transaction. It never commits.
 
     >>> paid = Publication(project="shop", recipients=["billing"], payload={"type": "order.paid"})
     >>> enqueue(session, paid, idempotency_key="order-103-paid")
+    >>> enqueue(session, "billing", {"order": 103}, project="shop", type="order.paid")
 
     Args:
         connection: A SQLAlchemy `Session`, `scoped_session` or `Connection`, a Django connection,
             or a connection or cursor of sqlite3, psycopg, psycopg2, PyMySQL or mysqlclient.
         publication: The message, with its project and recipients. JSON text is stored unchanged.
+            With `payload`, this is the recipients, as in `Client.publish`.
+        payload: A JSON object. After a whole publication, a string here is the idempotency key.
         idempotency_key: 1 to 128 characters that identify the event. If the outbox already has
             the key with an equal publication, nothing is added. The default is the
             `idempotency_key` of a `Publication` or a dict, or else a new UUIDv7.
+        **fields: Other fields of `Publication`.
 
     Returns:
         The row's idempotency key.
@@ -56,7 +69,7 @@ def enqueue(
             lacks its project or recipients.
 
     """
-    key, text = _build_row(publication, idempotency_key)
+    key, text = _build_row(publication, payload, idempotency_key, fields)
     if _is_async(connection):
         raise TypeError(
             f"{type(connection).__name__} is async. Use `await enqueue_async(...)` instead."
@@ -76,15 +89,18 @@ def enqueue(
 
 async def enqueue_async(
     connection: Any,
-    publication: Publication | Mapping[str, Any] | str | bytes,
+    publication: PublicationLike | str | bytes | Sequence[str] | None = None,
+    payload: object = None,
+    *,
     idempotency_key: str | None = None,
+    **fields: Any,
 ) -> str:
     """Add a publication to the outbox like `enqueue`, through an async connection.
 
     `connection` is a SQLAlchemy `AsyncSession`, `async_scoped_session` or `AsyncConnection`, a
     connection of asyncpg, or an async connection or cursor of psycopg or aiosqlite.
     """
-    key, text = _build_row(publication, idempotency_key)
+    key, text = _build_row(publication, payload, idempotency_key, fields)
     is_pool = hasattr(connection, "acquire")  # A pool would commit the row by itself.
     if is_pool or not (_is_async(connection) and hasattr(connection, "execute")):
         raise TypeError(
@@ -203,15 +219,27 @@ def _is_async(connection: object) -> bool:
     )
 
 
-def _build_row(publication: object, key: object) -> tuple[str, str]:
+def _build_row(
+    publication: object, payload: object, key: object, fields: Mapping[str, Any]
+) -> tuple[str, str]:
     """Return the row's idempotency key and JSON text."""
+    is_name = isinstance(publication, str) and _AGENT_NAME.fullmatch(publication)
+    if key is None and not (fields or is_name or isinstance(payload, Mapping)):
+        key, payload = payload, None
+    if payload is not None or fields or is_name:
+        publication = build_publication(publication, payload, fields)
     if isinstance(publication, Publication):
         if not publication.project or not publication.recipients:
-            raise ValueError("A Publication for the outbox needs a project and recipients.")
+            raise ValueError(
+                "A Publication for the outbox needs a project and recipients. Set project= and"
+                " recipients=."
+            )
         publication = fill_in_cause([publication], get_handler_context().causation_id)[0].as_json()
     if isinstance(publication, Mapping):
         key = publication.get("idempotency_key") if key is None else key
-        publication = jsontext.dumps(jsontext.to_json_value(publication, "publication"))
+        publication = jsontext.dumps(
+            jsontext.to_json_value(normalize_recipients(publication), "publication")
+        )
     if isinstance(publication, bytes):
         publication = publication.decode()
     if not isinstance(publication, str):

@@ -27,6 +27,7 @@ from restante_agent.errors import (
 from restante_agent.messages import Exchange, Pause
 from restante_agent.protocol.calls import Calls
 from restante_agent.protocol.calls.base import Call
+from restante_agent.protocol.calls.requests import quote_segment
 from restante_agent.protocol.session import ApiSession
 
 log = logging.getLogger("restante_agent")
@@ -176,7 +177,7 @@ def wait_for_result(
     """
     start: Assignment | Receipt = (
         Assignment(assignment_id=event_id, state="assigned")
-        if event_id.startswith("asg_")
+        if quote_segment(event_id, "event_id").startswith("asg_")
         else Receipt(event_id=event_id, status="pending")
     )
     waiter = _Waiter(session, timeout, require_person=require_person)

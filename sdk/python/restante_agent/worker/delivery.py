@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from enum import StrEnum
 from threading import Event, Lock
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from restante_agent import jsontext
 from restante_agent.api_types.leases import ClaimedEvent, FailureOutcome, RunReport
@@ -48,7 +48,7 @@ class AttemptFailed(RestanteError):
 
     def __init__(
         self,
-        code: str,
+        code: str = "error",
         message: str = "",
         *,
         outcome: FailureOutcome = FailureOutcome.FAILED,
@@ -73,7 +73,7 @@ class Outage(RestanteError):
 
     """
 
-    def __init__(self, reason: str, seconds: float | None = None) -> None:
+    def __init__(self, reason: str = "", seconds: float | None = None) -> None:
         super().__init__(reason)
         self.reason, self.seconds = reason, seconds
 
@@ -85,7 +85,8 @@ class Delivery:
     `stopped` and returns None, the event is not acknowledged. Return ``Ack()`` if the work is done.
 
     Attributes:
-        event: The event, with its payload.
+        event: The event, with its payload. ``delivery.payload`` is short for ``delivery.event.payload``,
+            and likewise for its other fields.
         traceparent: The W3C Trace Context header to send to other services.
         progress: The last value passed to `report`, in this attempt or an earlier one.
         stop_reason: Why the handler should stop, or None.
@@ -121,6 +122,23 @@ class Delivery:
         self._lock = Lock()
         self._stop_event: Event | None = None  # Created on demand, because few handlers wait.
         self._listeners: list[Callable[[StopReason], None]] = []
+
+    def __str__(self) -> str:
+        return str(self.event)
+
+    if not TYPE_CHECKING:  # Type checkers must still report misspelled attributes.
+
+        def __getattr__(self, name: str) -> Any:
+            if not name.startswith("_") and hasattr(ClaimedEvent, name):
+                return getattr(self.event, name)
+            raise AttributeError(
+                f"A Delivery has no attribute {name!r}. The data is in delivery.event.payload, and"
+                " the ID in delivery.event.event_id. To settle the event, return a result,"
+                " Release() or Reject(reason)."
+            )
+
+        def __getitem__(self, key: object) -> Any:
+            return self.event[key]  # Its error names the attribute to use.
 
     @property
     def generation(self) -> int:

@@ -67,6 +67,7 @@ from restante_agent.worker.settle import (
     action_for_error,
     action_for_result,
     action_for_stop,
+    find_raised_outcome,
     get_ending,
     make_failure,
     remove_trace,
@@ -469,7 +470,7 @@ class Worker:
                 except (Exception, SystemExit) as error:
                     action = action_for_error(delivery, error, self._config.outage_errors)
                     is_outage = isinstance(action, Release) and action.outage
-                    if not (is_outage or isinstance(error, Stopped)):
+                    if not (is_outage or isinstance(error, Stopped) or find_raised_outcome(error)):
                         event_id = delivery.event.event_id
                         log.warning(
                             "Handler failed event_id=%s error=%r", event_id, error, exc_info=error

@@ -16,11 +16,15 @@ from restante_agent.api_types.leases import (
     AckResult,
     Failure,
     FailureOutcome,
+    HandlerOutcome,
     Reject,
     Release,
     Settlement,
 )
 from restante_agent.api_types.memory import MemoryWrite
+from restante_agent.api_types.publication_forms import (
+    to_publications,
+)
 from restante_agent.api_types.turns import Turn, TurnResult
 from restante_agent.client import AsyncApi
 from restante_agent.errors import (
@@ -149,14 +153,30 @@ async def ack_or_reject(
     return action
 
 
+def instantiate_outcome(returned: object) -> object:
+    """Return a handler's return value, with ``Reject`` read as ``Reject()``, as `raise` reads it."""
+    kinds = (HandlerOutcome, Outage, AttemptFailed)
+    return returned() if isinstance(returned, type) and issubclass(returned, kinds) else returned
+
+
+def find_raised_outcome(error: BaseException) -> HandlerOutcome | None:
+    """Return the outcome that a handler raised, also if it is the only error of a task group."""
+    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+        error = error.exceptions[0]
+    return error if isinstance(error, HandlerOutcome) else None
+
+
 def action_for_result(delivery: Delivery, result: object) -> Action | None:
     """Return the action for a handler's return value, or None if there is no lease to settle."""
     if result is None:
         return action_for_stop(delivery) if delivery.stop_seen else Ack()
+    result = instantiate_outcome(result)
+    if isinstance(result, Outage | AttemptFailed):
+        return action_for_error(delivery, result)
     if isinstance(result, Turn):
         return _normalize_turn(delivery, result)
     if isinstance(result, Reject):
-        return _make_reject(_to_text(result.reason) or "The handler rejected the event.")
+        return _make_reject(_to_text(result.reason) or Reject.reason)
     if isinstance(result, Failure):
         result = Release(error=result)
     if isinstance(result, Release):
@@ -172,6 +192,11 @@ def action_for_error(
     """Return the action for an exception that a handler raised."""
     if isinstance(error, Stopped):
         return action_for_stop(delivery)
+    if outcome := find_raised_outcome(error):
+        try:
+            return action_for_result(delivery, outcome)
+        except Exception as invalid:  # noqa: BLE001 - an invalid outcome fails only this attempt
+            error = invalid
     if reject := reject_for_loop(error):
         return reject
     if release := release_for_outage(error, outage_errors):
@@ -303,8 +328,9 @@ def _normalize_turn(delivery: Delivery, turn: Turn) -> Action:
     endings = [ending for ending in (turn.release, turn.reject) if ending is not None]
     if len(endings) + (turn.ack is not None) > 1:
         return _fail_invalid_action("A turn must have only one of ack, release and reject.")
+    not_results = (Release, Reject, Turn, Failure, Outage, AttemptFailed)
     has_wrong_type = not all(isinstance(ending, Release | Reject) for ending in endings)
-    if has_wrong_type or isinstance(turn.ack, Release | Reject | Turn | Failure):
+    if has_wrong_type or isinstance(instantiate_outcome(turn.ack), not_results):
         return _fail_invalid_action("A turn must end with a result, an Ack, a Release or a Reject.")
     ending = endings[0] if endings else Ack() if turn.ack is None else turn.ack
     action = action_for_result(delivery, ending)
@@ -315,9 +341,10 @@ def _normalize_turn(delivery: Delivery, turn: Turn) -> Action:
         memory = [MemoryWrite(event.project, str(key), value) for key, value in memory.items()]
     try:
         writes = [replace(item, value=to_json_value(item.value, "value")) for item in memory]
+        publish = fill_in_project(to_publications(turn.publish), event.project)
         publish = [
             replace(item, payload=to_json_value(item.payload, "payload"))
-            for item in fill_in_cause(fill_in_project(turn.publish, event.project), event.event_id)
+            for item in fill_in_cause(publish, event.event_id)
         ]
         jsontext.dumps([item.as_json() for item in writes] + [item.as_json() for item in publish])
     except (AttributeError, TypeError, ValueError) as error:

@@ -25,7 +25,10 @@ from restante_agent.api_types.leases import (
     SettleResult,
 )
 from restante_agent.api_types.memory import MemoryWrite
-from restante_agent.api_types.publishing import Publication
+from restante_agent.api_types.publication_forms import (
+    PublicationLike,
+    to_publications,
+)
 from restante_agent.api_types.turns import TurnResult
 from restante_agent.errors import ApiError, StaleClaim, UnexpectedResponse, build_api_error
 from restante_agent.handler_context import get_handler_context
@@ -266,7 +269,7 @@ class LeaseCalls(CallBuilder):
         settlements: Sequence[Settlement] = (),
         *,
         memory: Sequence[MemoryWrite] = (),
-        publish: Sequence[Publication] = (),
+        publish: Sequence[PublicationLike] = (),
         projects: Sequence[str] = (),
         idempotency_key: str | None = None,
     ) -> Call[TurnResult]:
@@ -284,17 +287,17 @@ class LeaseCalls(CallBuilder):
 
         """
         body = _group_by_operation(settlements)
-        publish = fill_in_cause(publish, get_handler_context().causation_id)
+        publications = fill_in_cause(to_publications(publish), get_handler_context().causation_id)
         if memory:
             body["memory"] = [write.as_json() for write in memory]
-        if publish:
-            body["publish"] = [publication.as_json() for publication in publish]
+        if publications:
+            body["publish"] = [publication.as_json() for publication in publications]
         request = Request(
             method="POST",
             path=self._path("inbox/turn"),
             body=body,
             headers={"idempotency-key": idempotency_key or generate_key()},
-            scope=get_turn_scope(memory, publish, projects),
+            scope=get_turn_scope(memory, publications, projects),
             probe=self._probe_request(),
         )
 
@@ -302,13 +305,13 @@ class LeaseCalls(CallBuilder):
             return self.turn(
                 settlements,
                 memory=memory,
-                publish=fill_in_project(publish, project),
+                publish=fill_in_project(publications, project),
                 projects=projects,
                 idempotency_key=idempotency_key,
             )
 
         parse = build_parser(TurnResult, replayed=is_replayed)
-        return Call(request, parse, in_project=in_project if lacks_project(publish) else None)
+        return Call(request, parse, in_project=in_project if lacks_project(publications) else None)
 
     def _probe_request(self) -> Request:
         """Return an empty settlement. Unlike a renewal, it cannot change the length of a lease."""
@@ -356,6 +359,11 @@ def _encode_action(
 def _group_by_operation(settlements: Sequence[Settlement]) -> dict[str, Any]:
     groups: dict[str, Any] = {}
     for item in settlements:
+        if not isinstance(item, Settlement) or type(item.action) not in _OPERATIONS:
+            raise TypeError(
+                f"{item!r:.200} is not a valid settlement. Write"
+                " Settlement(event_id, claim_generation, Ack()), or use a Release, Reject or Renew."
+            )
         fields = {"event_id": item.event_id}
         fields |= _encode_action(item.claim_generation, item.action, item.run)
         groups.setdefault(_OPERATIONS[type(item.action)], []).append(fields)

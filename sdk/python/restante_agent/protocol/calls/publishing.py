@@ -4,8 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import Any
 
 from restante_agent.api_types.memory import MemoryWrite
+from restante_agent.api_types.publication_forms import (
+    PublicationLike,
+    build_publication,
+    to_publication,
+    to_publications,
+)
 from restante_agent.api_types.publishing import (
     CancelResult,
     DirectoryEntry,
@@ -40,14 +47,24 @@ class PublishingCalls(CallBuilder):
     """The calls for publishing."""
 
     def publish(
-        self, publication: Publication, *, idempotency_key: str | None = None
+        self,
+        to: str | Sequence[str] | PublicationLike | None = None,
+        payload: object = None,
+        *,
+        idempotency_key: str | None = None,
+        **fields: Any,
     ) -> Call[PublishResult]:
         """Publish a message to all its recipients or to none, and return the new events.
 
+        >>> client.publish("reviewer", {"text": "Hello"}, type="greeting").event_id
+
         Args:
-            publication: The message and its recipients.
+            to: The names or IDs of the recipients, or a whole `Publication` or a dict of its fields.
+            payload: A JSON object, dataclass or Pydantic model.
             idempotency_key: At most 128 characters. Derive it from your own operation, so that a
                 repeat after a crash publishes only once. The default is a random key.
+            **fields: Other fields of `Publication`. With a separate `payload`, the default `type`
+                is the payload's ``type`` field, or else ``message``.
 
         Raises:
             ConfigurationError: The project is missing, and the client has no default project.
@@ -56,20 +73,20 @@ class PublishingCalls(CallBuilder):
             IdempotencyKeyReused: The key was already used with a different message.
 
         """
-        return _publish(EVENTS_PATH, publication, idempotency_key)
+        return _publish(EVENTS_PATH, build_publication(to, payload, fields), idempotency_key)
 
     def publish_many(
-        self, publications: Sequence[Publication], *, idempotency_key: str | None = None
+        self, publications: Sequence[PublicationLike], *, idempotency_key: str | None = None
     ) -> Call[PublishResult]:
         """Publish several messages like `publish`, in order and in one transaction."""
-        return _publish(EVENTS_PATH, publications, idempotency_key)
+        return _publish(EVENTS_PATH, to_publications(publications), idempotency_key)
 
     def publish_to(
-        self, agent_id: str, publication: Publication, *, idempotency_key: str | None = None
+        self, agent_id: str, publication: PublicationLike, *, idempotency_key: str | None = None
     ) -> Call[PublishResult]:
         """Publish like `publish`, to one agent by name or ID. Leave `publication.recipients` empty."""
         path = self._path("events", agent_id)
-        return _publish(path, publication, idempotency_key)
+        return _publish(path, to_publication(publication), idempotency_key)
 
     def receipt(
         self, event_id: str, *, wait_seconds: int | None = None, project: str | None = None

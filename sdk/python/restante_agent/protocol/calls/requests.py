@@ -60,8 +60,11 @@ def build_query(**parameters: object) -> tuple[tuple[str, str], ...]:
     return tuple((name, to_text(value)) for name, value in build_body(**parameters).items())
 
 
-def quote_segment(value: str, name: str) -> str:
+def quote_segment(value: object, name: str) -> str:
     """Return `value` as one path segment. Empty and dot segments would name another resource."""
     if not value or value in (".", ".."):
         raise ConfigurationError(f"{name} must not be {value!r}.")
+    if not isinstance(value, str):
+        remedy = f" Pass its {name} attribute." if hasattr(value, name) else ""
+        raise ConfigurationError(f"{name} must be a string, not {type(value).__name__}.{remedy}")
     return quote(value, safe="")

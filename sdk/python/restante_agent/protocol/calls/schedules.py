@@ -5,7 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from restante_agent.api_types.publishing import Publication
+from restante_agent.api_types.publication_forms import (
+    PublicationLike,
+    to_publication,
+)
 from restante_agent.api_types.schedules import CreatedSchedule, DeletedSchedule, Schedule
 from restante_agent.errors import NotFound
 from restante_agent.messages import Request
@@ -33,7 +36,7 @@ class ScheduleCalls(CallBuilder):
         self,
         name: str,
         cron: str,
-        event: Publication,
+        event: PublicationLike,
         *,
         timezone: str = "UTC",
         coalesce: bool = True,
@@ -56,18 +59,19 @@ class ScheduleCalls(CallBuilder):
             RecipientRefused: A recipient is unknown or not in the project.
 
         """
+        publication = to_publication(event)
         timing = {"name": name, "cron": cron, "timezone": timezone, "coalesce": coalesce}
         request = build_create(SCHEDULES_PATH, timing, idempotency_key)
 
         def build(project: str | None) -> Call[CreatedSchedule]:
-            body = {**timing, "event": replace(event, project=project).as_json()}
+            body = {**timing, "event": replace(publication, project=project).as_json()}
             return Call(
                 replace(request, body=body, scope=get_publish_scope(project)),
                 build_parser(CreatedSchedule),
                 in_project=build if project is None else None,
             )
 
-        return build(event.project)
+        return build(publication.project)
 
     def schedules(self, *, project: str | None = None) -> Call[tuple[Schedule, ...]]:
         """Return the schedules that this client created, oldest first and without their events.
@@ -88,7 +92,7 @@ class ScheduleCalls(CallBuilder):
         *,
         cron: str | None = None,
         timezone: str | None = None,
-        event: Publication | None = None,
+        event: PublicationLike | None = None,
         project: str | None = None,
     ) -> Call[Schedule]:
         """Change the given parts of a schedule, and return it. A paused schedule stays paused.
@@ -98,11 +102,14 @@ class ScheduleCalls(CallBuilder):
         timing = {"cron": cron, "timezone": timezone}
         if event is None:
             return _patch(schedule_id, project, **timing)
-        if event.project not in (None, project):  # A move needs the scopes of both projects.
-            return _patch(schedule_id, None, **timing, event=event.as_json())
+        publication = to_publication(event)
+        if publication.project not in (None, project):  # A move needs the scopes of both projects.
+            return _patch(schedule_id, None, **timing, event=publication.as_json())
 
         def build(slug: str | None) -> Call[Schedule]:
-            call = _patch(schedule_id, slug, **timing, event=replace(event, project=slug).as_json())
+            call = _patch(
+                schedule_id, slug, **timing, event=replace(publication, project=slug).as_json()
+            )
             return replace(call, needs_publish_scopes=False, in_project=None if slug else build)
 
         return build(project)

@@ -1,0 +1,184 @@
+"""What a new user is likely to type either works, or gets an error that names the remedy."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import pickle
+from collections.abc import Callable
+from importlib import import_module
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from restante_agent import (
+    Ack,
+    AsyncAgent,
+    AsyncClient,
+    AttemptFailed,
+    Client,
+    ConfigurationError,
+    Failure,
+    Outage,
+    Publication,
+    PublishedEvent,
+    PublishResult,
+    Reject,
+    Release,
+    Settlement,
+    Turn,
+    webhook,
+)
+from restante_agent.protocol.calls import Calls
+from restante_agent.webhook_adapters import AsgiReceiver
+from restante_agent.worker.settle import action_for_error, action_for_result, remove_trace
+from tests.sdk.agents import make_agent, make_delivery
+from tests.sdk.fake_inbox import FakeInbox
+from tests.sdk.fake_responses import AGENT, SECRET
+from tests.sdk.fake_server import FakeServer
+from tests.sdk.test_webhook import BODY, fields
+from tests.sdk.test_webhook_adapters import URL, asgi, receiver
+
+Guess = Callable[[Any], Any]
+
+PAYLOAD = {"text": "Hello"}
+MESSAGE: dict[str, Any] = {"project": "demo", "type": "message", "payload": PAYLOAD}
+EVENT: dict[str, Any] = {**MESSAGE, "recipients": [AGENT]}
+PUBLISHED = PublishedEvent(event_id="evt_1", recipient_id=AGENT, status="pending")
+ACK_CLASS: Any = Ack
+
+
+@pytest.mark.parametrize(
+    "publish",
+    [
+        lambda client: client.publish(EVENT),
+        lambda client: client.publish(**EVENT),
+        lambda client: client.publish({**MESSAGE, "to": AGENT}),
+        lambda client: client.publish(AGENT, PAYLOAD, project="demo"),
+        lambda client: client.publish([AGENT], PAYLOAD, project="demo"),
+        lambda client: client.publish(to=AGENT, **MESSAGE),
+        lambda client: client.publish(AGENT, Publication(**MESSAGE)),
+        lambda client: client.publish(Publication(**MESSAGE), recipients=AGENT),
+    ],
+)
+def test_every_form_of_publish_sends_the_same_request(
+    client: Client, inbox: FakeInbox, publish: Guess
+) -> None:
+    assert publish(client).event_id in inbox.rows
+    assert inbox.requests[-1][3] == EVENT
+
+
+def test_dict_works_wherever_a_publication_does(client: Client) -> None:
+    event = EVENT | {"expires_at": "2031-05-01T00:00:00.000000Z", "backoff": {"base_seconds": 2}}
+    calls = Calls(client.session)
+    assert calls.publish_many([event]).request.body == {"events": [event]}
+    assert calls.publish_to(AGENT, MESSAGE).request.body == MESSAGE
+    assert calls.turn(publish=[event]).request.body == {"publish": [event]}
+    assert calls.update_schedule("sch_1", event=event).request.body == {"event": event}
+    assert (calls.create_schedule("a", "@daily", event).request.body or {})["event"] == event
+    assert action_for_result(make_delivery(), Turn(publish=[EVENT])) == Turn(
+        ack=Ack(), publish=(Publication(**EVENT, causation_id="evt_1"),)
+    )
+
+
+@pytest.mark.parametrize(
+    ("guess", "remedy"),
+    [
+        (lambda client: client.publish(AGENT), "payload="),
+        (lambda client: client.publish(AGENT, "Hello"), "payload="),
+        (lambda client: client.publish(PAYLOAD), "'text'.*in payload"),
+        (lambda client: client.publish(AGENT, PAYLOAD, delay=5), "delay_seconds"),
+        (lambda client: client.publish(AGENT, **EVENT), "only one"),
+        (lambda client: client.publish([EVENT]), "publish_many"),
+        (lambda client: client.publish(PAYLOAD, to=AGENT), r"as client.publish\(to, payload"),
+        (lambda client: client.ack("evt_1"), r"as client.ack\(event_id, claim_generation, \*"),
+        (lambda client: client.ask(AGENT, PAYLOAD, 5), r"as client.ask\(to, payload, \*"),
+        (lambda client: client.receipt(PUBLISHED), "its event_id"),
+        (lambda client: client.wait_for_result(PUBLISHED), "its event_id"),
+        (lambda client: client.settle([Settlement("evt_1", 1, ACK_CLASS)]), r"Ack\(\)"),
+        (lambda _: PublishResult(events=(PUBLISHED, PUBLISHED)).event_id, r"events\[0\].event_id"),
+    ],
+)
+def test_client_error_names_the_remedy(client: Client, guess: Guess, remedy: str) -> None:
+    expected = (TypeError, AttributeError, ConfigurationError)
+    with pytest.raises(expected, match=remedy):
+        guess(client)
+    with pytest.raises(expected, match=remedy):
+        asyncio.run(guess(AsyncClient(client.session.base_url, AGENT, SECRET)))
+
+
+@pytest.mark.parametrize("kind", [Ack, Release, Reject, Failure, Turn, Outage, AttemptFailed])
+def test_outcome_can_be_returned_or_raised_with_or_without_parentheses(kind: Any) -> None:
+    delivery = make_delivery()
+    raised = action_for_error(delivery, kind())
+    assert raised is not None
+    for returned in (kind, kind(), pickle.loads(pickle.dumps(kind()))):  # noqa: S301 - our own data
+        action = action_for_result(delivery, returned)
+        assert action is not None
+        assert remove_trace(action) == remove_trace(raised)
+
+
+def test_raised_reject_quarantines_at_once(
+    server: FakeServer, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    def handle(event: Any) -> None:
+        raise Reject(event.payload["text"])
+
+    async def handle_in_group(event: Any) -> None:
+        async with asyncio.TaskGroup():
+            handle(event)
+
+    server.inbox.publish(PAYLOAD)
+    assert make_agent(server, handle, tmp_path).run(until_empty=True).rejected == 1
+    server.inbox.publish(PAYLOAD)
+    agent = AsyncAgent(AsyncClient(server.url, AGENT, SECRET), handle_in_group, state_dir=tmp_path)
+    assert asyncio.run(agent.run(until_empty=True)).rejected == 1
+    assert "Handler failed" not in caplog.text
+
+
+def test_raised_ack_does_not_hide_another_tasks_error() -> None:
+    action = action_for_error(make_delivery(), ExceptionGroup("tasks", [Ack(), OSError()]))
+    assert isinstance(action, Release)
+    assert action.error is not None
+
+
+def test_webhook_handler_follows_the_same_rules() -> None:
+    def reject(_: object) -> None:
+        raise Reject
+
+    assert asgi(AsgiReceiver(receiver(), lambda _: Outage), BODY, fields(URL))[0] == 503
+    with pytest.raises(ConfigurationError, match="Pass client="):
+        asgi(AsgiReceiver(receiver(), reject), BODY, fields(URL))
+    delivery: Any = webhook.Delivery("evt_1", json.loads(BODY))
+    assert delivery.payload == delivery.body["payload"]
+    with pytest.raises(AttributeError, match=r"delivery\.body"):
+        _ = delivery.event
+
+
+@pytest.mark.parametrize(
+    ("guess", "remedy"),
+    [
+        (lambda delivery: delivery["text"], r"event.payload\['text'\]"),
+        (lambda delivery: delivery.event["payload"], r"event.payload\.$"),
+        (lambda delivery: delivery.data, "delivery.event.payload"),
+        (lambda delivery: delivery.ack(), "return a result"),
+    ],
+)
+def test_delivery_error_names_the_remedy(guess: Guess, remedy: str) -> None:
+    with pytest.raises((TypeError, AttributeError), match=remedy):
+        guess(make_delivery())
+
+
+@pytest.mark.parametrize(
+    ("module", "name", "remedy"),
+    [
+        ("restante", "Agent", "from restante_agent import Agent"),
+        ("restante", "outbox", "from restante_agent import outbox"),
+        ("restante_agent", "Retry", "Release"),
+        ("restante_agent", "enqueue", "restante_agent.outbox"),
+    ],
+)
+def test_import_error_names_the_remedy(module: str, name: str, remedy: str) -> None:
+    with pytest.raises(ImportError, match=remedy):
+        getattr(import_module(module), name)
