@@ -81,11 +81,11 @@ groups:
           description: "The slowest route has a p99 latency of {{ $value | humanizeDuration }}. Check the load on the server and the database."
           runbook: docs/how-to/respond-to-alerts.md#restanteslow
       - alert: RestanteEventsPendingTooLong
-        expr: max(oldest_pending_age_seconds{job="restante"}) > 3600
+        expr: max(oldest_pending_age_seconds{job="restante"}) > 86400
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "An event has been pending for over an hour."
+          summary: "An event has been pending for over a day."
           description: "The oldest pending event has waited for {{ $value | humanizeDuration }}. Check whether its agent is offline, paused or overloaded."
           runbook: docs/how-to/respond-to-alerts.md#restanteeventspendingtoolong
       - alert: RestanteInboxNearlyFull

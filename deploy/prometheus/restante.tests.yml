@@ -70,7 +70,7 @@ tests:
       - {series: 'oldest_expired_lease_age_seconds{job="restante"}', values: "90x60"}
       - {series: 'database_rewound{job="restante",instance="b:8000"}', values: "1x60"}
       - {series: 'sample_age_seconds{job="restante",instance="a:8000"}', values: "660x60"}
-      - {series: 'oldest_pending_age_seconds{job="restante",instance="a:8000"}', values: "7200x60"}
+      - {series: 'oldest_pending_age_seconds{job="restante",instance="a:8000"}', values: "172800x60"}
       - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1",instance="a:8000"}', values: "90000x60"}
       - {series: 'inbox_depth_per_agent{job="restante",agent="agt_1",instance="b:8000"}', values: "90000x60"}
       - {series: 'quarantined_total{job="restante",reason="attempts_exhausted"}', values: "0+2x60"}
@@ -134,8 +134,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket}
             exp_annotations:
-              summary: "An event has been pending for over an hour."
-              description: "The oldest pending event has waited for 2h 0m 0s. Check whether its agent is offline, paused or overloaded."
+              summary: "An event has been pending for over a day."
+              description: "The oldest pending event has waited for 2d 0h 0m 0s. Check whether its agent is offline, paused or overloaded."
               runbook: docs/how-to/respond-to-alerts.md#restanteeventspendingtoolong
       - eval_time: 50m
         alertname: RestanteInboxNearlyFull
