@@ -32,7 +32,12 @@ from restante_agent import (
 )
 from restante_agent.protocol.calls import Calls
 from restante_agent.webhook_adapters import AsgiReceiver
-from restante_agent.worker.settle import action_for_error, action_for_result, remove_trace
+from restante_agent.worker.settle import (
+    action_for_error,
+    action_for_result,
+    find_raised_outcome,
+    remove_trace,
+)
 from tests.sdk.agents import make_agent, make_delivery
 from tests.sdk.fake_inbox import FakeInbox
 from tests.sdk.fake_responses import AGENT, SECRET
@@ -111,7 +116,8 @@ def test_client_error_names_the_remedy(client: Client, guess: Guess, remedy: str
 @pytest.mark.parametrize("kind", [Ack, Release, Reject, Failure, Turn, Outage, AttemptFailed])
 def test_outcome_can_be_returned_or_raised_with_or_without_parentheses(kind: Any) -> None:
     delivery = make_delivery()
-    raised = action_for_error(delivery, kind())
+    outcome = find_raised_outcome(kind())
+    raised = action_for_result(delivery, outcome) if outcome else action_for_error(delivery, kind())
     assert raised is not None
     for returned in (kind, kind(), pickle.loads(pickle.dumps(kind()))):  # noqa: S301 - our own data
         action = action_for_result(delivery, returned)
@@ -138,9 +144,7 @@ def test_raised_reject_quarantines_at_once(
 
 
 def test_raised_ack_does_not_hide_another_tasks_error() -> None:
-    action = action_for_error(make_delivery(), ExceptionGroup("tasks", [Ack(), OSError()]))
-    assert isinstance(action, Release)
-    assert action.error is not None
+    assert find_raised_outcome(ExceptionGroup("tasks", [Ack(), OSError()])) is None
 
 
 def test_webhook_handler_follows_the_same_rules() -> None:

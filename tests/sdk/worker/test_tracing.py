@@ -17,6 +17,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from restante_agent import (
+    Ack,
     AsyncAgent,
     AsyncClient,
     AttemptFailed,
@@ -150,3 +151,14 @@ def test_async_agent_propagates_the_trace(
     assert by_trace[True].parent is not None
     assert by_trace[False].parent is None
     assert len(set(seen)) == 2
+
+
+def test_raised_outcome_is_not_an_error_of_the_span(
+    server: FakeServer, tmp_path: Path, spans: InMemorySpanExporter
+) -> None:
+    def handle(_: Delivery) -> None:
+        raise Ack("A private result")
+
+    server.inbox.publish()
+    assert make_agent(server, handle, tmp_path).run(until_empty=True).acked == 1
+    assert [span.status.is_ok for span in spans.get_finished_spans()] == [True]

@@ -458,11 +458,15 @@ class Worker:
                         self._enter_handler(delivery),
                         trace_handler(delivery.event) as delivery.traceparent,
                     ):
-                        result = self._handler(delivery)
-                        if self._runtime.is_async and inspect.isawaitable(result):
-                            result = await result
-                        elif result is not None:
-                            check_handler_ran(result, USE_ASYNC_AGENT)
+                        try:
+                            result = self._handler(delivery)
+                            if self._runtime.is_async and inspect.isawaitable(result):
+                                result = await result
+                            elif result is not None:
+                                check_handler_ran(result, USE_ASYNC_AGENT)
+                        except Exception as raised:
+                            if (result := find_raised_outcome(raised)) is None:
+                                raise
                     return action_for_result(delivery, result)
                 except HandlerDidNotRun as error:
                     self._state.fail(error)
@@ -470,7 +474,7 @@ class Worker:
                 except (Exception, SystemExit) as error:
                     action = action_for_error(delivery, error, self._config.outage_errors)
                     is_outage = isinstance(action, Release) and action.outage
-                    if not (is_outage or isinstance(error, Stopped) or find_raised_outcome(error)):
+                    if not (is_outage or isinstance(error, Stopped)):
                         event_id = delivery.event.event_id
                         log.warning(
                             "Handler failed event_id=%s error=%r", event_id, error, exc_info=error

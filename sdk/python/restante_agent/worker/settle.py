@@ -192,11 +192,6 @@ def action_for_error(
     """Return the action for an exception that a handler raised."""
     if isinstance(error, Stopped):
         return action_for_stop(delivery)
-    if outcome := find_raised_outcome(error):
-        try:
-            return action_for_result(delivery, outcome)
-        except Exception as invalid:  # noqa: BLE001 - an invalid outcome fails only this attempt
-            error = invalid
     if reject := reject_for_loop(error):
         return reject
     if release := release_for_outage(error, outage_errors):
