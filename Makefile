@@ -63,7 +63,7 @@ format: venv ## Format the code and templates, and apply safe lint fixes
 	$(BIN)/djlint templates --reformat --quiet --warn
 
 .PHONY: ci
-ci: venv ## Run everything that CI runs: lint, test and test-all
+ci: venv ## Run CI's main job: lint, test and test-all
 	@$(MAKE) --no-print-directory --jobs 3 $(OUTPUT_SYNC) lint collected test-tools
 	@$(MAKE) --no-print-directory test
 	@$(MAKE) --no-print-directory test-all
@@ -84,6 +84,10 @@ size: venv-runtime ## Count the lines of code, imports and docstrings in each se
 .PHONY: lock
 lock: ## Regenerate the two lock files
 	sh scripts/lock.sh
+
+.PHONY: audit
+audit: venv-runtime ## Check the locked and vendored dependencies for known vulnerabilities; needs npm and the network
+	@$(BIN)/python scripts/audit.py
 
 .PHONY: dist
 dist: venv-runtime ## Build the wheels, source archives and npm package in dist/; needs git and npm (options: TAG=v1.2.3 REPOSITORY_URL=...)

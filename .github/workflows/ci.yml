@@ -46,6 +46,26 @@ jobs:
       - name: Lint and test
         run: make ci
 
+  # This is not part of `make ci`, because it queries the advisory databases of PyPI and npm.
+  audit:
+    runs-on: ubuntu-latest
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
+
+      - uses: actions/setup-python@ece7cb06caefa5fff74198d8649806c4678c61a1 # v6.3.0
+        with:
+          python-version: "3.11"
+
+      - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
+        with:
+          node-version: 20
+
+      - name: Audit the locked and vendored dependencies
+        run: make audit
+
   macos:
     runs-on: macos-latest
     timeout-minutes: 30
