@@ -356,7 +356,7 @@ def _encode_action(
     return {"claim_generation": generation, **fields}
 
 
-def _group_by_operation(settlements: Sequence[Settlement]) -> dict[str, Any]:
+def _group_by_operation(settlements: Sequence[object]) -> dict[str, Any]:
     groups: dict[str, Any] = {}
     for item in settlements:
         if not isinstance(item, Settlement) or type(item.action) not in _OPERATIONS:

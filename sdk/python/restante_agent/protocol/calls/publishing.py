@@ -48,6 +48,7 @@ class PublishingCalls(CallBuilder):
 
     def publish(
         self,
+        /,
         to: str | Sequence[str] | PublicationLike | None = None,
         payload: object = None,
         *,
