@@ -39,7 +39,11 @@ def _enter_trace(event: Event, *, has_spans: bool) -> Iterator[str | None]:
             yield event.traceparent
             return
         with _start_span(event):
-            yield get_traceparent()
+            try:
+                yield get_traceparent()
+            except Exception as error:
+                trace.get_current_span().set_status(trace.StatusCode.ERROR, type(error).__name__)
+                raise
     finally:
         _current.reset(token)
 
@@ -72,6 +76,7 @@ def _start_span(event: Event) -> AbstractContextManager[object]:
         kind=trace.SpanKind.CONSUMER,
         # An exception's message may quote the payload, so it goes only to the log.
         record_exception=False,
+        set_status_on_exception=False,
         attributes={
             "messaging.system": "restante",
             "messaging.operation.type": "process",

@@ -19,6 +19,7 @@ from restante_agent import (
     Release,
     StopReason,
 )
+from restante_agent.api_types.leases import HandlerOutcome
 from testkit.waiting import wait_until
 from tests.sdk.agents import LONG_LEASE_SECONDS, is_streaming, make_agent, noop_handler, running
 from tests.sdk.fake_responses import Reply, problem
@@ -148,7 +149,7 @@ def test_handler_outcomes_reach_the_server(
     def handle(delivery: Delivery) -> Any:
         if delivery.event.attempts > 1:
             return Release(delay_seconds=600)
-        if isinstance(result, BaseException):
+        if isinstance(result, BaseException) and not isinstance(result, HandlerOutcome):
             raise result
         return result
 

@@ -21,6 +21,7 @@ from pydantic import BaseModel
 import restante_agent as sdk
 from restante.inbox.runs import load_runs
 from restante_agent import jsontext, storage
+from restante_agent.api_types.leases import HandlerOutcome
 from restante_agent.jsontext import MAX_DEPTH
 from restante_agent.protocol.calls import Calls
 from restante_agent.storage import Journal
@@ -325,7 +326,7 @@ def test_webhook_handler_settles_through_the_client(
         receiver.receive.return_value = WebhookDelivery(event_id, {**client.claim().events[0].raw})
 
         def handle(_: object) -> Any:
-            if isinstance(returned, Exception):
+            if isinstance(returned, Exception) and not isinstance(returned, HandlerOutcome):
                 raise returned
             return returned
 

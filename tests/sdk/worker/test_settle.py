@@ -37,7 +37,7 @@ from restante_agent import (
     Unreachable,
     ValidationFailed,
 )
-from restante_agent.api_types.leases import AckResult, RejectResult, ReleaseResult
+from restante_agent.api_types.leases import AckResult, HandlerOutcome, RejectResult, ReleaseResult
 from restante_agent.api_types.turns import TurnResult
 from restante_agent.client import BlockingAdapter, run_blocking
 from restante_agent.messages import Request
@@ -74,7 +74,7 @@ class Recorder:
 
     def handle(self, _: Delivery) -> Any:
         self.steps.append("handle")
-        if isinstance(self.result, Exception):
+        if isinstance(self.result, Exception) and not isinstance(self.result, HandlerOutcome):
             raise self.result
         return self.result
 

@@ -162,3 +162,10 @@ def test_raised_outcome_is_not_an_error_of_the_span(
     server.inbox.publish()
     assert make_agent(server, handle, tmp_path).run(until_empty=True).acked == 1
     assert [span.status.is_ok for span in spans.get_finished_spans()] == [True]
+
+
+def test_span_has_the_class_of_an_error_but_not_its_message(
+    server: FakeServer, tmp_path: Path, spans: InMemorySpanExporter
+) -> None:
+    call_twice(server, tmp_path)
+    assert spans.get_finished_spans()[0].status.description == "AttemptFailed"

@@ -293,13 +293,17 @@ def _make_reject(reason: str) -> Reject:
     return Reject(shorten_error(_to_text(reason), MAX_REASON_LENGTH))
 
 
-def _make_release(delay_seconds: float | None, error: Failure | AttemptFailed | None) -> Release:
+def _make_release(delay_seconds: float | None, error: object) -> Release:
     try:
         jsontext.dumps(delay_seconds)  # The server validates the range.
     except (TypeError, ValueError):
         return _fail_invalid_action("delay_seconds must be a number.")
     if error is None:
         return Release(delay_seconds)
+    if not isinstance(error, Failure | AttemptFailed):
+        return _fail_invalid_action(
+            f"The error of a Release has the type {type(error).__name__}. Pass Failure(code, message)."
+        )
     trace = getattr(error, "trace", None)
     return Release(delay_seconds, make_failure(error.code, error.message, error.outcome, trace))
 
