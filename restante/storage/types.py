@@ -13,9 +13,11 @@ from sqlalchemy import (
     LargeBinary,
     MetaData,
     String,
+    Table,
     TypeDecorator,
 )
 from sqlalchemy.dialects import mysql
+from sqlalchemy.schema import SchemaItem
 from sqlalchemy.types import BINARY, NullType, TypeEngine
 
 T = TypeVar("T")
@@ -56,6 +58,11 @@ Serial = BigInteger().with_variant(Integer, "sqlite")
 
 Blob = LargeBinary().with_variant(mysql.MEDIUMBLOB(), "mysql", "mariadb")
 """Up to 16 MiB of raw bytes."""
+
+
+def define_table(name: str, *items: SchemaItem, **options: Any) -> Table:
+    """Add a table to `metadata`, with the storage options that every table needs."""
+    return Table(name, metadata, *items, **TABLE_OPTIONS, **options)
 
 
 def ascii_text(length: int) -> TypeEngine[str]:

@@ -6,14 +6,13 @@ therefore keeps its own copy of its messages. `restante.a2a.retention` prunes al
 
 from __future__ import annotations
 
-from sqlalchemy import Boolean, Column, Index, Integer, Table
+from sqlalchemy import Boolean, Column, Index, Integer
 
 from restante.storage import types
 
 # One task that a caller has given to an agent.
-a2a_task = Table(
+a2a_task = types.define_table(
     "restante_a2a_task",
-    types.metadata,
     Column("task_id", types.Id, primary_key=True),
     Column("tenant_id", types.Id, nullable=False),
     Column("agent_id", types.Id, nullable=False),
@@ -41,13 +40,11 @@ a2a_task = Table(
     Index(None, "tenant_id"),
     # Finds tasks to prune.
     Index(None, "idle_since"),
-    **types.TABLE_OPTIONS,
 )
 
 # One step of a task: a message from the caller, a status or an artifact. It never changes.
-a2a_entry = Table(
+a2a_entry = types.define_table(
     "restante_a2a_entry",
-    types.metadata,
     Column("task_id", types.Id, primary_key=True),
     Column("number", types.Number, primary_key=True, autoincrement=False),
     # "message", "status" or "artifact".
@@ -59,13 +56,11 @@ a2a_entry = Table(
     Column("artifact_hash", types.Hash, nullable=True),
     # The JSON of the message or artifact. For a status, it is the agent's message or NULL.
     Column("body", types.Blob, nullable=True),
-    **types.TABLE_OPTIONS,
 )
 
 # One message from a caller, and the event that carries it to the agent.
-a2a_message = Table(
+a2a_message = types.define_table(
     "restante_a2a_message",
-    types.metadata,
     Column("event_id", types.Id, primary_key=True),
     Column("task_id", types.Id, nullable=False),
     # The hash of the caller, the agent and the messageId.
@@ -76,5 +71,4 @@ a2a_message = Table(
     Column("is_open", Boolean, nullable=False),
     # Finds a task's events.
     Index(None, "task_id"),
-    **types.TABLE_OPTIONS,
 )

@@ -12,7 +12,6 @@ from sqlalchemy import (
     Index,
     Integer,
     String,
-    Table,
     Text,
     UniqueConstraint,
 )
@@ -20,9 +19,8 @@ from sqlalchemy import (
 from restante.storage import types
 
 # One tenant. Tenants cannot see each other's data.
-tenant = Table(
+tenant = types.define_table(
     "restante_tenant",
-    types.metadata,
     Column("tenant_id", types.Id, primary_key=True),
     Column("name", String(190), nullable=False, unique=True),
     Column("require_signatures", Boolean, nullable=False),
@@ -42,13 +40,11 @@ tenant = Table(
     # When the first-run checklist was dismissed.
     Column("checklist_dismissed_at", types.Instant, nullable=True),
     CheckConstraint("status IN ('active', 'suspended', 'deleting')", name="status"),
-    **types.TABLE_OPTIONS,
 )
 
 # One project of a tenant.
-project = Table(
+project = types.define_table(
     "restante_project",
-    types.metadata,
     Column("project_id", types.Id, primary_key=True),
     Column("tenant_id", types.Id, nullable=False),
     Column("slug", types.ascii_text(64), nullable=False),
@@ -64,13 +60,11 @@ project = Table(
     # JSON: their default `base_seconds` and `max_seconds`. NULL means the default delays.
     Column("backoff", types.ascii_text(128), nullable=True),
     UniqueConstraint("tenant_id", "slug"),
-    **types.TABLE_OPTIONS,
 )
 
 # One API client: an agent or a service.
-principal = Table(
+principal = types.define_table(
     "restante_principal",
-    types.metadata,
     Column("principal_id", types.Id, primary_key=True),
     Column("tenant_id", types.Id, nullable=False),
     # "agent" or "service".
@@ -99,25 +93,21 @@ principal = Table(
     Index(None, "tenant_id", "max_pending"),
     # Finds disabled and paused clients.
     Index(None, "tenant_id", "kind", "status", "paused"),
-    **types.TABLE_OPTIONS,
 )
 
 # One scope that a client may request.
-granted_scope = Table(
+granted_scope = types.define_table(
     "restante_granted_scope",
-    types.metadata,
     Column("principal_id", types.Id, primary_key=True),
     Column("scope", types.ascii_text(96), primary_key=True),
     # Finds the clients that have a scope.
     Index(None, "scope"),
-    **types.TABLE_OPTIONS,
 )
 
 
 # One way for a client to authenticate.
-credential = Table(
+credential = types.define_table(
     "restante_credential",
-    types.metadata,
     Column("credential_id", types.Id, primary_key=True),
     Column("principal_id", types.Id, nullable=False),
     # client_secret, public_jwk or device.
@@ -130,26 +120,22 @@ credential = Table(
     Column("description", String(190), nullable=True),
     # Lists a client's credentials.
     Index(None, "principal_id"),
-    **types.TABLE_OPTIONS,
 )
 
 # The number of failed authentication attempts of one subject in a one-minute window.
-failed_attempt = Table(
+failed_attempt = types.define_table(
     "restante_failed_attempt",
-    types.metadata,
     # The hash of what is rate limited, such as an IP address or a session.
     Column("subject_hash", types.Hash, primary_key=True),
     Column("failures", Integer, nullable=False),
     Column("window_started_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "window_started_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # One of the server's own signing keys.
-server_key = Table(
+server_key = types.define_table(
     "restante_server_key",
-    types.metadata,
     # The key id that appears in the JWKS and in token headers.
     Column("kid", types.ascii_text(64), primary_key=True),
     Column("algorithm", types.ascii_text(16), nullable=False),
@@ -161,14 +147,12 @@ server_key = Table(
     Column("verifies_until", types.Instant, nullable=True),
     # What the key signs (server_keys.Purpose).
     Column("purpose", types.ascii_text(8), nullable=False, server_default="token"),
-    **types.TABLE_OPTIONS,
 )
 
 
 # One operator of a tenant or of the platform.
-operator = Table(
+operator = types.define_table(
     "restante_operator",
-    types.metadata,
     Column("operator_id", types.Id, primary_key=True),
     # NULL for a platform administrator.
     Column("tenant_id", types.Id, nullable=True),
@@ -194,13 +178,11 @@ operator = Table(
     # These two find a person's accounts in all tenants at sign-in.
     Index(None, "email"),
     Index(None, "oidc_hash"),
-    **types.TABLE_OPTIONS,
 )
 
 # The URL at which one operator is notified (see restante/member_notifications/).
-member_channel = Table(
+member_channel = types.define_table(
     "restante_member_channel",
-    types.metadata,
     Column("operator_id", types.Id, primary_key=True),
     # "ntfy" or "slack".
     Column("format", types.ascii_text(8), nullable=False),
@@ -219,13 +201,11 @@ member_channel = Table(
     Column("error", String(255), nullable=True),
     # Finds the channels to check.
     Index(None, "due_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # One single-use invitation, sign-in link or recovery link.
-sign_in_link = Table(
+sign_in_link = types.define_table(
     "restante_sign_in_link",
-    types.metadata,
     Column("link_hash", types.Hash, primary_key=True),
     Column("purpose", types.ascii_text(8), nullable=False),
     Column("operator_id", types.Id, nullable=False),
@@ -241,13 +221,11 @@ sign_in_link = Table(
     Index(None, "operator_id"),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # One WebAuthn credential of an operator.
-passkey = Table(
+passkey = types.define_table(
     "restante_passkey",
-    types.metadata,
     Column("passkey_id", types.Id, primary_key=True),
     Column("operator_id", types.Id, nullable=False),
     Column("name", String(64), nullable=False),
@@ -263,25 +241,21 @@ passkey = Table(
     Column("used_at", types.Instant, nullable=True),
     # Lists an operator's passkeys.
     Index(None, "operator_id"),
-    **types.TABLE_OPTIONS,
 )
 
 # One WebAuthn challenge that was answered. The row prevents a replay until the challenge expires.
-used_challenge = Table(
+used_challenge = types.define_table(
     "restante_used_challenge",
-    types.metadata,
     Column("challenge_hash", types.Hash, primary_key=True),
     Column("expires_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # One OIDC sign-in that is in progress. The row is deleted when the browser returns from the
 # provider.
-oidc_transaction = Table(
+oidc_transaction = types.define_table(
     "restante_oidc_transaction",
-    types.metadata,
     Column("state_hash", types.Hash, primary_key=True),
     # The hash of a cookie, which binds the sign-in to the browser that started it.
     Column("browser_hash", types.Hash, nullable=False),
@@ -297,13 +271,11 @@ oidc_transaction = Table(
     Column("expires_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # One console session. Signing out or revoking it deletes the row.
-operator_session = Table(
+operator_session = types.define_table(
     "restante_operator_session",
-    types.metadata,
     # A public id for session lists.
     Column("session_id", types.Id, primary_key=True),
     # The hash of the session cookie.
@@ -323,13 +295,11 @@ operator_session = Table(
     Index(None, "operator_id"),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # The input of a form that has not been applied yet. It is kept for 30 minutes.
-form_draft = Table(
+form_draft = types.define_table(
     "restante_form_draft",
-    types.metadata,
     Column("draft_id", types.Id, primary_key=True),
     # The session that owns the draft, or the operator's id if the session had expired.
     Column("session_id", types.Id, nullable=False),
@@ -344,5 +314,4 @@ form_draft = Table(
     Index(None, "session_id"),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )

@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-from sqlalchemy import Column, Index, String, Table
+from sqlalchemy import Column, Index, String
 
 from restante.storage import types
 
 # The end of one chain. Writers lock this row to append, and it comes last in the lock order.
-audit_chain = Table(
+audit_chain = types.define_table(
     "restante_audit_chain",
-    types.metadata,
     # The tenant's id, or all zeros for the platform.
     Column("chain_id", types.Id, primary_key=True),
     Column("last_number", types.Number, nullable=False),
     Column("last_hash", types.Hash, nullable=False),
-    **types.TABLE_OPTIONS,
 )
 
 # One audited action.
-audit_entry = Table(
+audit_entry = types.define_table(
     "restante_audit_entry",
-    types.metadata,
     Column("chain_id", types.Id, primary_key=True),
     # Starts at 1 and has no gaps.
     Column("number", types.Number, primary_key=True, autoincrement=False),
@@ -42,5 +39,4 @@ audit_entry = Table(
     Index(None, "chain_id", "action", "number"),
     Index(None, "chain_id", "actor_id", "number"),
     Index(None, "chain_id", "at", "number"),
-    **types.TABLE_OPTIONS,
 )

@@ -6,14 +6,13 @@ tokens, signing keys and used nonces.
 
 from __future__ import annotations
 
-from sqlalchemy import Boolean, CheckConstraint, Column, Index, SmallInteger, String, Table, Text
+from sqlalchemy import Boolean, CheckConstraint, Column, Index, SmallInteger, String, Text
 
 from restante.storage import types
 
 # One device login or browser login, which owns a chain of refresh tokens.
-refresh_family = Table(
+refresh_family = types.define_table(
     "restante_refresh_family",
-    types.metadata,
     # Also the id of a credential of kind "device". Revoking it ends the login and its access
     # tokens.
     Column("family_id", types.Id, primary_key=True),
@@ -44,13 +43,11 @@ refresh_family = Table(
     Index(None, "tenant_id", "expires_at"),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # One single-use refresh token. Using it creates its child.
-refresh_token = Table(
+refresh_token = types.define_table(
     "restante_refresh_token",
-    types.metadata,
     Column("token_hash", types.Hash, primary_key=True),
     Column("family_id", types.Id, nullable=False),
     Column("parent_hash", types.Hash, nullable=True),
@@ -65,13 +62,11 @@ refresh_token = Table(
     Index(None, "family_id"),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # One device authorization request (RFC 8628). Its status changes by compare-and-swap.
-device_authorization = Table(
+device_authorization = types.define_table(
     "restante_device_authorization",
-    types.metadata,
     Column("device_code_hash", types.Hash, primary_key=True),
     # A keyed hash, because a user code is short enough to be recovered from a plain one.
     Column("user_code_hash", types.Hash, nullable=False, unique=True),
@@ -102,13 +97,11 @@ device_authorization = Table(
     ),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # One OAuth client that logs in through a browser. It belongs to no tenant.
-oauth_client = Table(
+oauth_client = types.define_table(
     "restante_oauth_client",
-    types.metadata,
     Column("row_id", types.Id, primary_key=True),
     # "cli_…", or the URL of the client's metadata document.
     Column("client_id", types.ascii_text(512), nullable=False),
@@ -129,13 +122,11 @@ oauth_client = Table(
     Index(None, "network", "row_id"),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # One authorization code (RFC 6749, section 4.1), which stands for an approved browser login.
-authorization_code = Table(
+authorization_code = types.define_table(
     "restante_authorization_code",
-    types.metadata,
     Column("code_hash", types.Hash, primary_key=True),
     # A registered client's public id, or the URL of a client's metadata document.
     Column("client", types.ascii_text(512), nullable=False),
@@ -154,26 +145,22 @@ authorization_code = Table(
     Column("expires_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # The jti of a client assertion (RFC 7523) that has been used. It prevents a replay.
-used_assertion = Table(
+used_assertion = types.define_table(
     "restante_used_assertion",
-    types.metadata,
     # An agent, a service, or the row of an OAuth client.
     Column("principal_id", types.Id, primary_key=True),
     Column("jti_hash", types.Hash, primary_key=True),
     Column("expires_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # One revoked access token (RFC 7009). The row is kept until the token expires.
-revoked_token = Table(
+revoked_token = types.define_table(
     "restante_revoked_token",
-    types.metadata,
     Column("principal_id", types.Id, primary_key=True),
     # The token's jti.
     Column("token_id", types.ascii_text(32), primary_key=True),
@@ -182,14 +169,12 @@ revoked_token = Table(
     Index(None, "token_id"),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )
 
 
 # One key that a client signs requests with.
-signing_key = Table(
+signing_key = types.define_table(
     "restante_signing_key",
-    types.metadata,
     Column("key_id", types.Id, primary_key=True),
     Column("principal_id", types.Id, nullable=False),
     # The key stops working when this credential does.
@@ -212,18 +197,15 @@ signing_key = Table(
     # These two find rows to prune.
     Index(None, "expires_at"),
     Index(None, "revoked_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # One nonce that has been used. It prevents a replay.
-signature_nonce = Table(
+signature_nonce = types.define_table(
     "restante_signature_nonce",
-    types.metadata,
     Column("key_id", types.Id, primary_key=True),
     Column("nonce_hash", types.Hash, primary_key=True),
     # The signature's expiry plus the allowed clock skew.
     Column("expires_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )

@@ -6,14 +6,13 @@ store for each agent. A room has members and posts.
 
 from __future__ import annotations
 
-from sqlalchemy import Boolean, CheckConstraint, Column, Index, Integer, String, Table, Text
+from sqlalchemy import Boolean, CheckConstraint, Column, Index, Integer, String, Text
 
 from restante.storage import types
 
 # One assignment and its current routing state.
-assignment = Table(
+assignment = types.define_table(
     "restante_assignment",
-    types.metadata,
     Column("assignment_id", types.Id, primary_key=True),
     Column("tenant_id", types.Id, nullable=False),
     Column("project_id", types.Id, nullable=False),
@@ -58,25 +57,21 @@ assignment = Table(
     Index(None, "tenant_id", "state", "assignment_id"),
     # Finds an agent's open assignments.
     Index(None, "agent_id", "state"),
-    **types.TABLE_OPTIONS,
 )
 
 # One event that an assignment has published. It leads from a finished event to its assignment.
-assignment_event = Table(
+assignment_event = types.define_table(
     "restante_assignment_event",
-    types.metadata,
     Column("event_id", types.Id, primary_key=True),
     Column("assignment_id", types.Id, nullable=False),
     Column("agent_id", types.Id, nullable=False),
     # Finds the events of an assignment.
     Index(None, "assignment_id"),
-    **types.TABLE_OPTIONS,
 )
 
 # One routing decision, numbered within its assignment.
-assignment_routing = Table(
+assignment_routing = types.define_table(
     "restante_assignment_routing",
-    types.metadata,
     Column("assignment_id", types.Id, primary_key=True),
     Column("number", Integer, primary_key=True, autoincrement=False),
     Column("at", types.Instant, nullable=False),
@@ -85,26 +80,22 @@ assignment_routing = Table(
     Column("reason", String(190), nullable=False),
     # The candidates that were considered, as JSON in the format of the API.
     Column("candidates", Text, nullable=False),
-    **types.TABLE_OPTIONS,
 )
 
 # The agent that last received the work for a sticky key.
-assignment_sticky = Table(
+assignment_sticky = types.define_table(
     "restante_assignment_sticky",
-    types.metadata,
     Column("project_id", types.Id, primary_key=True),
     Column("sticky_hash", types.Hash, primary_key=True),
     Column("agent_id", types.Id, nullable=False),
     # Indexed for pruning.
     Column("last_used_at", types.Instant, nullable=True, index=True),
-    **types.TABLE_OPTIONS,
 )
 
 
 # One agent that has memory. Writers lock this row to assign revisions.
-agent_memory = Table(
+agent_memory = types.define_table(
     "restante_agent_memory",
-    types.metadata,
     Column("agent_id", types.Id, primary_key=True),
     Column("tenant_id", types.Id, nullable=False),
     # The last revision that was assigned.
@@ -113,13 +104,11 @@ agent_memory = Table(
     # tombstones.
     Column("oldest_revision", types.Number, nullable=False, server_default="0"),
     CheckConstraint("oldest_revision <= memory_revision", name="oldest_revision_in_range"),
-    **types.TABLE_OPTIONS,
 )
 
 # One key and its value, or a tombstone for a deleted key.
-memory_entry = Table(
+memory_entry = types.define_table(
     "restante_memory_entry",
-    types.metadata,
     Column("agent_id", types.Id, primary_key=True),
     Column("project_id", types.Id, primary_key=True),
     Column("key_hash", types.Hash, primary_key=True),
@@ -139,14 +128,12 @@ memory_entry = Table(
     Index(None, "agent_id", "project_id", "deleted_at"),
     # Finds tombstones to prune.
     Index(None, "deleted_at"),
-    **types.TABLE_OPTIONS,
 )
 
 
 # One room. Writers lock this row to number their posts.
-room = Table(
+room = types.define_table(
     "restante_room",
-    types.metadata,
     Column("room_id", types.Id, primary_key=True),
     Column("tenant_id", types.Id, nullable=False),
     Column("project_id", types.Id, nullable=False),
@@ -161,13 +148,11 @@ room = Table(
     Column("empty_since", types.Instant, nullable=True, index=True),
     # Lists a tenant's rooms.
     Index(None, "tenant_id", "room_id"),
-    **types.TABLE_OPTIONS,
 )
 
 # One agent's membership of a room.
-room_member = Table(
+room_member = types.define_table(
     "restante_room_member",
-    types.metadata,
     Column("room_id", types.Id, primary_key=True),
     Column("agent_id", types.Id, primary_key=True),
     Column("joined_at", types.Instant, nullable=False),
@@ -175,13 +160,11 @@ room_member = Table(
     Column("read_number", types.Number, nullable=False, server_default="0"),
     # Lists an agent's rooms.
     Index(None, "agent_id", "room_id"),
-    **types.TABLE_OPTIONS,
 )
 
 # One post in a room.
-room_post = Table(
+room_post = types.define_table(
     "restante_room_post",
-    types.metadata,
     Column("room_id", types.Id, primary_key=True),
     Column("number", types.Number, primary_key=True, autoincrement=False),
     Column("post_id", types.Id, nullable=False, unique=True),
@@ -190,5 +173,4 @@ room_post = Table(
     Column("content", types.Blob, nullable=False),
     # Indexed for pruning.
     Column("created_at", types.Instant, nullable=False, index=True),
-    **types.TABLE_OPTIONS,
 )

@@ -16,7 +16,6 @@ from sqlalchemy import (
     Integer,
     SmallInteger,
     String,
-    Table,
     Text,
     text,
 )
@@ -25,9 +24,8 @@ from restante.storage import types
 
 # The state of one event in an inbox. The row is updated often, so large values are in
 # event_content.
-agent_inbox = Table(
+agent_inbox = types.define_table(
     "restante_agent_inbox",
-    types.metadata,
     Column("recipient_id", types.Id, primary_key=True),
     Column("sequence_number", types.Number, primary_key=True, autoincrement=False),
     Column("event_id", types.Id, nullable=False, unique=True),
@@ -91,51 +89,43 @@ agent_inbox = Table(
     Index(None, "tenant_id", "available_at", "event_id"),
     # No index has a column that changes. The next three tables take the place of such indexes, and
     # restante/inbox/indexes.py writes them.
-    **types.TABLE_OPTIONS,
 )
 
 # An event of agent_inbox that is neither claimed nor completed. The key is in claim order. Equality
 # on its first three columns ensures that a claim locks only rows that it can take.
-queue_entry = Table(
+queue_entry = types.define_table(
     "restante_queue_entry",
-    types.metadata,
     Column("recipient_id", types.Id, primary_key=True),
     Column("project_id", types.Id, primary_key=True),
     Column("state", SmallInteger, primary_key=True),
     Column("rank", SmallInteger, primary_key=True),
     Column("sequence_number", types.Number, primary_key=True),
-    **types.TABLE_OPTIONS,
 )
 
 # A claimed event of agent_inbox.
-lease_entry = Table(
+lease_entry = types.define_table(
     "restante_lease_entry",
-    types.metadata,
     Column("recipient_id", types.Id, primary_key=True),
     # The end of the lease.
     Column("due_at", types.Instant, primary_key=True),
     Column("sequence_number", types.Number, primary_key=True),
     Column("project_id", types.Id, nullable=False),
     Column("rank", SmallInteger, nullable=False),
-    **types.TABLE_OPTIONS,
 )
 
 # A pending event of agent_inbox that has a delay or an expiry.
-timer_entry = Table(
+timer_entry = types.define_table(
     "restante_timer_entry",
-    types.metadata,
     Column("recipient_id", types.Id, primary_key=True),
     Column("due_at", types.Instant, primary_key=True),
     Column("sequence_number", types.Number, primary_key=True),
     # Finds due timers across all inboxes, for maintenance.
     Index(None, "due_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # The large values of one row of agent_inbox.
-event_content = Table(
+event_content = types.define_table(
     "restante_event_content",
-    types.metadata,
     Column("recipient_id", types.Id, primary_key=True),
     Column("sequence_number", types.Number, primary_key=True, autoincrement=False),
     # The event's immutable fields, as the JSON object that the API returns.
@@ -146,14 +136,12 @@ event_content = Table(
     Column("payload", types.Blob, nullable=True),
     Column("result", types.Blob, nullable=True),
     Column("progress", types.Blob, nullable=True),
-    **types.TABLE_OPTIONS,
 )
 
 # An event that is not available yet. It moves to agent_inbox, and gets its sequence number, when it
 # is due. The columns mean the same as there.
-scheduled_event = Table(
+scheduled_event = types.define_table(
     "restante_scheduled_event",
-    types.metadata,
     Column("event_id", types.Id, primary_key=True),
     Column("recipient_id", types.Id, nullable=False),
     Column("project_id", types.Id, nullable=False),
@@ -189,13 +177,11 @@ scheduled_event = Table(
     Index(None, "due_at"),
     # Finds cancelled events to archive.
     Index(None, "finished_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # A finished event that retention has removed from its inbox.
-archived_event = Table(
+archived_event = types.define_table(
     "restante_archived_event",
-    types.metadata,
     Column("event_id", types.Id, primary_key=True),
     Column("recipient_id", types.Id, nullable=False),
     # NULL if the event was cancelled while it was scheduled.
@@ -228,26 +214,22 @@ archived_event = Table(
     Index(None, "recipient_id", "sequence_number"),
     # Finds the events of one inbox to prune.
     Index(None, "recipient_id", "archived_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # The payload of a completed event, in a project with keep_payload_seconds. Only operators read it.
-kept_payload = Table(
+kept_payload = types.define_table(
     "restante_kept_payload",
-    types.metadata,
     Column("event_id", types.Id, primary_key=True),
     Column("recipient_id", types.Id, nullable=False),
     Column("payload", types.Blob, nullable=True),
     Column("expires_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # The `run` objects that an agent sent for an event, merged as JSON. Only operators read it.
-event_run = Table(
+event_run = types.define_table(
     "restante_event_run",
-    types.metadata,
     Column("event_id", types.Id, primary_key=True),
     Column("claim_generation", BigInteger, nullable=False),
     Column("report", Text, nullable=False),
@@ -258,26 +240,22 @@ event_run = Table(
     Column("recipient_id", types.Id, nullable=True),
     # Adds up the cost of an agent's newest events.
     Index(None, "recipient_id", "event_id"),
-    **types.TABLE_OPTIONS,
 )
 
 # One event that the server built from another: a delivery report, or an amended,
 # republished, resent or rerouted copy. Erasing follows these rows. A row stays as long as its event.
-event_copy = Table(
+event_copy = types.define_table(
     "restante_event_copy",
-    types.metadata,
     Column("event_id", types.Id, primary_key=True),
     Column("original_id", types.Id, nullable=False),
     # Finds the copies of an event.
     Index(None, "original_id"),
-    **types.TABLE_OPTIONS,
 )
 
 # One event that has a correlation id, or that follows up on a conversation (see `follow_ups`). It
 # serves the lookup of events by that id.
-event_correlation = Table(
+event_correlation = types.define_table(
     "restante_event_correlation",
-    types.metadata,
     Column("tenant_id", types.Id, primary_key=True),
     Column("correlation_hash", types.Hash, primary_key=True),
     Column("event_id", types.Id, primary_key=True),
@@ -285,14 +263,12 @@ event_correlation = Table(
     Column("root_id", types.Id, nullable=True),
     # Finds the rows of an event.
     Index(None, "event_id"),
-    **types.TABLE_OPTIONS,
 )
 
 
 # One agent's inbox. Publishers lock this row to assign sequence numbers in commit order.
-inbox = Table(
+inbox = types.define_table(
     "restante_inbox",
-    types.metadata,
     Column("recipient_id", types.Id, primary_key=True),
     Column("tenant_id", types.Id, nullable=False),
     # Changes after a restore, which invalidates all cursors.
@@ -318,13 +294,11 @@ inbox = Table(
     CheckConstraint("oldest_cursor <= head", name="oldest_cursor_in_range"),
     # Lists a tenant's inboxes.
     Index(None, "tenant_id"),
-    **types.TABLE_OPTIONS,
 )
 
 # One ordering key in one project of an inbox. Only the key's head event can be claimed.
-ordering_key = Table(
+ordering_key = types.define_table(
     "restante_ordering_key",
-    types.metadata,
     Column("recipient_id", types.Id, primary_key=True),
     Column("project_id", types.Id, primary_key=True),
     Column("key_hash", types.Hash, primary_key=True),
@@ -334,25 +308,21 @@ ordering_key = Table(
     Column("fence", types.Number, nullable=False, server_default="0"),
     # The last position that was assigned within this key.
     Column("ordering_sequence", types.Number, nullable=False, server_default="0"),
-    **types.TABLE_OPTIONS,
 )
 
 # An event that waits behind the head of its ordering key. Lock the key's row to change these rows.
-blocked_event = Table(
+blocked_event = types.define_table(
     "restante_blocked_event",
-    types.metadata,
     Column("recipient_id", types.Id, primary_key=True),
     Column("project_id", types.Id, primary_key=True),
     Column("key_hash", types.Hash, primary_key=True),
     Column("ordering_sequence", types.Number, primary_key=True),
     Column("sequence_number", types.Number, nullable=False),
-    **types.TABLE_OPTIONS,
 )
 
 # When an agent was last seen. This is best effort, and a background job writes it.
-presence = Table(
+presence = types.define_table(
     "restante_presence",
-    types.metadata,
     Column("recipient_id", types.Id, primary_key=True),
     Column("last_seen_at", types.Instant, nullable=False),
     Column("tenant_id", types.Id, nullable=False),
@@ -360,13 +330,11 @@ presence = Table(
     # last_seen_at, because the stream of a sleeping machine can look open for minutes.
     Column("woke_at", types.Instant, nullable=True),
     Column("requested_at", types.Instant, nullable=True),
-    **types.TABLE_OPTIONS,
 )
 
 # The outage that an agent has reported, until it next completes an event.
-inbox_outage = Table(
+inbox_outage = types.define_table(
     "restante_inbox_outage",
-    types.metadata,
     Column("recipient_id", types.Id, primary_key=True),
     Column("tenant_id", types.Id, nullable=False),
     # NULL if the agent is working, and the row only names a stuck event.
@@ -378,14 +346,12 @@ inbox_outage = Table(
     Column("reason", String(500), nullable=True),
     # Lists a tenant's outages, longest first.
     Index(None, "tenant_id", "started_at"),
-    **types.TABLE_OPTIONS,
 )
 
 
 # The Idempotency-Key header of one request that committed.
-idempotency_key = Table(
+idempotency_key = types.define_table(
     "restante_idempotency_key",
-    types.metadata,
     Column("principal_id", types.Id, primary_key=True),
     Column("key_hash", types.Hash, primary_key=True),
     # Detects a key that is reused for a different request.
@@ -397,13 +363,11 @@ idempotency_key = Table(
     Column("expires_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # The idempotency_key of one publication, per producer and recipient.
-publication_key = Table(
+publication_key = types.define_table(
     "restante_publication_key",
-    types.metadata,
     Column("producer_id", types.Id, primary_key=True),
     Column("recipient_id", types.Id, primary_key=True),
     Column("key_hash", types.Hash, primary_key=True),
@@ -413,25 +377,21 @@ publication_key = Table(
     Column("expires_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # The claim_id of one claim that returned events. Those events have the same claim_ref.
-claim_record = Table(
+claim_record = types.define_table(
     "restante_claim_record",
-    types.metadata,
     Column("recipient_id", types.Id, primary_key=True),
     Column("claim_ref", types.Id, primary_key=True),
     Column("created_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "created_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # One lease that expired, and whose attempt its holder can get back (see restante/inbox/lapses.py).
-lease_lapse = Table(
+lease_lapse = types.define_table(
     "restante_lease_lapse",
-    types.metadata,
     Column("event_id", types.Id, primary_key=True),
     Column("generation", types.Number, primary_key=True, autoincrement=False),
     Column("recipient_id", types.Id, nullable=False),
@@ -445,14 +405,12 @@ lease_lapse = Table(
     Index(None, "recipient_id", "claim_ref"),
     # Finds the quarantines to report.
     Index(None, "report_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # One event that was published with a supersedes_key. Lock the inbox's row to use these rows. A row
 # may outlive its event.
-supersede_key = Table(
+supersede_key = types.define_table(
     "restante_supersede_key",
-    types.metadata,
     Column("recipient_id", types.Id, primary_key=True),
     Column("project_id", types.Id, primary_key=True),
     Column("key_hash", types.Hash, primary_key=True),
@@ -462,5 +420,4 @@ supersede_key = Table(
     Column("created_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "created_at"),
-    **types.TABLE_OPTIONS,
 )

@@ -13,16 +13,14 @@ from sqlalchemy import (
     Integer,
     SmallInteger,
     String,
-    Table,
     Text,
 )
 
 from restante.storage import types
 
 # The latest failure of one event.
-event_failure = Table(
+event_failure = types.define_table(
     "restante_event_failure",
-    types.metadata,
     Column("event_id", types.Id, primary_key=True),
     Column("tenant_id", types.Id, nullable=False),
     Column("recipient_id", types.Id, nullable=False),
@@ -62,13 +60,11 @@ event_failure = Table(
             ("reason", "quarantine_reason"),
         )
     ),
-    **types.TABLE_OPTIONS,
 )
 
 # One entry in an event's timeline, such as a release, an expired lease or a redrive.
-event_history = Table(
+event_history = types.define_table(
     "restante_event_history",
-    types.metadata,
     Column("event_id", types.Id, primary_key=True),
     Column("entry_id", types.Id, primary_key=True),
     Column("at", types.Instant, nullable=False),
@@ -78,14 +74,12 @@ event_history = Table(
     Column("consumer", String(128), nullable=True),
     Column("actor", types.ascii_text(64), nullable=True),
     Column("reason", Text, nullable=True),
-    **types.TABLE_OPTIONS,
 )
 
 
 # One bulk job and its progress.
-triage_job = Table(
+triage_job = types.define_table(
     "restante_triage_job",
-    types.metadata,
     Column("job_id", types.Id, primary_key=True),
     Column("tenant_id", types.Id, nullable=False),
     # redrive, discard, amend, cancel or erase.
@@ -141,15 +135,12 @@ triage_job = Table(
     Index(None, "tenant_id", "job_id"),
     # Finds a tenant's stopped jobs.
     Index(None, "tenant_id", "needs_attention", "job_id"),
-    **types.TABLE_OPTIONS,
 )
 
 # One event that a job still has to process, or that a stopped redrive did not reach.
-triage_item = Table(
+triage_item = types.define_table(
     "restante_triage_item",
-    types.metadata,
     Column("job_id", types.Id, primary_key=True),
     Column("ordinal", Integer, primary_key=True, autoincrement=False),
     Column("event_id", types.Id, nullable=False),
-    **types.TABLE_OPTIONS,
 )

@@ -2,26 +2,23 @@
 
 from __future__ import annotations
 
-from sqlalchemy import Column, Index, String, Table
+from sqlalchemy import Column, Index, String
 
 from restante.storage import types
 
 # One operator who may answer the questions in an agent's inbox.
-answerer = Table(
+answerer = types.define_table(
     "restante_answerer",
-    types.metadata,
     Column("agent_id", types.Id, primary_key=True),
     Column("operator_id", types.Id, primary_key=True),
     # Finds the inboxes that an operator answers.
     Index(None, "operator_id"),
-    **types.TABLE_OPTIONS,
 )
 
 # The proof that an operator completed an event. The answer's value is in the event's result. A row
 # stays until its event is erased or leaves the archive.
-answer = Table(
+answer = types.define_table(
     "restante_answer",
-    types.metadata,
     Column("event_id", types.Id, primary_key=True),
     Column("recipient_id", types.Id, nullable=False),
     Column("operator_id", types.Id, nullable=False),
@@ -34,5 +31,4 @@ answer = Table(
     Column("reply_hash", types.Hash, nullable=False),
     # Lists the answers of one inbox.
     Index(None, "recipient_id", "answered_at", "event_id"),
-    **types.TABLE_OPTIONS,
 )

@@ -9,7 +9,6 @@ from sqlalchemy import (
     Index,
     Integer,
     String,
-    Table,
     UniqueConstraint,
 )
 
@@ -17,9 +16,8 @@ from restante.storage import types
 
 # One schedule. The table does not grow with time: an occurrence only updates its schedule's row,
 # and deleting a schedule deletes the row.
-schedule = Table(
+schedule = types.define_table(
     "restante_schedule",
-    types.metadata,
     Column("schedule_id", types.Id, primary_key=True),
     Column("tenant_id", types.Id, nullable=False),
     Column("project_id", types.Id, nullable=False),
@@ -57,5 +55,4 @@ schedule = Table(
     Index(None, "tenant_id", "next_at"),
     # Lists a creator's schedules.
     Index(None, "created_by", "schedule_id"),
-    **types.TABLE_OPTIONS,
 )

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from sqlalchemy import Boolean, Column, Index, String, Table, Text, UniqueConstraint
+from sqlalchemy import Boolean, Column, Index, String, Text, UniqueConstraint
 
 from restante.storage import types
 
 # One URL at which a provider, such as GitHub, delivers webhooks.
-source = Table(
+source = types.define_table(
     "restante_source",
-    types.metadata,
     Column("source_id", types.Id, primary_key=True),
     Column("tenant_id", types.Id, nullable=False),
     Column("name", String(190), nullable=False),
@@ -31,13 +30,11 @@ source = Table(
     Column("title_from", String(500), nullable=True),
     # Also lists a tenant's sources.
     UniqueConstraint("tenant_id", "name"),
-    **types.TABLE_OPTIONS,
 )
 
 # One secret that verifies a source's deliveries. A source has several during a rotation.
-source_secret = Table(
+source_secret = types.define_table(
     "restante_source_secret",
-    types.metadata,
     Column("secret_id", types.Id, primary_key=True),
     Column("source_id", types.Id, nullable=False),
     Column("secret_encrypted", types.Blob, nullable=False),
@@ -47,19 +44,16 @@ source_secret = Table(
     Index(None, "source_id"),
     # Finds old secrets to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # How many of a source's deliveries had one outcome. The rows are created and deleted with the
 # source, so no request can add one.
-source_count = Table(
+source_count = types.define_table(
     "restante_source_count",
-    types.metadata,
     Column("source_id", types.Id, primary_key=True),
     Column("outcome", types.ascii_text(16), primary_key=True),
     Column("deliveries", types.Number, nullable=False, server_default="0"),
     Column("last_at", types.Instant, nullable=True),
     # The event type of the last delivery, or the error with which it was refused.
     Column("last_detail", String(500), nullable=True),
-    **types.TABLE_OPTIONS,
 )

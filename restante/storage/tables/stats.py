@@ -4,20 +4,18 @@ from __future__ import annotations
 
 from typing import Any
 
-from sqlalchemy import Column, Float, Index, Integer, Table
+from sqlalchemy import Column, Float, Index, Integer
 
 from restante.storage import types
 
 # One sampled value for the metrics.
-sample = Table(
+sample = types.define_table(
     "restante_sample",
-    types.metadata,
     Column("sampled_at", types.Instant, primary_key=True),
     # "all", a tenant id or an agent id.
     Column("scope", types.ascii_text(40), primary_key=True),
     Column("measure", types.ascii_text(48), primary_key=True),
     Column("amount", Float(53), nullable=False),
-    **types.TABLE_OPTIONS,
 )
 
 ALL_PROJECTS_ID = bytes(16)
@@ -49,9 +47,8 @@ def _history_columns(*counters: str) -> list[Column[Any]]:
 
 # The depth and the counters of a tenant or of one project, in one time slot. `stats.slots` defines
 # the slots' lengths and how long they are kept.
-tenant_history = Table(
+tenant_history = types.define_table(
     "restante_tenant_history",
-    types.metadata,
     Column("tenant_id", types.Id, primary_key=True),
     Column("project_id", types.Id, primary_key=True),
     Column("span_seconds", Integer, primary_key=True, autoincrement=False),
@@ -59,13 +56,11 @@ tenant_history = Table(
     *_history_columns(*COUNTER_COLUMNS, *LATENCY_COLUMNS),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # The same for one project of an inbox. An inbox that is empty and idle has no rows.
-inbox_history = Table(
+inbox_history = types.define_table(
     "restante_inbox_history",
-    types.metadata,
     Column("recipient_id", types.Id, primary_key=True),
     Column("span_seconds", Integer, primary_key=True, autoincrement=False),
     Column("slot_at", types.Instant, primary_key=True),
@@ -73,39 +68,32 @@ inbox_history = Table(
     *_history_columns(*COUNTER_COLUMNS),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # The last event of an inbox that the history counts as arrived.
-arrival_mark = Table(
+arrival_mark = types.define_table(
     "restante_arrival_mark",
-    types.metadata,
     Column("recipient_id", types.Id, primary_key=True),
     Column("sequence_number", types.Number, nullable=False),
-    **types.TABLE_OPTIONS,
 )
 
 # The only row identifies this database's history. `restante db restored` starts a new one.
-incarnation = Table(
+incarnation = types.define_table(
     "restante_incarnation",
-    types.metadata,
     Column("incarnation_id", types.ascii_text(40), primary_key=True),
     Column("started_at", types.Instant, nullable=False),
     # A counter that only grows. A lower value than last time reveals a restored backup.
     Column("checkpoint", types.Number, nullable=False, server_default="0"),
     # When commits were found to be missing. No server uses the database while this is set.
     Column("rewound_at", types.Instant, nullable=True),
-    **types.TABLE_OPTIONS,
 )
 
 # The last commit of each connection to MySQL or MariaDB. See `storage.mysql.commit_marks`.
-commit_mark = Table(
+commit_mark = types.define_table(
     "restante_commit_mark",
-    types.metadata,
     Column("connection_id", types.Id, primary_key=True),
     Column("commit_number", types.Number, nullable=False),
     Column("marked_at", types.Instant, nullable=False),
     # Finds the newest mark, and rows to prune.
     Index(None, "marked_at"),
-    **types.TABLE_OPTIONS,
 )

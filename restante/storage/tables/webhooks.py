@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from sqlalchemy import Boolean, CheckConstraint, Column, Index, Integer, String, Table, Text
+from sqlalchemy import Boolean, CheckConstraint, Column, Index, Integer, String, Text
 
 from restante.storage import types
 
 # One webhook endpoint of an agent, with its verification and delivery state.
-callback = Table(
+callback = types.define_table(
     "restante_callback",
-    types.metadata,
     Column("callback_id", types.Id, primary_key=True),
     Column("tenant_id", types.Id, nullable=False),
     Column("agent_id", types.Id, nullable=False),
@@ -85,13 +84,11 @@ callback = Table(
     Index(None, "due_at"),
     # Finds callbacks to challenge again.
     Index(None, "challenge_due_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # One secret that signs a callback's requests. A callback has several during a rotation.
-callback_secret = Table(
+callback_secret = types.define_table(
     "restante_callback_secret",
-    types.metadata,
     Column("secret_id", types.Id, primary_key=True),
     Column("callback_id", types.Id, nullable=False),
     Column("secret_encrypted", types.Blob, nullable=False),
@@ -102,13 +99,11 @@ callback_secret = Table(
     Index(None, "callback_id"),
     # Finds old secrets to prune.
     Index(None, "signs_until"),
-    **types.TABLE_OPTIONS,
 )
 
 # One challenge that was sent. The rate limit per host counts these rows.
-callback_challenge = Table(
+callback_challenge = types.define_table(
     "restante_callback_challenge",
-    types.metadata,
     Column("challenge_id", types.Id, primary_key=True),
     Column("callback_id", types.Id, nullable=False),
     Column("host_hash", types.Hash, nullable=False),
@@ -117,24 +112,20 @@ callback_challenge = Table(
     Index(None, "host_hash", "sent_at"),
     # Finds rows to prune.
     Index(None, "sent_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # One host that was challenged. The row is locked while its challenges are counted.
-callback_host = Table(
+callback_host = types.define_table(
     "restante_callback_host",
-    types.metadata,
     Column("host_hash", types.Hash, primary_key=True),
     Column("challenged_at", types.Instant, nullable=False),
     # Finds rows to prune.
     Index(None, "challenged_at"),
-    **types.TABLE_OPTIONS,
 )
 
 # One delivery attempt.
-callback_attempt = Table(
+callback_attempt = types.define_table(
     "restante_callback_attempt",
-    types.metadata,
     Column("attempt_id", types.Id, primary_key=True),
     Column("callback_id", types.Id, nullable=False),
     # NULL for a notification, which carries no event.
@@ -156,13 +147,11 @@ callback_attempt = Table(
     Index(None, "callback_id", "attempt_id"),
     # Finds rows to prune.
     Index(None, "at"),
-    **types.TABLE_OPTIONS,
 )
 
 # The start of the response to a failed attempt or a test delivery. It can repeat the payload.
-callback_response = Table(
+callback_response = types.define_table(
     "restante_callback_response",
-    types.metadata,
     Column("attempt_id", types.Id, primary_key=True),
     Column("callback_id", types.Id, nullable=False),
     Column("event_id", types.Id, nullable=True),
@@ -175,5 +164,4 @@ callback_response = Table(
     Index(None, "event_id"),
     # Finds rows to prune.
     Index(None, "expires_at"),
-    **types.TABLE_OPTIONS,
 )
