@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from typing import Any, TypeVar, TypeVarTuple, overload
 
-from sqlalchemy import Connection, CursorResult, Executable, ScalarResult
+from sqlalchemy import Connection, CursorResult, Executable, ScalarResult, Table
 from sqlalchemy.sql.selectable import TypedReturnsRows
 
 T = TypeVar("T")
@@ -51,3 +51,7 @@ class Session(ABC):
     ) -> ScalarResult[T]:
         """Run a query of one column and return its values."""
         return self.connection().scalars(statement, parameters)
+
+    def insert(self, table: Table, /, **values: Any) -> None:
+        """Insert one row, whose values are given by column name."""
+        self.execute(table.insert().values(values))

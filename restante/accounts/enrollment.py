@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from sqlalchemy import bindparam, insert, select
+from sqlalchemy import bindparam, select
 
 from restante.accounts import caps
 from restante.accounts.clients import ClientStatus
@@ -55,14 +55,13 @@ def add_client_secret(
 ) -> str:
     """Create and return a client secret. Only its hash is stored, so it cannot be read again."""
     secret = new_secret(_SECRET_PREFIX)
-    session.execute(
-        insert(credential).values(
-            credential_id=credential_id or new_id(),
-            principal_id=principal_id,
-            kind=CLIENT_SECRET,
-            secret_hash=hash_secret(secret),
-            created_at=database_now(session),
-        )
+    session.insert(
+        credential,
+        credential_id=credential_id or new_id(),
+        principal_id=principal_id,
+        kind=CLIENT_SECRET,
+        secret_hash=hash_secret(secret),
+        created_at=database_now(session),
     )
     return secret
 
@@ -182,15 +181,14 @@ def enroll_client(
     cap.reserve(session, tenant_id, principal, principal.c.kind == kind.value, is_live)
     principal_id = new_id()
     with retry_on_duplicate():
-        session.execute(
-            insert(principal).values(
-                principal_id=principal_id,
-                tenant_id=tenant_id,
-                kind=kind.value,
-                name=name,
-                created_at=database_now(session),
-                **(columns or {}),
-            )
+        session.insert(
+            principal,
+            principal_id=principal_id,
+            tenant_id=tenant_id,
+            kind=kind.value,
+            name=name,
+            created_at=database_now(session),
+            **(columns or {}),
         )
     add_grants(session, principal_id, grants)
     secret = add_client_secret(session, principal_id) if with_secret else ""

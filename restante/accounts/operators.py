@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any
 
-from sqlalchemy import Select, and_, delete, insert, select, update
+from sqlalchemy import Select, and_, delete, select, update
 
 from restante.accounts.approved_logins import cancel_unused_approvals
 from restante.audit.chain import record
@@ -119,15 +119,14 @@ def invite_operator(
         raise ValidationFailed.at("/email", f"must be unique, but {email} is already a member")
     operator_id = new_id()
     with retry_on_duplicate():
-        session.execute(
-            insert(operator).values(
-                operator_id=operator_id,
-                tenant_id=tenant_id,
-                email=email,
-                role=role.value,
-                status=OperatorStatus.INVITED.value,
-                created_at=database_now(session),
-            )
+        session.insert(
+            operator,
+            operator_id=operator_id,
+            tenant_id=tenant_id,
+            email=email,
+            role=role.value,
+            status=OperatorStatus.INVITED.value,
+            created_at=database_now(session),
         )
     invited = get_operator(session, operator_id)
     reason = f"{email}, {role}"

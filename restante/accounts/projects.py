@@ -14,7 +14,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any, NamedTuple
 
-from sqlalchemy import bindparam, insert, select, update
+from sqlalchemy import bindparam, select, update
 
 from restante.accounts import caps
 from restante.accounts.names import check_slug
@@ -73,9 +73,7 @@ def create_project(
     )
     created, now = _build_project(row), database_now(session)
     with retry_on_duplicate():
-        session.execute(
-            insert(project).values(tenant_id=tenant_id, created_at=now, **row._asdict())
-        )
+        session.insert(project, tenant_id=tenant_id, created_at=now, **row._asdict())
     mark_projects_changed(session, tenant_id)
     target = encode_id(Prefix.PROJECT, created.id)
     record(session, tenant_id, audit, Action.PROJECT_CREATE, target, reason=slug)

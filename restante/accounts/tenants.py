@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import ColumnElement, func, insert, select, update
+from sqlalchemy import ColumnElement, func, select, update
 
 from restante.accounts.names import check_name
 from restante.accounts.operators import Administrator, Operator
@@ -54,13 +54,12 @@ def create_tenant(
         )
     created = Tenant(new_id(), name, require_signatures)
     with retry_on_duplicate():
-        session.execute(
-            insert(tenant).values(
-                tenant_id=created.id,
-                name=name,
-                require_signatures=require_signatures,
-                created_at=database_now(session),
-            )
+        session.insert(
+            tenant,
+            tenant_id=created.id,
+            name=name,
+            require_signatures=require_signatures,
+            created_at=database_now(session),
         )
     # The platform's log outlives the tenant, so it has only the id and never the name.
     target = encode_id(Prefix.TENANT, created.id)

@@ -136,9 +136,7 @@ def _lock_chain(session: Session, chain_id: bytes) -> tuple[int, bytes] | None:
     if _was_deleted(session, chain_id):
         return None
     with transaction.retry_on_duplicate():
-        session.execute(
-            insert(audit_chain).values(chain_id=chain_id, last_number=0, last_hash=GENESIS_HASH)
-        )
+        session.insert(audit_chain, chain_id=chain_id, last_number=0, last_hash=GENESIS_HASH)
     return 0, GENESIS_HASH
 
 

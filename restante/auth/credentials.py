@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Select, insert, or_, select, update
+from sqlalchemy import Select, or_, select, update
 
 from restante.accounts.clients import Client, find_client, lock_live_client
 from restante.accounts.enrollment import CLIENT_SECRET, add_client_secret
@@ -52,14 +52,13 @@ def add_client_key(session: Session, principal_id: bytes, jwk: Mapping[str, Any]
     """
     stored = normalize_public_key(jwk)
     credential_id = new_id()
-    session.execute(
-        insert(credential).values(
-            credential_id=credential_id,
-            principal_id=principal_id,
-            kind=PUBLIC_JWK,
-            public_jwk=json.dumps(stored),
-            created_at=database_now(session),
-        )
+    session.insert(
+        credential,
+        credential_id=credential_id,
+        principal_id=principal_id,
+        kind=PUBLIC_JWK,
+        public_jwk=json.dumps(stored),
+        created_at=database_now(session),
     )
     return credential_id
 

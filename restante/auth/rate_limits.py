@@ -17,7 +17,7 @@ from datetime import datetime, timedelta
 from ipaddress import IPv4Address, IPv6Network, ip_address
 
 from cachetools import LRUCache
-from sqlalchemy import bindparam, case, delete, insert, select, update
+from sqlalchemy import bindparam, case, delete, select, update
 
 from restante.errors import RateLimited
 from restante.session import Session
@@ -142,11 +142,7 @@ def _insert_counter(session: Session, subject_hash: bytes, now: datetime) -> Non
         delete(failed_attempt).where(failed_attempt.c.window_started_at <= now - WINDOW)
     )
     with retry_on_duplicate():
-        session.execute(
-            insert(failed_attempt).values(
-                subject_hash=subject_hash, failures=1, window_started_at=now
-            )
-        )
+        session.insert(failed_attempt, subject_hash=subject_hash, failures=1, window_started_at=now)
 
 
 _OVER_LIMIT = (

@@ -18,7 +18,7 @@ from enum import StrEnum
 from typing import Any
 
 from joserfc.jwk import OKPKey
-from sqlalchemy import ColumnElement, Row, bindparam, delete, insert, or_, select, update
+from sqlalchemy import ColumnElement, Row, bindparam, delete, or_, select, update
 
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.audit.chain import record
@@ -108,15 +108,14 @@ class ServerKeys:
         kid = key.thumbprint()
         common = {"kid": kid, "alg": ALGORITHM, "use": "sig"}
         private = json.dumps({**key.as_dict(private=True), **common}).encode()
-        session.execute(
-            insert(server_key).values(
-                kid=kid,
-                purpose=self.purpose.value,
-                algorithm=ALGORITHM,
-                public_jwk=json.dumps({**key.as_dict(private=False), **common}),
-                private_encrypted=self._encryptor.encrypt(private, kid),
-                created_at=now,
-            )
+        session.insert(
+            server_key,
+            kid=kid,
+            purpose=self.purpose.value,
+            algorithm=ALGORITHM,
+            public_jwk=json.dumps({**key.as_dict(private=False), **common}),
+            private_encrypted=self._encryptor.encrypt(private, kid),
+            created_at=now,
         )
         return kid, key
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from sqlalchemy import delete, insert, select
+from sqlalchemy import delete, select
 
 from restante.auth.access_tokens import Claims
 from restante.permissions.principal import PrincipalKind
@@ -27,18 +27,17 @@ _TICKET_PREFIX = "rstt_"
 def issue_ticket(session: Session, claims: Claims) -> str:
     """Create a ticket for one stream of the token's agent. Only its hash is stored."""
     ticket = new_secret(_TICKET_PREFIX)
-    session.execute(
-        insert(subscribe_ticket).values(
-            ticket_hash=hash_secret(ticket),
-            recipient_id=claims.principal_id,
-            credential_id=claims.credential_id,
-            token_id=claims.token_id,
-            kid=claims.kid,
-            scopes=" ".join(sorted(map(str, claims.scopes))),
-            issued_at=claims.issued_at,
-            token_expires_at=claims.expires_at,
-            expires_at=database_now(session) + timedelta(seconds=TICKET_SECONDS),
-        )
+    session.insert(
+        subscribe_ticket,
+        ticket_hash=hash_secret(ticket),
+        recipient_id=claims.principal_id,
+        credential_id=claims.credential_id,
+        token_id=claims.token_id,
+        kid=claims.kid,
+        scopes=" ".join(sorted(map(str, claims.scopes))),
+        issued_at=claims.issued_at,
+        token_expires_at=claims.expires_at,
+        expires_at=database_now(session) + timedelta(seconds=TICKET_SECONDS),
     )
     return ticket
 

@@ -131,10 +131,7 @@ def lock_memory(session: Session, tenant_id: bytes, agent_id: bytes) -> int:
     if found is not None:
         return int(found)
     with retry_on_duplicate():  # A concurrent first write may create the row.
-        session.execute(
-            insert(agent_memory),
-            {"agent_id": agent_id, "tenant_id": tenant_id, "memory_revision": 0},
-        )
+        session.insert(agent_memory, agent_id=agent_id, tenant_id=tenant_id, memory_revision=0)
     return 0
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 import orjson
-from sqlalchemy import insert, select, update
+from sqlalchemy import select, update
 
 from restante.coordination.rooms import Room, find_room, member_ids
 from restante.errors import NotFound, PayloadTooLarge, RecipientRefused, ValidationFailed
@@ -173,15 +173,13 @@ def _insert_post(
         raise NotFound  # The room was empty and has just been pruned.
     number = int(last) + 1
     session.execute(update(room).where(room.c.room_id == target_room.id).values(last_number=number))
-    session.execute(
-        insert(room_post),
-        {
-            "room_id": target_room.id,
-            "number": number,
-            "post_id": post_id,
-            "author": author.public_id,
-            "content": content,
-            "created_at": database_now(session),
-        },
+    session.insert(
+        room_post,
+        room_id=target_room.id,
+        number=number,
+        post_id=post_id,
+        author=author.public_id,
+        content=content,
+        created_at=database_now(session),
     )
     return number

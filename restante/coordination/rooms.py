@@ -74,17 +74,15 @@ def create_room(
     _check_members(session, creator, project, agents)
     caps.ROOMS.reserve(session, creator.tenant_id, room)
     room_id, now = new_id(), database_now(session)
-    session.execute(
-        insert(room),
-        {
-            "room_id": room_id,
-            "tenant_id": creator.tenant_id,
-            "project_id": room_project.id,
-            "name": name,
-            "created_by": creator.public_id,
-            "created_at": now,
-            "empty_since": None if agents else now,
-        },
+    session.insert(
+        room,
+        room_id=room_id,
+        tenant_id=creator.tenant_id,
+        project_id=room_project.id,
+        name=name,
+        created_by=creator.public_id,
+        created_at=now,
+        empty_since=None if agents else now,
     )
     if agents:
         rows = [{"room_id": room_id, "agent_id": agent, "joined_at": now} for agent in agents]

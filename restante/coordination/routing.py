@@ -251,16 +251,14 @@ def record_decision(
     last = session.execute(
         select(func.max(assignment_routing.c.number)).where(for_assignment)
     ).scalar()
-    session.execute(
-        insert(assignment_routing),
-        {
-            "assignment_id": assignment_id,
-            "number": (last or 0) + 1,
-            "at": database_now(session),
-            "chosen": None if chosen is None else chosen.agent_id,
-            "reason": reason,
-            "candidates": json.dumps([candidate.to_dict() for candidate in candidates]),
-        },
+    session.insert(
+        assignment_routing,
+        assignment_id=assignment_id,
+        number=(last or 0) + 1,
+        at=database_now(session),
+        chosen=None if chosen is None else chosen.agent_id,
+        reason=reason,
+        candidates=json.dumps([candidate.to_dict() for candidate in candidates]),
     )
 
 

@@ -10,7 +10,7 @@ from enum import StrEnum
 from typing import Any
 
 import orjson
-from sqlalchemy import delete, insert, update
+from sqlalchemy import delete, update
 
 from restante.accounts.operators import Operator, lock_operator
 from restante.audit.chain import record
@@ -115,7 +115,7 @@ def save_channel(
         "failures": 0,
     }
     if previous is None:
-        session.execute(insert(member_channel).values(operator_id=member.id, **values))
+        session.insert(member_channel, operator_id=member.id, **values)
     else:
         values["due_at"] = compute_earliest_attempt(previous, now)
         update_channel(session, member.id, result_at=None, error=None, **values)

@@ -87,7 +87,7 @@ def record_heartbeat(session: Session, node_id: bytes, *, count: bool = True) ->
     now = utc_now_plus(clock_offset(session) // timedelta(microseconds=1))
     changed = session.execute(update(node).where(node.c.node_id == node_id).values(seen_at=now))
     if not changed.rowcount:
-        session.execute(insert(node).values(node_id=node_id, seen_at=now))
+        session.insert(node, node_id=node_id, seen_at=now)
         return None
     query = select(func.count()).select_from(open_stream).where(open_stream.c.node_id == node_id)
     return session.execute(query).scalar_one() if count else 0

@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import insert, select
+from sqlalchemy import select
 
 from restante.accounts.operators import Administrator
 from restante.accounts.tenants import load_redacted_paths
@@ -152,13 +152,11 @@ def publish_correction(
         ordering_sequence=position,
     )
     if envelope["correlation_id"] is not None:
-        session.execute(
-            insert(event_correlation),
-            {
-                "tenant_id": tenant_id,
-                "correlation_hash": hash_key(envelope["correlation_id"]),
-                "event_id": event_id,
-            },
+        session.insert(
+            event_correlation,
+            tenant_id=tenant_id,
+            correlation_hash=hash_key(envelope["correlation_id"]),
+            event_id=event_id,
         )
     append(session, [new_event], {found.recipient_id: inbox}, now)
 

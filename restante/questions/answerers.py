@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from sqlalchemy import delete, func, insert, select, update
+from sqlalchemy import delete, func, select, update
 
 from restante.accounts import operators
 from restante.accounts.agents import change_agent
@@ -87,7 +87,7 @@ def set_answerers(
     for email in removed:
         session.execute(delete(answerer).filter_by(agent_id=agent.id, operator_id=before[email].id))
     for email in added:
-        session.execute(insert(answerer).values(agent_id=agent.id, operator_id=after[email].id))
+        session.insert(answerer, agent_id=agent.id, operator_id=after[email].id)
     session.execute(
         update(principal).filter_by(principal_id=agent.id).values(answered_by_people=bool(after))
     )

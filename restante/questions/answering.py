@@ -14,7 +14,7 @@ from enum import StrEnum
 from typing import Any
 
 import orjson
-from sqlalchemy import insert, select
+from sqlalchemy import select
 
 from restante.accounts.clients import Client, ClientStatus, find_client
 from restante.accounts.operators import Operator
@@ -236,17 +236,16 @@ def answer_question(
     generation = row.claim_generation + 1
     ack = Ack(row.event_id, generation, result, build_answered_by(person.id, person.email))
     settle_one(session, build_consumer(session, tenant_id, agent), ack)
-    session.execute(
-        insert(answer).values(
-            event_id=row.event_id,
-            recipient_id=agent.id,
-            operator_id=person.id,
-            email=person.email,
-            decision=reply.decision.value,
-            summary=content.summary,
-            answered_at=now,
-            reply_hash=reply.fingerprint,
-        )
+    session.insert(
+        answer,
+        event_id=row.event_id,
+        recipient_id=agent.id,
+        operator_id=person.id,
+        email=person.email,
+        decision=reply.decision.value,
+        summary=content.summary,
+        answered_at=now,
+        reply_hash=reply.fingerprint,
     )
     target = encode_id(Prefix.EVENT, row.event_id)
     record(session, tenant_id, audit, Action.QUESTION_ANSWER, target, reason=reply.decision)

@@ -12,7 +12,7 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import delete, insert, select, update
+from sqlalchemy import delete, select, update
 
 from restante import errors
 from restante.accounts import caps
@@ -180,7 +180,7 @@ def create_source(
     caps.SOURCES.reserve(session, admin.tenant_id, source)
     values |= {"source_id": source_id, "tenant_id": admin.tenant_id, "scheme": scheme.value}
     with retry_on_duplicate():  # The next attempt finds that the name is taken.
-        session.execute(insert(source).values(created_at=now, updated_at=now, **values))
+        session.insert(source, created_at=now, updated_at=now, **values)
     if secret is not None:
         secrets.add(session, source_id, secret, now=now)
     counts.create_counts(session, source_id)

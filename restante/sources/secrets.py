@@ -11,7 +11,7 @@ from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 from secrets import compare_digest, token_bytes
 
-from sqlalchemy import delete, func, insert, or_, select, update
+from sqlalchemy import delete, func, or_, select, update
 
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.errors import ValidationFailed
@@ -107,10 +107,8 @@ class SourceSecrets:
         if excess := newest_first[MAX_OLD_SECRETS:]:
             session.execute(delete(source_secret).where(source_secret.c.secret_id.in_(excess)))
         encrypted = self._encryptor.encrypt(secret.encode(), encryption_context(secret_id))
-        session.execute(
-            insert(source_secret).values(
-                secret_id=secret_id, source_id=source_id, secret_encrypted=encrypted
-            )
+        session.insert(
+            source_secret, secret_id=secret_id, source_id=source_id, secret_encrypted=encrypted
         )
 
     def load_valid(self, session: Session, source_id: bytes, now: datetime) -> list[str]:

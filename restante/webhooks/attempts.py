@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, Protocol
 
 import orjson
-from sqlalchemy import Row, false, insert, select, update
+from sqlalchemy import Row, false, select, update
 
 from restante.accounts.operators import Administrator
 from restante.audit.chain import record
@@ -131,17 +131,16 @@ def insert_attempt(
         name: value if name in _STORED_HEADERS else None
         for name, value in result.request_headers.items()
     }
-    session.execute(
-        insert(callback_attempt).values(
-            attempt_id=attempt_id,
-            callback_id=callback_id,
-            outcome=result.outcome.value,
-            status=result.status,
-            duration_ms=round(result.seconds * 1000),
-            cause=result.cause,
-            request_headers=orjson.dumps(headers).decode(),
-            **columns,
-        )
+    session.insert(
+        callback_attempt,
+        attempt_id=attempt_id,
+        callback_id=callback_id,
+        outcome=result.outcome.value,
+        status=result.status,
+        duration_ms=round(result.seconds * 1000),
+        cause=result.cause,
+        request_headers=orjson.dumps(headers).decode(),
+        **columns,
     )
 
 

@@ -125,9 +125,11 @@ def count_challenge(
             "per hour. Retry later.",
             retry_after_seconds=max(1, round(remaining.total_seconds())),
         )
-    session.execute(
-        insert(callback_challenge).values(
-            challenge_id=challenge_id, callback_id=callback_id, host_hash=host_hash, sent_at=now
-        )
+    session.insert(
+        callback_challenge,
+        challenge_id=challenge_id,
+        callback_id=callback_id,
+        host_hash=host_hash,
+        sent_at=now,
     )
     session.execute(update(callback_host).where(is_host).values(challenged_at=now))

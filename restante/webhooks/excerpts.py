@@ -10,8 +10,6 @@ import ipaddress
 import re
 from datetime import timedelta
 
-from sqlalchemy import insert
-
 from restante.context import context
 from restante.session import Session
 from restante.storage.clock import database_now
@@ -55,12 +53,11 @@ def store_excerpt(
     if not body.strip():
         return
     retention = timedelta(seconds=context(session).limits.retention_seconds)
-    session.execute(
-        insert(callback_response).values(
-            attempt_id=attempt_id,
-            callback_id=callback_id,
-            event_id=event_id,
-            excerpt=build_excerpt(body).encode(),
-            expires_at=database_now(session) + min(retention, EXCERPT_RETENTION),
-        )
+    session.insert(
+        callback_response,
+        attempt_id=attempt_id,
+        callback_id=callback_id,
+        event_id=event_id,
+        excerpt=build_excerpt(body).encode(),
+        expires_at=database_now(session) + min(retention, EXCERPT_RETENTION),
     )

@@ -14,7 +14,7 @@ from datetime import datetime
 from typing import Any
 
 import orjson
-from sqlalchemy import insert, select
+from sqlalchemy import select
 
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
@@ -100,16 +100,15 @@ def register(
             f"The agent already has the maximum of {MAX_CALLBACKS} webhooks. Delete one first."
         )
     now, callback_id = database_now(session), new_id()
-    session.execute(
-        insert(callback).values(
-            callback_id=callback_id,
-            tenant_id=agent.tenant_id,
-            agent_id=agent.id,
-            status=callbacks.Status.CHALLENGE_FAILED.value,
-            created_at=now,
-            changed_at=now,
-            **_config_columns(config),
-        )
+    session.insert(
+        callback,
+        callback_id=callback_id,
+        tenant_id=agent.tenant_id,
+        agent_id=agent.id,
+        status=callbacks.Status.CHALLENGE_FAILED.value,
+        created_at=now,
+        changed_at=now,
+        **_config_columns(config),
     )
     secrets.add(session, callback_id, secret, now=now)
     reason = _describe_config(config)

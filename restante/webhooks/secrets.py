@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from hashlib import sha256
 
-from sqlalchemy import delete, insert, or_, select, update
+from sqlalchemy import delete, or_, select, update
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
@@ -91,15 +91,14 @@ class CallbackSecrets:
         session.execute(
             update(callback_secret).where(of_callback).values(signs_until=now + ROTATION_OVERLAP)
         )
-        session.execute(
-            insert(callback_secret).values(
-                secret_id=secret_id,
-                callback_id=callback_id,
-                secret_encrypted=self._encryptor.encrypt(
-                    secret.encode(), encryption_context(secret_id)
-                ),
-                created_at=now,
-            )
+        session.insert(
+            callback_secret,
+            secret_id=secret_id,
+            callback_id=callback_id,
+            secret_encrypted=self._encryptor.encrypt(
+                secret.encode(), encryption_context(secret_id)
+            ),
+            created_at=now,
         )
 
     def load_live(self, session: Session, callback_id: bytes, now: datetime) -> list[str]:

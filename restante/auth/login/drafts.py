@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 import orjson
-from sqlalchemy import delete, insert, select
+from sqlalchemy import delete, select
 
 from restante.accounts.operators import Operator
 from restante.auth.login.sessions import SignedIn
@@ -53,15 +53,14 @@ def save_draft(session: Session, owner: SignedIn | Operator, draft: Draft) -> st
         session.execute(
             delete(form_draft).where(columns.draft_id.in_(excess), columns.session_id == owner_id)
         )
-    session.execute(
-        insert(form_draft).values(
-            draft_id=draft_id,
-            session_id=owner_id,
-            action=draft.action,
-            return_path=draft.return_path,
-            fields=orjson.dumps(draft.fields),
-            expires_at=database_now(session) + DRAFT_LIFETIME,
-        )
+    session.insert(
+        form_draft,
+        draft_id=draft_id,
+        session_id=owner_id,
+        action=draft.action,
+        return_path=draft.return_path,
+        fields=orjson.dumps(draft.fields),
+        expires_at=database_now(session) + DRAFT_LIFETIME,
     )
     return draft_id.hex()
 

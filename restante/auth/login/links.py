@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from sqlalchemy import delete, insert, select, update
+from sqlalchemy import delete, select, update
 
 from restante.accounts import operators
 from restante.audit.chain import record
@@ -86,15 +86,14 @@ def create_link(
     secret = new_secret(_LINK_PREFIX)
     is_for_device = purpose is LinkPurpose.SIGN_IN and issuer_id == user.id
     now = database_now(session)
-    session.execute(
-        insert(sign_in_link).values(
-            link_hash=hash_secret(secret),
-            purpose=purpose.value,
-            operator_id=user.id,
-            issuer_id=issuer_id,
-            created_at=now,
-            expires_at=now + (DEVICE_LINK_LIFETIME if is_for_device else LINK_LIFETIMES[purpose]),
-        )
+    session.insert(
+        sign_in_link,
+        link_hash=hash_secret(secret),
+        purpose=purpose.value,
+        operator_id=user.id,
+        issuer_id=issuer_id,
+        created_at=now,
+        expires_at=now + (DEVICE_LINK_LIFETIME if is_for_device else LINK_LIFETIMES[purpose]),
     )
     reason = "another device" if is_for_device else purpose.value
     record(session, user.tenant_id, audit, Action.LINK_CREATE, user.public_id, reason=reason)

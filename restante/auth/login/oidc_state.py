@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from sqlalchemy import delete, insert, select
+from sqlalchemy import delete, select
 
 from restante.crypto import DecryptionFailed, Encryptor
 from restante.session import Session
@@ -71,17 +71,16 @@ def create_login_state(
     """Store a new login. `browser` is a cookie value that the callback must present again."""
     login = LoginSecrets(state=new_secret(), nonce=new_secret(), verifier=new_secret())
     now, state_hash = database_now(session), hash_secret(login.state)
-    session.execute(
-        insert(oidc_transaction).values(
-            state_hash=state_hash,
-            browser_hash=hash_secret(browser),
-            nonce_hash=hash_secret(login.nonce),
-            verifier_encrypted=encryptor.encrypt(login.verifier.encode(), state_hash.hex()),
-            return_path=return_path,
-            session_id=session_id,
-            created_at=now,
-            expires_at=now + LOGIN_STATE_LIFETIME,
-        )
+    session.insert(
+        oidc_transaction,
+        state_hash=state_hash,
+        browser_hash=hash_secret(browser),
+        nonce_hash=hash_secret(login.nonce),
+        verifier_encrypted=encryptor.encrypt(login.verifier.encode(), state_hash.hex()),
+        return_path=return_path,
+        session_id=session_id,
+        created_at=now,
+        expires_at=now + LOGIN_STATE_LIFETIME,
     )
     return login
 

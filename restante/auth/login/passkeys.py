@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import delete, insert, update
+from sqlalchemy import delete, update
 
 from restante.accounts.operators import Operator
 from restante.audit.chain import record
@@ -91,18 +91,17 @@ def add_passkey(
     """Store a verified credential. The caller has checked the name, and that the id is new."""
     passkey_id = new_id()
     with retry_on_duplicate():
-        session.execute(
-            insert(passkey).values(
-                passkey_id=passkey_id,
-                operator_id=owner.id,
-                name=name,
-                rp_id=credential.rp_id,
-                credential_id=credential.id,
-                credential_hash=_hash(credential.id),
-                public_key=credential.public_key,
-                sign_count=credential.sign_count,
-                created_at=database_now(session),
-            )
+        session.insert(
+            passkey,
+            passkey_id=passkey_id,
+            operator_id=owner.id,
+            name=name,
+            rp_id=credential.rp_id,
+            credential_id=credential.id,
+            credential_hash=_hash(credential.id),
+            public_key=credential.public_key,
+            sign_count=credential.sign_count,
+            created_at=database_now(session),
         )
     _record_change(session, Action.PASSKEY_CREATE, owner, passkey_id, name=name, audit=audit)
 

@@ -14,7 +14,7 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Any
 
-from sqlalchemy import delete, exists, insert, select, update
+from sqlalchemy import delete, exists, select, update
 
 from restante.accounts.operators import (
     OPERATORS,
@@ -139,19 +139,18 @@ def begin_session(
     _require_method(session, method)
     token = new_secret(_SESSION_PREFIX)
     now, session_id = database_now(session), new_id()
-    session.execute(
-        insert(operator_session).values(
-            session_id=session_id,
-            token_hash=hash_secret(token),
-            operator_id=user.id,
-            method=method.value,
-            created_at=now,
-            seen_at=now,
-            expires_at=_compute_expiry(session, created_at=now, seen_at=now),
-            sudo_at=None if authenticated_ago is None else now - authenticated_ago,
-            address=audit.address,
-            user_agent=user_agent and user_agent[:_MAX_USER_AGENT_LENGTH],
-        )
+    session.insert(
+        operator_session,
+        session_id=session_id,
+        token_hash=hash_secret(token),
+        operator_id=user.id,
+        method=method.value,
+        created_at=now,
+        seen_at=now,
+        expires_at=_compute_expiry(session, created_at=now, seen_at=now),
+        sudo_at=None if authenticated_ago is None else now - authenticated_ago,
+        address=audit.address,
+        user_agent=user_agent and user_agent[:_MAX_USER_AGENT_LENGTH],
     )
     _record(session, Action.SESSION_BEGIN, user, session_id, audit, reason=method.value)
     return token

@@ -19,7 +19,6 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from cryptography.hazmat.primitives.hashes import SHA256, SHA512
-from sqlalchemy import insert
 from sqlalchemy.exc import IntegrityError
 
 from restante.accounts.enrollment import AuthenticatedClient, load_live_credentials, parse_client_id
@@ -227,12 +226,11 @@ def _require_timestamp(value: object) -> float:
 
 def _consume_jti(session: Session, principal_id: bytes, jti: str, *, expires_at: float) -> bool:
     try:
-        session.execute(
-            insert(used_assertion).values(
-                principal_id=principal_id,
-                jti_hash=hash_secret(jti),
-                expires_at=from_unix_time(expires_at) + timedelta(seconds=SKEW_SECONDS),
-            )
+        session.insert(
+            used_assertion,
+            principal_id=principal_id,
+            jti_hash=hash_secret(jti),
+            expires_at=from_unix_time(expires_at) + timedelta(seconds=SKEW_SECONDS),
         )
     except IntegrityError:
         return False

@@ -12,7 +12,7 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import Any, Protocol
 
-from sqlalchemy import insert, select, update
+from sqlalchemy import select, update
 
 from restante.accounts.grants import filter_granted
 from restante.audit.chain import record
@@ -106,22 +106,21 @@ def start_device_login(
     codes = get_user_codes(session)
     device_code, user_code = new_secret(_PREFIX), codes.make()
     now = database_now(session)
-    session.execute(
-        insert(device).values(
-            device_code_hash=hash_secret(device_code),
-            user_code_hash=codes.hashed(user_code),
-            client=client,
-            tenant_id=agent and agent.tenant_id,
-            principal_id=agent and agent.principal_id,
-            requested_agent=sanitize_text(agent_name, 190),
-            requested_scopes=scope,
-            host=sanitize_text(host, 190),
-            user_agent=sanitize_text(user_agent, 512),
-            address=address,
-            interval_seconds=INTERVAL_SECONDS,
-            created_at=now,
-            expires_at=now + LIFETIME,
-        )
+    session.insert(
+        device,
+        device_code_hash=hash_secret(device_code),
+        user_code_hash=codes.hashed(user_code),
+        client=client,
+        tenant_id=agent and agent.tenant_id,
+        principal_id=agent and agent.principal_id,
+        requested_agent=sanitize_text(agent_name, 190),
+        requested_scopes=scope,
+        host=sanitize_text(host, 190),
+        user_agent=sanitize_text(user_agent, 512),
+        address=address,
+        interval_seconds=INTERVAL_SECONDS,
+        created_at=now,
+        expires_at=now + LIFETIME,
     )
     return DeviceAuthorization(
         device_code, user_code, int(LIFETIME.total_seconds()), INTERVAL_SECONDS

@@ -17,7 +17,7 @@ from typing import Any
 from urllib.parse import unquote
 
 import orjson
-from sqlalchemy import ColumnElement, Update, delete, func, insert, or_, select, update
+from sqlalchemy import ColumnElement, Update, delete, func, or_, select, update
 
 from restante.accounts.approved_logins import list_client_logins, revoke_logins
 from restante.accounts.names import check_name
@@ -235,14 +235,13 @@ def _serialize(client: LoginClient) -> dict[str, Any]:
 
 def _insert(session: Session, client: LoginClient, network: str | None = None) -> None:
     now = database_now(session)
-    session.execute(
-        insert(oauth_client).values(
-            **_serialize(client),
-            row_id=get_row_id(client.client_id),
-            network=network,
-            created_at=now,
-            expires_at=None if client.is_verified else now + UNUSED_LIFETIME,
-        )
+    session.insert(
+        oauth_client,
+        **_serialize(client),
+        row_id=get_row_id(client.client_id),
+        network=network,
+        created_at=now,
+        expires_at=None if client.is_verified else now + UNUSED_LIFETIME,
     )
 
 

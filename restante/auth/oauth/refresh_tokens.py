@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import delete, insert, select, update
+from sqlalchemy import delete, select, update
 
 from restante.accounts.approved_logins import DEVICE
 from restante.accounts.grants import filter_granted
@@ -90,40 +90,37 @@ def create_family(
 ) -> LoginGrant:
     """Create a token family, and return it with its first refresh token, by default a random one."""
     family_id = new_id()
-    session.execute(
-        insert(credential).values(
-            credential_id=family_id,
-            principal_id=login.principal_id,
-            kind=DEVICE,
-            description=login.description,
-            created_at=now,
-        )
+    session.insert(
+        credential,
+        credential_id=family_id,
+        principal_id=login.principal_id,
+        kind=DEVICE,
+        description=login.description,
+        created_at=now,
     )
-    session.execute(
-        insert(refresh_family).values(
-            family_id=family_id,
-            principal_id=login.principal_id,
-            tenant_id=login.tenant_id,
-            client=login.client,
-            audience=login.audience.value,
-            scopes=" ".join(sorted(map(str, login.scopes))),
-            approved_by=login.approved_by,
-            host=login.host,
-            user_agent=login.user_agent,
-            address=login.address,
-            created_at=now,
-            refreshed_at=now,
-            expires_at=now + FAMILY_LIFETIME,
-        )
+    session.insert(
+        refresh_family,
+        family_id=family_id,
+        principal_id=login.principal_id,
+        tenant_id=login.tenant_id,
+        client=login.client,
+        audience=login.audience.value,
+        scopes=" ".join(sorted(map(str, login.scopes))),
+        approved_by=login.approved_by,
+        host=login.host,
+        user_agent=login.user_agent,
+        address=login.address,
+        created_at=now,
+        refreshed_at=now,
+        expires_at=now + FAMILY_LIFETIME,
     )
     first_token = first_token or new_secret(_PREFIX)
-    session.execute(
-        insert(refresh_token).values(
-            token_hash=hash_secret(first_token),
-            family_id=family_id,
-            created_at=now,
-            expires_at=now + FAMILY_LIFETIME,
-        )
+    session.insert(
+        refresh_token,
+        token_hash=hash_secret(first_token),
+        family_id=family_id,
+        created_at=now,
+        expires_at=now + FAMILY_LIFETIME,
     )
     scopes = frozenset(login.scopes)
     return LoginGrant(
@@ -331,14 +328,13 @@ def _replace_token(session: Session, token: Any, child: str, *, family: Any, now
     )
     if not result.rowcount:
         return False
-    session.execute(
-        insert(refresh_token).values(
-            token_hash=hash_secret(child),
-            family_id=family.family_id,
-            parent_hash=token.token_hash,
-            created_at=now,
-            expires_at=family.expires_at,
-        )
+    session.insert(
+        refresh_token,
+        token_hash=hash_secret(child),
+        family_id=family.family_id,
+        parent_hash=token.token_hash,
+        created_at=now,
+        expires_at=family.expires_at,
     )
     session.execute(
         update(refresh_family)

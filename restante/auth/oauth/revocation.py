@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import insert, select
+from sqlalchemy import select
 
 from restante.accounts.enrollment import AuthenticatedClient
 from restante.accounts.grants import filter_granted
@@ -187,9 +187,10 @@ def _revoke_access_token(session: Session, claims: Claims) -> bool:
         return False
     expires_at = from_unix_time(claims.expires_at)
     with retry_on_duplicate():
-        session.execute(
-            insert(revoked_token).values(
-                principal_id=claims.principal_id, token_id=claims.token_id, expires_at=expires_at
-            )
+        session.insert(
+            revoked_token,
+            principal_id=claims.principal_id,
+            token_id=claims.token_id,
+            expires_at=expires_at,
         )
     return True

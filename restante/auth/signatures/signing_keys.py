@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import Select, insert, or_, select, update
+from sqlalchemy import Select, or_, select, update
 
 from restante.accounts.names import find_client_tenant_id
 from restante.audit.chain import record
@@ -210,16 +210,15 @@ def _insert_key(
     expires_at = None if lifetime is None else now + lifetime
     tenant_id = find_client_tenant_id(session, principal_id)
     record(session, tenant_id, audit, Action.SIGNING_KEY_CREATE, key_id)
-    session.execute(
-        insert(signing_key).values(
-            key_id=raw_id,
-            principal_id=principal_id,
-            credential_id=credential_id,
-            algorithm=algorithm.value,
-            created_at=now,
-            expires_at=expires_at,
-            **material,
-        )
+    session.insert(
+        signing_key,
+        key_id=raw_id,
+        principal_id=principal_id,
+        credential_id=credential_id,
+        algorithm=algorithm.value,
+        created_at=now,
+        expires_at=expires_at,
+        **material,
     )
     return SigningKey(key_id, algorithm, now, expires_at)
 

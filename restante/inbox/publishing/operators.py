@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from sqlalchemy import insert
-
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.audit.entries import Action
@@ -71,7 +69,7 @@ def publish_as_operator(
     [event] = publish(session, producer, [publication])
     write_events(session)  # A full inbox must fail here and not at the commit.
     if original_id:
-        session.execute(insert(event_copy).values(event_id=event.event_id, original_id=original_id))
+        session.insert(event_copy, event_id=event.event_id, original_id=original_id)
     reason = f"to {recipient} in {project}" + (f", based on {copy_of}" if copy_of else "")
     admin.record(session, Action.EVENT_SEND, event.public_id, reason=reason)
     return event
