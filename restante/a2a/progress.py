@@ -30,7 +30,7 @@ from restante.storage.types import not_null
 
 SERVER_ACTOR = "restante"
 _CLOSE_EVENT = CompiledStatement(
-    update(a2a_message).where(a2a_message.c.event_id == bindparam("event")).values(is_open=False)
+    update(a2a_message).filter_by(event_id=bindparam("event")).values(is_open=False)
 )
 
 

@@ -91,7 +91,7 @@ def _find_earlier_task(
     session: Session, message: CallerMessage, *, key_hash: bytes, body_hash: bytes
 ) -> str | None:
     """Return the public id of the task that already has this message, or None."""
-    query = select(a2a_message).where(a2a_message.c.key_hash == key_hash)
+    query = select(a2a_message).filter_by(key_hash=key_hash)
     row = session.execute(query).first()
     if row is None:
         return None

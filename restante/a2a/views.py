@@ -38,7 +38,7 @@ def read_task(session: Session, channel: Channel, public_id: str) -> tuple[Task,
         return task, None
     event_ids = sorted(find_open_events(session, [task.task_id]))
     query = select_by_event_id(func.min(agent_inbox.c.due_at))
-    due_at = session.execute(query.where(agent_inbox.c.event_id.in_(event_ids))).scalar()
+    due_at = session.scalar(query.where(agent_inbox.c.event_id.in_(event_ids)))
     if due_at is None:
         return task, None
     if (seconds := (due_at - database_now(session)).total_seconds()) > 0:

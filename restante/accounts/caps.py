@@ -64,6 +64,6 @@ def lock_tenant_row(session: Session, tenant_id: bytes) -> None:
     Call this before checking that a name is free. Otherwise the second of two concurrent creations
     with the same name could be told that the limit is reached, instead of that the object exists.
     """
-    query = select(tenant.c.status).where(tenant.c.tenant_id == tenant_id)
+    query = select(tenant.c.status).filter_by(tenant_id=tenant_id)
     if session.execute(query.with_for_update()).first() is None:
         raise NotFound("The tenant does not exist.")

@@ -90,9 +90,7 @@ def add_grants(session: Session, principal_id: bytes, scopes: Iterable[Scope]) -
 
 def get_grants(session: Session, principal_id: bytes) -> frozenset[Scope]:
     """Return a principal's current grants."""
-    texts = session.execute(
-        select(granted_scope.c.scope).where(granted_scope.c.principal_id == principal_id)
-    )
+    texts = session.execute(select(granted_scope.c.scope).filter_by(principal_id=principal_id))
     return parse_scopes(texts.scalars())
 
 

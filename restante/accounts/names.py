@@ -114,14 +114,14 @@ def find_agent_id_by_name(session: Session, tenant_id: bytes, name: str) -> byte
 
 def load_client_name(session: Session, principal_id: bytes) -> str:
     """Return the name of an agent or service that exists."""
-    query = select(principal.c.name).where(principal.c.principal_id == principal_id)
+    query = select(principal.c.name).filter_by(principal_id=principal_id)
     return str(session.execute(query).scalar_one())
 
 
 def find_client_tenant_id(session: Session, principal_id: bytes) -> bytes | None:
     """Return the id of an agent's or a service's tenant, or None if there is no such client."""
-    query = select(principal.c.tenant_id).where(principal.c.principal_id == principal_id)
-    return session.execute(query).scalar()
+    query = select(principal.c.tenant_id).filter_by(principal_id=principal_id)
+    return session.scalar(query)
 
 
 def resolve_agent_id(session: Session, tenant_id: bytes, address: str) -> bytes:
@@ -144,11 +144,9 @@ def derive_unknown_id(name: str) -> bytes:
 
 def find_id_by_name(session: Session, tenant_id: bytes, name: str) -> str | None:
     """Return the public id of the operator, else agent, else service with this email or name."""
-    row_id = session.execute(
-        select(operator.c.operator_id).where(
-            operator.c.tenant_id == tenant_id, operator.c.email == name.lower()
-        )
-    ).scalar()
+    row_id = session.scalar(
+        select(operator.c.operator_id).filter_by(tenant_id=tenant_id, email=name.lower())
+    )
     if row_id is not None:
         return encode_id(Prefix.OPERATOR, row_id)
     for kind in CLIENT_KINDS:
@@ -162,10 +160,8 @@ def find_client_id(
 ) -> bytes | None:
     """Return the id of the agent or service with this name, even if it is removed, or None."""
     rows = session.execute(
-        select(principal.c.principal_id, principal.c.name).where(
-            principal.c.tenant_id == tenant_id,
-            principal.c.kind == kind.value,
-            principal.c.name == name,
+        select(principal.c.principal_id, principal.c.name).filter_by(
+            tenant_id=tenant_id, kind=kind.value, name=name
         )
     )
     # Compare again, because utf8mb4_bin ignores trailing spaces.

@@ -179,9 +179,7 @@ def get_operator(session: Session, operator_id: bytes) -> Operator:
 def lock_operator(session: Session, operator_id: bytes) -> Operator:
     """Lock the operator's row and return the operator, or raise NotFound."""
     session.execute(
-        select(operator.c.operator_id)
-        .where(operator.c.operator_id == operator_id)
-        .with_for_update()
+        select(operator.c.operator_id).filter_by(operator_id=operator_id).with_for_update()
     )
     return get_operator(session, operator_id)
 
@@ -208,7 +206,7 @@ def disable_operator(
     """Disable an operator and delete their sessions, links and notification URL, or raise NotFound."""
     result = session.execute(
         update(operator)
-        .where(operator.c.operator_id == operator_id, operator.c.tenant_id == tenant_id)
+        .filter_by(operator_id=operator_id, tenant_id=tenant_id)
         .values(status=OperatorStatus.DISABLED.value)
     )
     if not result.rowcount:
@@ -226,7 +224,7 @@ def enable_operator(
     """Let a disabled operator sign in again. Other operators are left unchanged."""
     if account.status is not OperatorStatus.DISABLED:
         return account
-    query = select(operator.c.signed_in_at).where(operator.c.operator_id == account.id)
+    query = select(operator.c.signed_in_at).filter_by(operator_id=account.id)
     signed_in_at = session.execute(query).scalar_one()
     status = OperatorStatus.INVITED if signed_in_at is None else OperatorStatus.ACTIVE
     update_operator(session, account, status=status.value)

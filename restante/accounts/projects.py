@@ -109,7 +109,7 @@ def mark_projects_changed(session: Session, tenant_id: bytes) -> None:
     """Make every process reload the tenant's projects. Call it in the transaction of the change."""
     # Not a counter, which would repeat its values after a backup is restored.
     session.execute(
-        update(tenant).where(tenant.c.tenant_id == tenant_id).values(projects_revision=new_id())
+        update(tenant).filter_by(tenant_id=tenant_id).values(projects_revision=new_id())
     )
 
 
@@ -241,7 +241,7 @@ def change_project(
         return settings
     session.execute(
         update(project)
-        .where(project.c.project_id == settings.id)
+        .filter_by(project_id=settings.id)
         .values({name: _column_value(session, name, value) for name, value in changed.items()})
     )
     mark_projects_changed(session, admin.tenant_id)

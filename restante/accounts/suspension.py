@@ -69,6 +69,6 @@ def save_status(session: Session, tenant_id: bytes, status: TenantStatus) -> Non
     """Change the status of a locked tenant."""
     session.execute(
         update(tenant)
-        .where(tenant.c.tenant_id == tenant_id)
+        .filter_by(tenant_id=tenant_id)
         .values(status=status.value, status_changed_at=database_now(session))
     )

@@ -116,13 +116,13 @@ def load_tenant_names(session: Session, public_ids: Iterable[str | None]) -> dic
 
 def load_protocols(session: Session, tenant_id: bytes) -> tuple[AgentProtocol, ...]:
     """Return the agent protocols that the tenant has turned on."""
-    query = select(tenant.c.protocols).where(tenant.c.tenant_id == tenant_id)
+    query = select(tenant.c.protocols).filter_by(tenant_id=tenant_id)
     return select_protocols(session.execute(query).scalar_one().split())
 
 
 def requires_signatures(session: Session, tenant_id: bytes) -> bool:
     """Return whether the tenant's agents must sign requests that change data."""
-    query = select(tenant.c.require_signatures).where(tenant.c.tenant_id == tenant_id)
+    query = select(tenant.c.require_signatures).filter_by(tenant_id=tenant_id)
     return bool(session.execute(query).scalar_one())
 
 
@@ -131,7 +131,7 @@ def dismiss_checklist(session: Session, admin: Administrator) -> None:
     admin.require(Permission.SETTINGS_WRITE)
     result = session.execute(
         update(tenant)
-        .where(tenant.c.tenant_id == admin.tenant_id, tenant.c.checklist_dismissed_at.is_(None))
+        .filter_by(tenant_id=admin.tenant_id, checklist_dismissed_at=None)
         .values(checklist_dismissed_at=database_now(session))
     )
     if result.rowcount:
@@ -252,8 +252,8 @@ def load_redacted_paths(session: Session, admin: Administrator) -> tuple[str, ..
     """Return the payload paths to hide from the caller. Services and tenant admins see everything."""
     if admin.role is None or role_allows(admin.role, Permission.PAYLOADS_UNREDACTED):
         return ()
-    query = select(tenant.c.redacted_paths).where(tenant.c.tenant_id == admin.tenant_id)
-    return tuple(orjson.loads(session.execute(query).scalar() or "[]"))
+    query = select(tenant.c.redacted_paths).filter_by(tenant_id=admin.tenant_id)
+    return tuple(orjson.loads(session.scalar(query) or "[]"))
 
 
 def read_settings(

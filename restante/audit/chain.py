@@ -142,10 +142,10 @@ def _lock_chain(session: Session, chain_id: bytes) -> tuple[int, bytes] | None:
 
 def _was_deleted(session: Session, tenant_id: bytes) -> bool:
     """Return whether the platform's log records the deletion of this tenant."""
-    query = select(audit_entry.c.number).where(
-        audit_entry.c.chain_id == PLATFORM_CHAIN_ID,
-        audit_entry.c.target == encode_id(Prefix.TENANT, tenant_id),
-        audit_entry.c.action == Action.TENANT_DELETE.value,
+    query = select(audit_entry.c.number).filter_by(
+        chain_id=PLATFORM_CHAIN_ID,
+        target=encode_id(Prefix.TENANT, tenant_id),
+        action=Action.TENANT_DELETE.value,
     )
     return session.execute(query.limit(1)).first() is not None
 

@@ -143,7 +143,7 @@ def _check_chain_end(session: Session, progress: VerificationProgress) -> Verifi
     """Lock the chain's row and compare its recorded end with the last verified entry."""
     end = session.execute(
         select(audit_chain.c.last_number, audit_chain.c.last_hash)
-        .where(audit_chain.c.chain_id == progress.chain_id)
+        .filter_by(chain_id=progress.chain_id)
         .with_for_update()
     ).one_or_none()
     newest = session.execute(
@@ -182,9 +182,9 @@ def _find_missing_chain(session: Session) -> ChainBreak | None:
         or_(*has_contents), ~_has_chain(tenant.c.tenant_id).correlate(tenant)
     )
     missing_platform_chain = tenants.where(~_has_chain(literal(PLATFORM_CHAIN_ID, Id)))
-    if session.execute(missing_platform_chain.limit(1)).scalar() is not None:
+    if session.scalar(missing_platform_chain.limit(1)) is not None:
         return ChainBreak(PLATFORM_CHAIN_ID, 1, "the whole audit log is missing")
-    lost = session.execute(missing_own_chain.order_by(tenant.c.tenant_id).limit(1)).scalar()
+    lost = session.scalar(missing_own_chain.order_by(tenant.c.tenant_id).limit(1))
     return None if lost is None else ChainBreak(lost, 1, "the whole audit log is missing")
 
 
@@ -196,7 +196,7 @@ def _next_chain(session: Session, after: bytes) -> bytes | None:
     """Return the next chain id that has a chain row or an entry, or None."""
     ids: tuple[Column[Any], ...] = (audit_chain.c.chain_id, audit_entry.c.chain_id)
     found = [
-        session.execute(select(column).where(column > after).order_by(column).limit(1)).scalar()
+        session.scalar(select(column).where(column > after).order_by(column).limit(1))
         for column in ids
     ]
     return min((chain_id for chain_id in found if chain_id is not None), default=None)

@@ -124,7 +124,7 @@ def _increment_counter(session: Session, subject_hash: bytes, now: datetime) -> 
     in_window = failed_attempt.c.window_started_at > now - WINDOW
     result = session.execute(
         update(failed_attempt)
-        .where(failed_attempt.c.subject_hash == subject_hash)
+        .filter_by(subject_hash=subject_hash)
         # The order matters: in MySQL, a later assignment sees the result of an earlier one.
         .ordered_values(
             (failed_attempt.c.failures, case((in_window, failed_attempt.c.failures + 1), else_=1)),

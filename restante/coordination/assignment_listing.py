@@ -151,7 +151,7 @@ def read_assignment(
     slugs = load_project_slugs(session, administrator.tenant_id)
     event_rows = session.execute(
         select(assignment_event.c.event_id, assignment_event.c.agent_id)
-        .where(assignment_event.c.assignment_id == row.id)
+        .filter_by(assignment_id=row.id)
         .order_by(assignment_event.c.event_id)
     )
     now = database_now(session)

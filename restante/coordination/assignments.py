@@ -227,7 +227,7 @@ def watch_assignment(
         # This waits for a transaction that is ending the assignment, and then matches no row.
         marked = session.execute(
             update(assignment)
-            .where(assignment.c.assignment_id == assignment_id, assignment.c.state == row.state)
+            .filter_by(assignment_id=assignment_id, state=row.state)
             .values(awaited=True)
         )
         if not marked.rowcount:

@@ -106,10 +106,8 @@ def read_entry(session: Session, agent: Principal, slug: str, key: str) -> Store
     """Return one key of the agent's memory. Raise InsufficientScope or NotFound."""
     project = agent.require(ScopeAction.READ, slug)
     row = session.execute(
-        select(memory_entry.c.value, memory_entry.c.revision, memory_entry.c.updated_at).where(
-            memory_entry.c.agent_id == agent.id,
-            memory_entry.c.project_id == project.id,
-            memory_entry.c.key_hash == hash_key(key),
+        select(memory_entry.c.value, memory_entry.c.revision, memory_entry.c.updated_at).filter_by(
+            agent_id=agent.id, project_id=project.id, key_hash=hash_key(key)
         )
     ).first()
     if row is None or row.value is None:
@@ -123,11 +121,11 @@ EntryId = tuple[bytes, bytes]
 
 def lock_memory(session: Session, tenant_id: bytes, agent_id: bytes) -> int:
     """Lock the agent's memory and return its latest revision."""
-    found = session.execute(
+    found = session.scalar(
         select(agent_memory.c.memory_revision)
-        .where(agent_memory.c.agent_id == agent_id, agent_memory.c.tenant_id == tenant_id)
+        .filter_by(agent_id=agent_id, tenant_id=tenant_id)
         .with_for_update()
-    ).scalar()
+    )
     if found is not None:
         return int(found)
     with retry_on_duplicate():  # A concurrent first write may create the row.
@@ -206,7 +204,7 @@ def save_entries(
         session.execute(_UPDATE_ENTRY, updates)
     session.execute(
         update(agent_memory)
-        .where(agent_memory.c.agent_id == agent_id)
+        .filter_by(agent_id=agent_id)
         .values(memory_revision=written[-1][1].version)
     )
 
@@ -214,10 +212,10 @@ def save_entries(
 _COLUMNS = ("revision", "value", "value_bytes", "updated_at", "deleted_at", "writer")
 _UPDATE_ENTRY = (
     update(memory_entry)
-    .where(
-        memory_entry.c.agent_id == bindparam("of_agent"),
-        memory_entry.c.project_id == bindparam("of_project"),
-        memory_entry.c.key_hash == bindparam("of_key"),
+    .filter_by(
+        agent_id=bindparam("of_agent"),
+        project_id=bindparam("of_project"),
+        key_hash=bindparam("of_key"),
     )
     .values({name: bindparam(f"new_{name}") for name in _COLUMNS})
 )

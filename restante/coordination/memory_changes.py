@@ -137,8 +137,8 @@ def check_revision(agent: Principal, revisions: RevisionRange, after_revision: i
         )
 
 
-_REVISION_RANGE = select(agent_memory.c.memory_revision, agent_memory.c.oldest_revision).where(
-    agent_memory.c.agent_id == bindparam("agent")
+_REVISION_RANGE = select(agent_memory.c.memory_revision, agent_memory.c.oldest_revision).filter_by(
+    agent_id=bindparam("agent")
 )
 _SCAN = (
     select(
@@ -193,12 +193,12 @@ def advance_oldest_revision(session: Session, agent_id: bytes) -> int | None:
         .order_by(memory_entry.c.deleted_at)
         .limit(PRUNE_BATCH_SIZE)
     )
-    highest = max(session.execute(tombstones).scalars(), default=None)
+    highest = max(session.scalars(tombstones), default=None)
     if highest is None:
         return None
     session.execute(
         update(agent_memory)
-        .where(agent_memory.c.agent_id == agent_id)
+        .filter_by(agent_id=agent_id)
         .values(oldest_revision=max(highest, revisions.oldest_revision))
     )
     return int(highest)
@@ -219,7 +219,5 @@ def delete_tombstones(session: Session, agent_id: bytes) -> int:
 
 def _lock(session: Session, agent_id: bytes) -> Any:
     return session.execute(
-        select(agent_memory.c.oldest_revision)
-        .where(agent_memory.c.agent_id == agent_id)
-        .with_for_update()
+        select(agent_memory.c.oldest_revision).filter_by(agent_id=agent_id).with_for_update()
     ).one()

@@ -94,12 +94,10 @@ def read_value(
     found_project = load_projects(session, administrator.tenant_id).get(project)
     if found_project is None:
         raise NotFound
-    query = select(memory_entry.c.value).where(
-        memory_entry.c.agent_id == agent.id,
-        memory_entry.c.project_id == found_project.id,
-        memory_entry.c.key_hash == hash_key(key),
+    query = select(memory_entry.c.value).filter_by(
+        agent_id=agent.id, project_id=found_project.id, key_hash=hash_key(key)
     )
-    value: bytes | None = session.execute(query).scalar()
+    value: bytes | None = session.scalar(query)
     if value is None:
         raise NotFound
     # A key can hold personal data, and the audit log cannot be erased.

@@ -166,9 +166,9 @@ def _publish_post(session: Session, author: Principal, message: Publication) -> 
 def _insert_post(
     session: Session, target_room: Room, post_id: bytes, author: Principal, content: bytes
 ) -> int:
-    last = session.execute(
-        select(room.c.last_number).where(room.c.room_id == target_room.id).with_for_update()
-    ).scalar()
+    last = session.scalar(
+        select(room.c.last_number).filter_by(room_id=target_room.id).with_for_update()
+    )
     if last is None:
         raise NotFound  # The room was empty and has just been pruned.
     number = int(last) + 1

@@ -161,12 +161,10 @@ def _choose_next_candidate(
     session: Session, row: Assignment
 ) -> tuple[list[routing.Candidate], routing.Candidate | None, str]:
     """Choose among the agents not yet tried. Return the candidates, the choice and the reason."""
-    tried = session.execute(
-        select(assignment_event.c.agent_id).where(
-            assignment_event.c.assignment_id == row.assignment_id
-        )
-    ).scalars()
-    slug = select(project.c.slug).where(project.c.project_id == row.project_id)
+    tried = session.scalars(
+        select(assignment_event.c.agent_id).filter_by(assignment_id=row.assignment_id)
+    )
+    slug = select(project.c.slug).filter_by(project_id=row.project_id)
     candidates = routing.find_candidates(
         session,
         row.tenant_id,

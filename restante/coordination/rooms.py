@@ -164,11 +164,7 @@ def remove_member(
     """Remove an agent from a room, if it is a member. It receives no further posts."""
     found = find_room(session, caller, room_id, ScopeAction.PUBLISH)
     _lock_room(session, found.id)
-    removed = session.execute(
-        delete(room_member).where(
-            room_member.c.room_id == found.id, room_member.c.agent_id == agent_id
-        )
-    )
+    removed = session.execute(delete(room_member).filter_by(room_id=found.id, agent_id=agent_id))
     if removed.rowcount and not member_ids(session, found.id):
         empty = update(room).values(empty_since=database_now(session))
         session.execute(empty.where(room.c.room_id == found.id))
@@ -203,9 +199,7 @@ def _lock_room(session: Session, room_id: bytes) -> None:
 
 def is_member(session: Session, room_id: bytes, agent_id: bytes) -> bool:
     """Return whether the agent is a member of the room."""
-    query = select(room_member.c.agent_id).where(
-        room_member.c.room_id == room_id, room_member.c.agent_id == agent_id
-    )
+    query = select(room_member.c.agent_id).filter_by(room_id=room_id, agent_id=agent_id)
     return session.execute(query).first() is not None
 
 
@@ -226,7 +220,7 @@ def _empty_publication(project: str, recipients: Sequence[bytes]) -> Publication
 
 _MEMBER_IDS = (
     select(room_member.c.agent_id)
-    .where(room_member.c.room_id == bindparam("room"))
+    .filter_by(room_id=bindparam("room"))
     .order_by(room_member.c.agent_id)
 )
 _TENANT_SCOPES = {

@@ -248,9 +248,7 @@ def record_decision(
 ) -> None:
     """Append a routing decision. The assignment row must be locked or new."""
     for_assignment = assignment_routing.c.assignment_id == assignment_id
-    last = session.execute(
-        select(func.max(assignment_routing.c.number)).where(for_assignment)
-    ).scalar()
+    last = session.scalar(select(func.max(assignment_routing.c.number)).where(for_assignment))
     session.insert(
         assignment_routing,
         assignment_id=assignment_id,
@@ -266,7 +264,7 @@ def list_decisions(session: Session, assignment_id: bytes) -> list[dict[str, Any
     """Return an assignment's routing decisions as the API represents them, oldest first."""
     rows = session.execute(
         select(assignment_routing)
-        .where(assignment_routing.c.assignment_id == assignment_id)
+        .filter_by(assignment_id=assignment_id)
         .order_by(assignment_routing.c.number)
     )
     return [
@@ -282,9 +280,8 @@ def list_decisions(session: Session, assignment_id: bytes) -> list[dict[str, Any
 
 def get_sticky_agent(session: Session, project_id: bytes, sticky_hash: bytes) -> bytes | None:
     """Return the agent that last had work with this sticky key, if any."""
-    query = select(assignment_sticky.c.agent_id).where(
-        assignment_sticky.c.project_id == project_id,
-        assignment_sticky.c.sticky_hash == sticky_hash,
+    query = select(assignment_sticky.c.agent_id).filter_by(
+        project_id=project_id, sticky_hash=sticky_hash
     )
     return session.scalar(query)
 
@@ -294,10 +291,7 @@ def set_sticky_agent(
 ) -> None:
     """Record the agent that now has the work with this sticky key."""
     session.execute(
-        delete(assignment_sticky).where(
-            assignment_sticky.c.project_id == project_id,
-            assignment_sticky.c.sticky_hash == sticky_hash,
-        )
+        delete(assignment_sticky).filter_by(project_id=project_id, sticky_hash=sticky_hash)
     )
     row = {
         "project_id": project_id,

@@ -25,6 +25,6 @@ def build_answered_by(operator_id: bytes, email: str) -> AnsweredBy:
 
 def load_answered_by(session: Session, event_id: bytes) -> AnsweredBy | None:
     """Return the person who answered an event, or None if no person did or the event was erased."""
-    query = select(answer.c.operator_id, answer.c.email).where(answer.c.event_id == event_id)
+    query = select(answer.c.operator_id, answer.c.email).filter_by(event_id=event_id)
     row = session.execute(query).first()
     return None if row is None else build_answered_by(row.operator_id, row.email)

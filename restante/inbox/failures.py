@@ -202,7 +202,7 @@ def mark_superseded(session: Session, event_id: bytes, replacement_id: bytes) ->
 
 def get_superseded_by(session: Session, event_id: bytes) -> bytes | None:
     """Return the id of the event that replaced this one, or None."""
-    query = select(event_failure.c.superseded_by).where(event_failure.c.event_id == event_id)
+    query = select(event_failure.c.superseded_by).filter_by(event_id=event_id)
     return session.scalar(query)
 
 

@@ -259,6 +259,6 @@ _CONTENT = select(
     event_content.c.recipient_id == bindparam("recipient"),
     event_content.c.sequence_number.in_(bindparam("numbers", expanding=True)),
 )
-_CURSOR_BOUNDS = select(inbox.c.epoch, inbox.c.head, inbox.c.oldest_cursor).where(
-    inbox.c.recipient_id == bindparam("recipient")
+_CURSOR_BOUNDS = select(inbox.c.epoch, inbox.c.head, inbox.c.oldest_cursor).filter_by(
+    recipient_id=bindparam("recipient")
 )

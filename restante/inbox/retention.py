@@ -71,7 +71,7 @@ def advance_oldest_cursor(session: Session, recipient_id: bytes) -> int | None:
     if row is None:
         return None
     oldest_cursor = session.execute(
-        select(inbox.c.oldest_cursor).where(inbox.c.recipient_id == recipient_id)
+        select(inbox.c.oldest_cursor).filter_by(recipient_id=recipient_id)
     ).scalar_one()
     new_cursor = oldest_cursor
     keeps_pending = cache(
@@ -86,7 +86,7 @@ def advance_oldest_cursor(session: Session, recipient_id: bytes) -> int | None:
     if new_cursor == oldest_cursor:
         return None
     session.execute(
-        update(inbox).where(inbox.c.recipient_id == recipient_id).values(oldest_cursor=new_cursor)
+        update(inbox).filter_by(recipient_id=recipient_id).values(oldest_cursor=new_cursor)
     )
     return int(new_cursor)
 
@@ -104,7 +104,7 @@ def archive(session: Session, recipient_id: bytes) -> int:
         # A redriven event lies below the oldest cursor but must still be delivered.
         archivable.append(agent_inbox.c.redriven.is_(False))
     oldest_cursor = session.execute(
-        select(inbox.c.oldest_cursor).where(inbox.c.recipient_id == recipient_id)
+        select(inbox.c.oldest_cursor).filter_by(recipient_id=recipient_id)
     ).scalar_one()
     candidates = session.execute(
         select(*locks.LOCATION_COLUMNS, agent_inbox.c.state)

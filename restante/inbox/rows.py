@@ -137,7 +137,7 @@ _LIVE = (
     .where(agent_inbox.c.event_id == bindparam("event"))
 )
 _SCHEDULED = select(scheduled_event).where(scheduled_event.c.event_id == bindparam("event"))
-_ARCHIVED = select(archived_event).where(archived_event.c.event_id == bindparam("event"))
+_ARCHIVED = select(archived_event).filter_by(event_id=bindparam("event"))
 # In the order in which an event moves, so that one that moves meanwhile is not missed.
 _ENVELOPES: tuple[Select[Any], ...] = (
     select(scheduled_event.c.event_id, scheduled_event.c.project_id, scheduled_event.c.envelope),
@@ -146,7 +146,7 @@ _ENVELOPES: tuple[Select[Any], ...] = (
     ),
     select(archived_event.c.event_id, archived_event.c.project_id, archived_event.c.envelope),
 )
-_OWNER = select(inbox.c.tenant_id).where(inbox.c.recipient_id == bindparam("recipient"))
+_OWNER = select(inbox.c.tenant_id).filter_by(recipient_id=bindparam("recipient"))
 
 
 def find_event(session: Session, event_id: bytes, *, without: tuple[str, ...] = ()) -> LocatedEvent:

@@ -109,7 +109,7 @@ def load_last_claim(
         columns.sequence_number > load_numbering(session, recipient_id).rewind(COUNT_CAP),
         columns.project_id.in_([project.id for project in projects]),
     )
-    return session.execute(query).scalar()
+    return session.scalar(query)
 
 
 def oldest_pending_at(
@@ -124,12 +124,12 @@ def oldest_pending_at(
     ]
     if not lowest:
         return None
-    return session.execute(
+    return session.scalar(
         select(func.min(inbox_tables.agent_inbox.c.available_at)).where(
             inbox_tables.agent_inbox.c.recipient_id == recipient_id,
             inbox_tables.agent_inbox.c.sequence_number.in_(lowest),
         )
-    ).scalar()
+    )
 
 
 def _count_by_state(
@@ -181,11 +181,11 @@ def _load_presence(
         .join(node, node.c.node_id == open_stream.c.node_id)
         .where(open_stream.c.recipient_id == recipient_id, node.c.seen_at > now - NODE_TIMEOUT)
     ).scalar_one()
-    last_seen_at = session.execute(
+    last_seen_at = session.scalar(
         select(inbox_tables.presence.c.last_seen_at).where(
             inbox_tables.presence.c.recipient_id == recipient_id
         )
-    ).scalar()
+    )
     return streams, last_seen_at
 
 

@@ -70,7 +70,7 @@ def load_timeline(session: Session, event_id: bytes) -> list[dict[str, Any]]:
     """Return an event's last timeline entries as JSON objects, oldest first."""
     rows = session.execute(
         select(event_history)
-        .where(event_history.c.event_id == event_id)
+        .filter_by(event_id=event_id)
         .order_by(event_history.c.entry_id.desc())
         .limit(MAX_TIMELINE_ENTRIES)
     )

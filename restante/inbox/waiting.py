@@ -75,14 +75,11 @@ def mark_awaited(session: Session, event: LocatedEvent) -> None:
 
 _MARK = (
     update(event_content)
-    .where(
-        event_content.c.recipient_id == bindparam("recipient"),
-        event_content.c.sequence_number == bindparam("number"),
-    )
+    .filter_by(recipient_id=bindparam("recipient"), sequence_number=bindparam("number"))
     .values(options=bindparam("new_options"))
 )
 _MARK_SCHEDULED = (
     update(scheduled_event)
-    .where(scheduled_event.c.event_id == bindparam("event"))
+    .filter_by(event_id=bindparam("event"))
     .values(options=bindparam("new_options"))
 )

@@ -115,11 +115,11 @@ def count_live_nodes(session: Session) -> int:
 def prune_nodes(session: Session) -> int:
     """Delete up to 100 nodes not seen for a minute, with their streams. Return how many."""
     dead = sorted(
-        session.execute(
+        session.scalars(
             select(node.c.node_id)
             .where(node.c.seen_at < database_now(session) - NODE_RETENTION)
             .limit(100)
-        ).scalars()
+        )
     )
     for node_id in dead:
         remove_node(session, node_id)

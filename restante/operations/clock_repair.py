@@ -85,7 +85,7 @@ def reset_column(session: Session, column: Column[Any]) -> int:
         is_ahead &= triage_job.c.due_at.is_not(None)  # Do not scan the finished jobs.
     (key,) = column.table.primary_key
     # Read first, so that a correct table is never locked.
-    if ids := session.execute(select(key).where(is_ahead).limit(BATCH_SIZE)).scalars().all():
+    if ids := session.scalars(select(key).where(is_ahead).limit(BATCH_SIZE)).all():
         statement = update(column.table).where(key.in_(ids), is_ahead)
         session.execute(statement.values({column: database_now(session)}))
     return len(ids)

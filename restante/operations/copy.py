@@ -139,7 +139,7 @@ def checksum_table(session: Session, table: Table) -> TableChecksum:
 def non_empty_tables(session: Session) -> list[str]:
     """Return the names of the tables that have rows, except the incarnation and its marks."""
     tables = (t for t in metadata.sorted_tables if t not in (incarnation, commit_mark))
-    return [t.name for t in tables if session.execute(select(_has_rows(t))).scalar()]
+    return [t.name for t in tables if session.scalar(select(_has_rows(t)))]
 
 
 def _mark_target(source: Session, session: Session) -> None:

@@ -56,7 +56,7 @@ class Incarnation:
 def begin(session: Session) -> Incarnation:
     """Replace the current incarnation with a new one, and return it."""
     now = database_now(session)
-    previous = session.execute(select(incarnation.c.started_at).with_for_update()).scalar()
+    previous = session.scalar(select(incarnation.c.started_at).with_for_update())
     # Incarnations are ordered by their start, and a new primary's clock may be behind.
     started_at = now if previous is None else max(now, previous + timedelta(microseconds=1))
     row = {"incarnation_id": secrets.token_hex(16), "started_at": started_at, "checkpoint": 0}
@@ -75,7 +75,7 @@ def mark_rewound(session: Session) -> None:
 
 def rewound_at(session: Session) -> datetime | None:
     """Return when commits were found to be lost, or None if the database can be served."""
-    return session.execute(select(incarnation.c.rewound_at)).scalar()
+    return session.scalar(select(incarnation.c.rewound_at))
 
 
 def advance(session: Session) -> Incarnation:

@@ -164,11 +164,11 @@ def restore_memory(session: Session, after: bytes) -> bytes | None:
         .limit(BATCH_SIZE)
     ).all()
     for agent in agents:
-        revision = session.execute(
+        revision = session.scalar(
             select(agent_memory.c.memory_revision)
-            .where(agent_memory.c.agent_id == agent.recipient_id)
+            .filter_by(agent_id=agent.recipient_id)
             .with_for_update()
-        ).scalar()
+        )
         if revision is None:
             row = {"agent_id": agent.recipient_id, "tenant_id": agent.tenant_id}
             revisions = {"memory_revision": minimum, "oldest_revision": minimum}
@@ -178,12 +178,12 @@ def restore_memory(session: Session, after: bytes) -> bytes | None:
         offset = minimum - revision if minimum > revision else SKIP_SIZE
         session.execute(
             update(agent_memory)
-            .where(agent_memory.c.agent_id == agent.recipient_id)
+            .filter_by(agent_id=agent.recipient_id)
             .values(memory_revision=revision + offset, oldest_revision=revision + offset)
         )
         session.execute(
             update(memory_entry)
-            .where(memory_entry.c.agent_id == agent.recipient_id)
+            .filter_by(agent_id=agent.recipient_id)
             .values(revision=memory_entry.c.revision + offset)
         )
     return agents[-1].recipient_id if agents else None

@@ -56,11 +56,9 @@ def delete_self_test(session: Session, test_id: bytes) -> None:
     """Delete the rows of a self-test from every table whose primary key starts with one of its ids."""
     # The inbox row comes first in the lock order.
     session.execute(delete(inbox).where(inbox.c.recipient_id == test_id))
-    events = session.scalars(
-        select(agent_inbox.c.event_id).where(agent_inbox.c.recipient_id == test_id)
-    ).all()
+    events = session.scalars(select(agent_inbox.c.event_id).filter_by(recipient_id=test_id)).all()
     notifications = session.scalars(
-        select(notification.c.notification_id).where(notification.c.recipient_id == test_id)
+        select(notification.c.notification_id).filter_by(recipient_id=test_id)
     ).all()
     ids = {"event_id": events, "notification_id": notifications} | {
         name: [test_id] for name in _OWNER_COLUMNS

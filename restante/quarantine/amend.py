@@ -165,10 +165,10 @@ def _build_producer(session: Session, by: Actor) -> dict[str, Any]:
     """Return the envelope's `producer` field. Agents never see an operator's name."""
     name: str | None = "operator"
     if by.kind is ActorKind.SERVICE:
-        query = select(principal.c.name).where(
-            principal.c.principal_id == decode_id(Prefix.SERVICE, by.id or "")
+        query = select(principal.c.name).filter_by(
+            principal_id=decode_id(Prefix.SERVICE, by.id or "")
         )
-        name = session.execute(query).scalar()
+        name = session.scalar(query)
     return {"kind": by.kind, "id": by.id, "name": name or by.id, "signed": False}
 
 

@@ -306,7 +306,7 @@ def cancel_job(session: Session, administrator: Administrator, job_id: bytes | N
         session.execute(delete(triage_item).filter_by(job_id=found.job_id))
     ended = session.execute(
         update(triage_job)
-        .where(triage_job.c.job_id == found.job_id, triage_job.c.state == JobState.RUNNING)
+        .filter_by(job_id=found.job_id, state=JobState.RUNNING)
         .values(build_end_values(JobState.CANCELLED, database_now(session)))
         .values(amended_payload=None)
     )
@@ -422,4 +422,4 @@ def find_cancelling_actor(
         audit_entry.c.target == job.public_id,
         audit_entry.c.outcome == AuditOutcome.DONE.value,
     )
-    return session.execute(query.limit(1)).scalar()
+    return session.scalar(query.limit(1))

@@ -90,7 +90,7 @@ def _load_progress(
         return JobProgress(job, (), truncated=False)
     next_items = (
         select(triage_item.c.event_id)
-        .where(triage_item.c.job_id == job.job_id)
+        .filter_by(job_id=job.job_id)
         .order_by(triage_item.c.ordinal)
         .limit(SCAN_LIMIT)
         .subquery()

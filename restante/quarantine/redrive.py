@@ -86,7 +86,7 @@ def discard(
 
 def check_recipient_exists(session: Session, recipient_id: bytes) -> None:
     """Raise RecipientGone if the agent was removed."""
-    if session.execute(_AGENT_STATUS, {"agent": recipient_id}).scalar() == "removed":
+    if session.scalar(_AGENT_STATUS, {"agent": recipient_id}) == "removed":
         raise RecipientGone
 
 
@@ -127,8 +127,7 @@ def lock_quarantined(session: Session, found: rows.LocatedEvent) -> locks.Locked
     return locked
 
 
-_UPDATE_CONTENT = update(event_content).where(
-    event_content.c.recipient_id == bindparam("recipient"),
-    event_content.c.sequence_number == bindparam("number"),
+_UPDATE_CONTENT = update(event_content).filter_by(
+    recipient_id=bindparam("recipient"), sequence_number=bindparam("number")
 )
 _AGENT_STATUS = select(principal.c.status).where(principal.c.principal_id == bindparam("agent"))

@@ -128,7 +128,7 @@ def list_stopped_jobs(
 
 def has_remaining(session: Session, job_id: bytes | None) -> bool:
     """Return whether a job still has a list of events that it has not reached."""
-    query = select(triage_item.c.ordinal).where(triage_item.c.job_id == job_id).limit(1)
+    query = select(triage_item.c.ordinal).filter_by(job_id=job_id).limit(1)
     return session.scalar(query) is not None
 
 

@@ -83,9 +83,7 @@ def republish(
         now=now,
     )
     session.execute(
-        update(archived_event)
-        .where(archived_event.c.event_id == found.event_id)
-        .values(republished_as=copy_id)
+        update(archived_event).filter_by(event_id=found.event_id).values(republished_as=copy_id)
     )
     old_id, new_public_id = (
         encode_id(Prefix.EVENT, found.event_id),
@@ -127,9 +125,7 @@ def _check_eligible(session: Session, tenant_id: bytes, found: rows.LocatedEvent
             reason="assignment",
         )
     if not can_receive(session, tenant_id, found.recipient_id, envelope["project"]):
-        agent_status = select(principal.c.status).where(
-            principal.c.principal_id == found.recipient_id
-        )
+        agent_status = select(principal.c.status).filter_by(principal_id=found.recipient_id)
         if session.scalar(agent_status) == "removed":
             raise RepublishRefused(
                 "The recipient was removed. Publish the payload to another agent.",

@@ -83,9 +83,7 @@ def _has_failed(session: Session, event: rows.LocatedEvent, *, since: datetime) 
     """Return whether an event that is not completed has failed again or can never complete."""
     if event.state in FINAL_STATES or event.state is State.QUARANTINED:
         return True
-    failed_at = session.scalar(
-        select(event_failure.c.failed_at).where(event_failure.c.event_id == event.event_id)
-    )
+    failed_at = session.scalar(select(event_failure.c.failed_at).filter_by(event_id=event.event_id))
     try:
         redrive.check_recipient_exists(session, event.recipient_id)
     except redrive.RecipientGone:
@@ -123,24 +121,22 @@ SKIPPED_ERRORS = (
 def tenants_with_due_jobs(session: Session) -> list[bytes]:
     """Return the ids of the tenants that have a job that is due."""
     due = select(triage_job.c.tenant_id).where(triage_job.c.due_at <= database_now(session))
-    return list(set(session.execute(due).scalars()))
+    return list(set(session.scalars(due)))
 
 
 def lease_job(session: Session, tenant_id: bytes | None = None) -> bytes | None:
     """Lease a due job of one tenant or of any, and return its id, or None if no job is available."""
     now = database_now(session)
-    job_id: bytes | None = session.execute(
+    job_id: bytes | None = session.scalar(
         select(triage_job.c.job_id)
         .where(triage_job.c.due_at <= now, not_suspended(triage_job))
         .where(true() if tenant_id is None else triage_job.c.tenant_id == tenant_id)
         .order_by(triage_job.c.due_at)
         .limit(1)
         .with_for_update(skip_locked=True)
-    ).scalar()
+    )
     if job_id is not None:
-        session.execute(
-            update(triage_job).where(triage_job.c.job_id == job_id).values(due_at=now + JOB_LEASE)
-        )
+        session.execute(update(triage_job).filter_by(job_id=job_id).values(due_at=now + JOB_LEASE))
     return job_id
 
 
@@ -190,7 +186,7 @@ def run_batch(
     is_canary = job.canary and not job.done
     items = session.execute(
         select(triage_item.c.ordinal, triage_item.c.event_id)
-        .where(triage_item.c.job_id == job_id)
+        .filter_by(job_id=job_id)
         .order_by(triage_item.c.ordinal)
         .limit(1 if is_canary or job.stagger_ms else limit)
     ).all()
@@ -268,14 +264,14 @@ def _lock_eligible(session: Session, job: Any, event_ids: Sequence[bytes]) -> li
     )
     # Lock all inbox rows in ascending order before the first event. This also prevents a concurrent
     # redrive.
-    if recipients := set(session.execute(recipient_query).scalars()):
+    if recipients := set(session.scalars(recipient_query)):
         lock_inboxes(session, recipients)
     if job.action == TriageAction.CANCEL:
         return list(event_ids)
     query = select(event_failure.c.event_id).where(
         event_failure.c.event_id.in_(event_ids), was_quarantined_by(session, job.created_at)
     )
-    quarantined = set(session.execute(query).scalars())
+    quarantined = set(session.scalars(query))
     return [event_id for event_id in event_ids if event_id in quarantined]
 
 

@@ -100,7 +100,7 @@ def prepare_default_inbox(
 
 def _find_approver(session: Session, credential_id: bytes) -> Operator:
     query = select(refresh_family.c.approved_by).filter_by(family_id=credential_id)
-    if (member_id := session.execute(query).scalar()) is None:
+    if (member_id := session.scalar(query)) is None:
         raise NoDefaultInbox(
             f"This client uses a secret or a key, not a login that a member approved. {_REMEDY}"
         )

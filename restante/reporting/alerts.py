@@ -342,7 +342,7 @@ def find_near_expiry(session: Session, recipient_id: bytes, now: datetime) -> da
         .order_by(timer_entry.c.due_at)
         .limit(SCAN_LIMIT)
     )
-    expiries = session.execute(timers).scalars()
+    expiries = session.scalars(timers)
     return min((at for at in expiries if at is not None and at <= until), default=None)
 
 

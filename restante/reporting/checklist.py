@@ -49,7 +49,7 @@ def load_checklist(session: Session, admin: Administrator) -> Checklist | None:
         return None
     inboxes = session.execute(
         select(inbox.c.recipient_id, inbox.c.head, inbox.c.skips)
-        .where(inbox.c.tenant_id == tenant_id)
+        .filter_by(tenant_id=tenant_id)
         .limit(MAX_AGENTS + 1)
     ).all()
     received = {row.recipient_id: Numbering(row.head, row.skips).count() for row in inboxes}

@@ -306,8 +306,6 @@ _DUE = (
 )
 _FIRST_ATTEMPTS = _DUE.where(schedule.c.delayed_reason.is_(None))
 _RETRIES = _DUE.where(schedule.c.delayed_reason.is_not(None))
-_UPDATE_UNCHANGED = update(schedule).where(
-    schedule.c.schedule_id == bindparam("id"),
-    schedule.c.next_at == bindparam("seen_next_at"),
-    schedule.c.due_at == bindparam("seen_due_at"),
+_UPDATE_UNCHANGED = update(schedule).filter_by(
+    schedule_id=bindparam("id"), next_at=bindparam("seen_next_at"), due_at=bindparam("seen_due_at")
 )

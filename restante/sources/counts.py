@@ -69,7 +69,7 @@ def add_count(
     """Add to one count. Returns False if the source has been deleted."""
     result = session.execute(
         update(source_count)
-        .where(source_count.c.source_id == source_id, source_count.c.outcome == outcome.value)
+        .filter_by(source_id=source_id, outcome=outcome.value)
         .values(
             deliveries=source_count.c.deliveries + deliveries,
             last_at=database_now(session),

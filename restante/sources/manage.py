@@ -354,9 +354,7 @@ def _check_places(scheme: Scheme, values: Mapping[str, Any]) -> None:
 
 
 def _check_unique_name(session: Session, tenant_id: bytes, source_id: bytes, name: str) -> str:
-    query = select(source.c.source_id).where(
-        source.c.tenant_id == tenant_id, source.c.name == check_name(name)
-    )
+    query = select(source.c.source_id).filter_by(tenant_id=tenant_id, name=check_name(name))
     if session.scalar(query) not in (None, source_id):
         raise errors.ValidationFailed.at(
             "/name", f"must be unique, but an inbound webhook is already named {name}"

@@ -23,5 +23,5 @@ def find_tenant_ids(session: Session, recipient_ids: Sequence[bytes]) -> dict[by
 
 def lock_principal(session: Session, principal_id: bytes) -> None:
     """Lock an agent or a service until the transaction ends."""
-    query = select(principal.c.principal_id).where(principal.c.principal_id == principal_id)
+    query = select(principal.c.principal_id).filter_by(principal_id=principal_id)
     session.execute(query.with_for_update())

@@ -72,7 +72,7 @@ class Numbering:
 
 def load_numbering(session: Session, recipient_id: bytes) -> Numbering:
     """Return the sequence numbers that an inbox has used."""
-    query = select(inbox.c.head, inbox.c.skips).where(inbox.c.recipient_id == recipient_id)
+    query = select(inbox.c.head, inbox.c.skips).filter_by(recipient_id=recipient_id)
     return Numbering(*session.execute(query).one())
 
 

@@ -22,8 +22,8 @@ class TenantStatus(StrEnum):
 
 def load_tenant_status(session: Session, tenant_id: bytes) -> TenantStatus | None:
     """Return a tenant's status, or None if the tenant does not exist."""
-    query = select(tenant.c.status).where(tenant.c.tenant_id == tenant_id)
-    status = session.execute(query).scalar()
+    query = select(tenant.c.status).filter_by(tenant_id=tenant_id)
+    status = session.scalar(query)
     return None if status is None else TenantStatus(status)
 
 

@@ -84,7 +84,7 @@ def record_attempt(
         final_concurrency: If given, end the lease and start the next one with this concurrency.
     """
     is_settled = _try_settle(session, delivery, _build_settlement(delivery, result))
-    query = select(callback).where(callback.c.callback_id == lease.callback.id)
+    query = select(callback).filter_by(callback_id=lease.callback.id)
     row = session.execute(query.with_for_update()).one()
     now = database_now(session)
     is_lease_current = (
@@ -154,10 +154,10 @@ def end_lease(session: Session, lease: CallbackLease, *, concurrency: int, idle:
     now = database_now(session)
     session.execute(
         update(callback)
-        .where(
-            callback.c.callback_id == lease.callback.id,
-            callback.c.lease_generation == lease.generation,
-            callback.c.status == callbacks.Status.ACTIVE.value,
+        .filter_by(
+            callback_id=lease.callback.id,
+            lease_generation=lease.generation,
+            status=callbacks.Status.ACTIVE.value,
         )
         .values(due_at=now + IDLE_DELAY if idle else now, concurrency=concurrency)
     )

@@ -255,9 +255,7 @@ def lock_callback(
 ) -> Callback:
     """Lock a callback until the transaction ends, and return it as `find_callback` does."""
     session.execute(
-        select(callback.c.callback_id)
-        .where(callback.c.callback_id == callback_id)
-        .with_for_update()
+        select(callback.c.callback_id).filter_by(callback_id=callback_id).with_for_update()
     )
     return _find(session, tenant_id, callback_id, agent_id=agent_id)
 

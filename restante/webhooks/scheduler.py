@@ -253,7 +253,7 @@ def is_current(session: Session, lease: CallbackLease, *, locked: bool = False) 
         callback.c.status == Status.ACTIVE.value,
         not_suspended(callback),
     )
-    generation = session.execute(query.with_for_update() if locked else query).scalar()
+    generation = session.scalar(query.with_for_update() if locked else query)
     return generation == lease.generation
 
 

@@ -117,7 +117,7 @@ def _is_rejected(sandbox: Sandbox, work: Any) -> bool:
 
 
 def _build_update(row: dict[str, Any], **values: Any) -> Any:
-    return update(agent_inbox).where(agent_inbox.c.event_id == row["event_id"]).values(**values)
+    return update(agent_inbox).filter_by(event_id=row["event_id"]).values(**values)
 
 
 class DeletionMonitor:

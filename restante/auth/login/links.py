@@ -116,17 +116,13 @@ def create_device_link(session: Session, signed_in: sessions.SignedIn, audit: Au
 
 def delete_unused_links(session: Session, user: operators.Operator) -> None:
     """Delete all of an operator's unused links."""
-    session.execute(
-        delete(sign_in_link).where(
-            sign_in_link.c.operator_id == user.id, sign_in_link.c.used_at.is_(None)
-        )
-    )
+    session.execute(delete(sign_in_link).filter_by(operator_id=user.id, used_at=None))
 
 
 def is_recovery_link(session: Session, secret: str) -> bool:
     """Return whether the secret belongs to a recovery link, in any state."""
-    query = select(sign_in_link.c.purpose).where(sign_in_link.c.link_hash == hash_secret(secret))
-    return bool(session.execute(query).scalar() == LinkPurpose.RECOVERY)
+    query = select(sign_in_link.c.purpose).filter_by(link_hash=hash_secret(secret))
+    return bool(session.scalar(query) == LinkPurpose.RECOVERY)
 
 
 def _is_device_link(session: Session, secret: str) -> bool:
@@ -137,8 +133,8 @@ def _is_device_link(session: Session, secret: str) -> bool:
 
 
 def _load_method(session: Session, secret: str) -> sessions.LoginMethod:
-    query = select(sign_in_link.c.issuer_id).where(sign_in_link.c.link_hash == hash_secret(secret))
-    has_issuer = session.execute(query).scalar() is not None
+    query = select(sign_in_link.c.issuer_id).filter_by(link_hash=hash_secret(secret))
+    has_issuer = session.scalar(query) is not None
     return sessions.LoginMethod.CONSOLE_LINK if has_issuer else sessions.LoginMethod.LINK
 
 
@@ -174,7 +170,7 @@ def consume_link(session: Session, secret: str) -> operators.Operator | LinkReje
     operators.lock_operator(session, result.id)
     consumed = session.execute(
         update(sign_in_link)
-        .where(sign_in_link.c.link_hash == hash_secret(secret), sign_in_link.c.used_at.is_(None))
+        .filter_by(link_hash=hash_secret(secret), used_at=None)
         .values(used_at=database_now(session))
     )
     if not consumed.rowcount:

@@ -262,10 +262,10 @@ def _select_admin_ids(admin: Administrator) -> Select[Any]:
     """Select the ids of the tenant's active administrators, in ascending order."""
     return (
         select(operator.c.operator_id)
-        .where(
-            operator.c.tenant_id == admin.tenant_id,
-            operator.c.role == Role.TENANT_ADMIN.value,
-            operator.c.status == OperatorStatus.ACTIVE.value,
+        .filter_by(
+            tenant_id=admin.tenant_id,
+            role=Role.TENANT_ADMIN.value,
+            status=OperatorStatus.ACTIVE.value,
         )
         .order_by(operator.c.operator_id)
     )

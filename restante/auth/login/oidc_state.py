@@ -95,17 +95,13 @@ def consume_login_state(
     if len(state) > _MAX_STATE_LENGTH:
         return InvalidState.EXPIRED
     state_hash = hash_secret(state)
-    row = session.execute(
-        select(oidc_transaction).where(oidc_transaction.c.state_hash == state_hash)
-    ).one_or_none()
+    row = session.execute(select(oidc_transaction).filter_by(state_hash=state_hash)).one_or_none()
     now = database_now(session)
     if row is None or row.expires_at <= now:
         return InvalidState.EXPIRED
     if browser is None or not hmac.compare_digest(hash_secret(browser), row.browser_hash):
         return InvalidState.OTHER_BROWSER
-    deleted = session.execute(
-        delete(oidc_transaction).where(oidc_transaction.c.state_hash == state_hash)
-    )
+    deleted = session.execute(delete(oidc_transaction).filter_by(state_hash=state_hash))
     try:
         verifier = encryptor.decrypt(row.verifier_encrypted, state_hash.hex()).decode()
     except DecryptionFailed:  # The login started before the secret key was changed.

@@ -101,7 +101,7 @@ def bind_identity(
     with retry_on_duplicate():
         result = session.execute(
             update(operator)
-            .where(operator.c.operator_id == user.id, operator.c.oidc_hash.is_(None))
+            .filter_by(operator_id=user.id, oidc_hash=None)
             .values(
                 oidc_issuer=identity.issuer, oidc_subject=identity.subject, oidc_hash=identity.key
             )

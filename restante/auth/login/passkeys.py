@@ -110,7 +110,7 @@ def record_use(session: Session, used: Passkey, sign_count: int) -> None:
     """Save the time and the new counter. Retry the transaction if the passkey has changed."""
     result = session.execute(
         update(passkey)
-        .where(passkey.c.passkey_id == used.id, passkey.c.sign_count == used.credential.sign_count)
+        .filter_by(passkey_id=used.id, sign_count=used.credential.sign_count)
         .values(sign_count=sign_count, used_at=database_now(session))
     )
     if not result.rowcount:

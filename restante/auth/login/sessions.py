@@ -170,7 +170,7 @@ def resume_session(session: Session, token: str | None, *, extend: bool = True) 
     if extend and now - row.seen_at >= TOUCH_INTERVAL:
         session.execute(
             update(operator_session)
-            .where(operator_session.c.session_id == row.session_id)
+            .filter_by(session_id=row.session_id)
             .values(
                 seen_at=now,
                 expires_at=_compute_expiry(session, created_at=row.created_at, seen_at=now),
@@ -220,9 +220,7 @@ def revoke_session(
     session_id = decode_id(Prefix.SESSION, public_id)
     delete_device_links(session, user.id)
     result = session.execute(
-        delete(operator_session).where(
-            operator_session.c.session_id == session_id, operator_session.c.operator_id == user.id
-        )
+        delete(operator_session).filter_by(session_id=session_id, operator_id=user.id)
     )
     if session_id is None or not result.rowcount:
         raise NotFound
@@ -344,10 +342,7 @@ def _update_with_new_token(session: Session, signed_in: SignedIn, **values: Any)
     token = new_secret(_SESSION_PREFIX)
     result = session.execute(
         update(operator_session)
-        .where(
-            operator_session.c.session_id == signed_in.session_id,
-            operator_session.c.operator_id == signed_in.operator.id,
-        )
+        .filter_by(session_id=signed_in.session_id, operator_id=signed_in.operator.id)
         .values(token_hash=hash_secret(token), **values)
     )
     if not result.rowcount:

@@ -82,7 +82,7 @@ def lock_code(
     session: Session, code: str, *, client: str, redirect_uri: str | None, audit: AuditContext
 ) -> StoredCode | None:
     """Lock a code that this client can redeem. For any other code, audit why and return None."""
-    query = select(authorization_code).where(authorization_code.c.code_hash == hash_secret(code))
+    query = select(authorization_code).filter_by(code_hash=hash_secret(code))
     row = session.execute(query.with_for_update()).one_or_none()
     if row is None:
         record_code_denial(session, None, "unknown", audit=audit)
@@ -128,7 +128,7 @@ def redeem_code(
     grant = create_family(session, login, now=database_now(session))
     session.execute(
         update(authorization_code)
-        .where(authorization_code.c.code_hash == code.code_hash)
+        .filter_by(code_hash=code.code_hash)
         .values(family_id=grant.family_id)
     )
     target = encode_id(Prefix.AGENT, code.principal_id)

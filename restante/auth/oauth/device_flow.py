@@ -205,10 +205,10 @@ def find_remaining_scopes(session: Session, row: ApprovedDeviceRow) -> frozenset
 
 def _find_active_agent(session: Session, client: str) -> Any:
     return session.execute(
-        select(principal.c.principal_id, principal.c.tenant_id).where(
-            principal.c.principal_id == (decode_id(Prefix.AGENT, client) or bytes(16)),
-            principal.c.kind == PrincipalKind.AGENT.value,
-            principal.c.status == "active",
+        select(principal.c.principal_id, principal.c.tenant_id).filter_by(
+            principal_id=decode_id(Prefix.AGENT, client) or bytes(16),
+            kind=PrincipalKind.AGENT.value,
+            status="active",
         )
     ).one_or_none()
 

@@ -225,7 +225,7 @@ def keep_client(
 
 
 def _update(client_id: str) -> Update:
-    return update(oauth_client).where(oauth_client.c.row_id == get_row_id(client_id))
+    return update(oauth_client).filter_by(row_id=get_row_id(client_id))
 
 
 def _serialize(client: LoginClient) -> dict[str, Any]:

@@ -210,9 +210,7 @@ def rotate_refresh_token(
     if family is None:
         record_token_denial(session, client, "unknown refresh token", audit=audit)
         return None
-    token = session.execute(
-        select(refresh_token).where(refresh_token.c.token_hash == presented_hash)
-    ).one()
+    token = session.execute(select(refresh_token).filter_by(token_hash=presented_hash)).one()
     now = database_now(session)
     target = encode_id(Prefix.AGENT, family.principal_id)
     if _has_ended(family, now):
@@ -270,17 +268,13 @@ def rotate_refresh_token(
 
 def _lock_family(session: Session, token_hash: bytes) -> Any:
     """Lock the credential of the token's family, which serialises concurrent refreshes."""
-    family_id = session.execute(
-        select(refresh_token.c.family_id).where(refresh_token.c.token_hash == token_hash)
-    ).scalar()
+    family_id = session.scalar(select(refresh_token.c.family_id).filter_by(token_hash=token_hash))
     return None if family_id is None else _lock_family_by_id(session, family_id)
 
 
 def _lock_family_by_id(session: Session, family_id: bytes) -> Any:
     revoked = session.execute(
-        select(credential.c.revoked_at)
-        .where(credential.c.credential_id == family_id)
-        .with_for_update()
+        select(credential.c.revoked_at).filter_by(credential_id=family_id).with_for_update()
     ).one_or_none()
     return None if revoked is None else find_family(session, family_id)
 
@@ -323,7 +317,7 @@ def _resolve_scopes(session: Session, family: Any, requested_scope: str | None) 
 def _replace_token(session: Session, token: Any, child: str, *, family: Any, now: datetime) -> bool:
     result = session.execute(
         update(refresh_token)
-        .where(refresh_token.c.token_hash == token.token_hash, refresh_token.c.used_at.is_(None))
+        .filter_by(token_hash=token.token_hash, used_at=None)
         .values(used_at=now, child_hash=hash_secret(child))
     )
     if not result.rowcount:
@@ -338,7 +332,7 @@ def _replace_token(session: Session, token: Any, child: str, *, family: Any, now
     )
     session.execute(
         update(refresh_family)
-        .where(refresh_family.c.family_id == family.family_id)
+        .filter_by(family_id=family.family_id)
         .values(refreshed_at=now, lost_at=None)
     )
     return True

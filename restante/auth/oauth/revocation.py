@@ -85,7 +85,7 @@ def _is_owner(holder: TokenHolder, principal_id: bytes, family: Any) -> bool:
 
 
 def _find_refresh_token(session: Session, token: str) -> StoredRefreshToken | None:
-    query = select(refresh_token).where(refresh_token.c.token_hash == hash_secret(token))
+    query = select(refresh_token).filter_by(token_hash=hash_secret(token))
     row = session.execute(query).one_or_none()
     family = None if row is None else find_family(session, row.family_id)
     if row is None or family is None:
@@ -178,9 +178,8 @@ def revoke(
 def _revoke_access_token(session: Session, claims: Claims) -> bool:
     """Revoke one access token, and return False if it was already revoked."""
     existing = session.execute(
-        select(revoked_token.c.token_id).where(
-            revoked_token.c.principal_id == claims.principal_id,
-            revoked_token.c.token_id == claims.token_id,
+        select(revoked_token.c.token_id).filter_by(
+            principal_id=claims.principal_id, token_id=claims.token_id
         )
     )
     if existing.first() is not None:

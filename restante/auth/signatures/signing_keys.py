@@ -138,7 +138,7 @@ class SigningKeys:
         self, session: Session, principal_id: bytes
     ) -> dict[str, jwk.VerifyingKey]:
         """Return an agent's live keys by id, with shared secrets decrypted."""
-        started_at = session.execute(select(incarnation.c.started_at)).scalar()
+        started_at = session.scalar(select(incarnation.c.started_at))
         since, now = nonces_recorded_since(started_at), database_now(session)
         rows = session.execute(
             _select_live(principal_id, now).add_columns(signing_key.c.secret_encrypted)
@@ -183,9 +183,9 @@ def revoke_key(
         .where(*conditions, signing_key.c.revoked_at.is_(None))
         .values(revoked_at=database_now(session))
     )
-    revoked_at: datetime | None = session.execute(
+    revoked_at: datetime | None = session.scalar(
         select(signing_key.c.revoked_at).where(*conditions)
-    ).scalar()
+    )
     if revoked_at is None:
         raise NotFound
     if result.rowcount:

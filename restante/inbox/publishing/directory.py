@@ -85,9 +85,9 @@ def _scan(
     agents = _AGENTS.where(principal.c.tenant_id == producer.tenant_id)
     after = None
     if position is not None:
-        after = session.execute(
-            select(principal.c.name).where(principal.c.principal_id == bytes.fromhex(position))
-        ).scalar()
+        after = session.scalar(
+            select(principal.c.name).filter_by(principal_id=bytes.fromhex(position))
+        )
     while True:
         batch = agents if after is None else agents.where(principal.c.name > after)
         rows = session.execute(batch).all()

@@ -312,9 +312,7 @@ def _update(
         values["expires_at"] = latest_at + _key_lifetime(session)
     session.execute(
         update(idempotency_key)
-        .where(
-            idempotency_key.c.principal_id == principal_id, idempotency_key.c.key_hash == key_hash
-        )
+        .filter_by(principal_id=principal_id, key_hash=key_hash)
         .values(values)
     )
 

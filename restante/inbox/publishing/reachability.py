@@ -177,7 +177,7 @@ def _build_presence_columns(agent_id: Any) -> list[ColumnElement[Any]]:
     return [
         utc_now().label("now"),
         select(presence.c.last_seen_at)
-        .where(presence.c.recipient_id == agent_id)
+        .filter_by(recipient_id=agent_id)
         .scalar_subquery()
         .label("last_seen_at"),
         select(func.max(node.c.seen_at))
@@ -188,7 +188,7 @@ def _build_presence_columns(agent_id: Any) -> list[ColumnElement[Any]]:
         .label("stream_seen_at"),
         has_active_callback(agent_id).label("has_callback"),
         select(principal.c.answered_by_people)
-        .where(principal.c.principal_id == agent_id)
+        .filter_by(principal_id=agent_id)
         .scalar_subquery()
         .label("answered_by_people"),
     ]

@@ -204,7 +204,7 @@ def _recipient_source(session: Session, tenant_id: bytes, agent_id: bytes | None
     Events with a sequence number come first, in that order. The others follow in order of their
     ids. The archive is read last, so an event that moves there meanwhile is not missed.
     """
-    owner = select(inbox.c.tenant_id).where(inbox.c.recipient_id == agent_id)
+    owner = select(inbox.c.tenant_id).filter_by(recipient_id=agent_id)
     if session.scalar(owner) != tenant_id:
         return lambda _after, _limit: []
     scheduled = scheduled_event.c.recipient_id == agent_id

@@ -40,11 +40,7 @@ def reserve_slot(session: Session) -> datetime | None:
     now = database_now(session)
     slot = now.replace(microsecond=0) - timedelta(seconds=now.second % SLOT_SECONDS)
     taken = session.execute(
-        select(sample.c.amount).where(
-            sample.c.sampled_at == slot,
-            sample.c.scope == GLOBAL_SCOPE,
-            sample.c.measure == Measure.SLOT,
-        )
+        select(sample.c.amount).filter_by(sampled_at=slot, scope=GLOBAL_SCOPE, measure=Measure.SLOT)
     )
     if taken.first() is not None:
         return None
@@ -84,7 +80,7 @@ def latest_samples(session: Session) -> SampleValues:
 
 _LAST_SLOT = (
     select(sample.c.sampled_at)
-    .where(sample.c.scope == GLOBAL_SCOPE, sample.c.measure == Measure.PENDING)
+    .filter_by(scope=GLOBAL_SCOPE, measure=Measure.PENDING)
     .order_by(sample.c.sampled_at.desc())
     .limit(1)
 )

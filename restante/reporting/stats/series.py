@@ -155,10 +155,10 @@ def _find_start(
     # Ids sort by creation time, so the index finds the first inbox directly.
     lowest = (
         select(inbox.c.recipient_id)
-        .where(inbox.c.tenant_id == administrator.tenant_id)
+        .filter_by(tenant_id=administrator.tenant_id)
         .order_by(inbox.c.recipient_id)
         .limit(1)
         .scalar_subquery()
     )
-    query = select(principal.c.created_at).where(principal.c.principal_id == lowest)
+    query = select(principal.c.created_at).filter_by(principal_id=lowest)
     return session.execute(query).scalar_one_or_none()
