@@ -65,6 +65,7 @@ from blueprints.console.questions import answering
 from blueprints.console.questions import inboxes as question_inboxes
 from blueprints.console.tenant import audit, platform, projects, settings
 from restante.inbox.error_text import summarize_error
+from restante_server.extensions import app_state
 
 __all__ = ["install"]
 
@@ -72,7 +73,7 @@ blueprint = Blueprint("console", __name__)
 blueprint.context_processor(layout.build_template_context)
 blueprint.after_request(responses.add_security_headers)
 blueprint.after_request(responses.redirect_whole_page)
-errors.register_error_pages(blueprint)
+blueprint.register_error_handler(Exception, errors.render_error)
 for _module in (
     *(overview, search, event_list, layout, incident),
     *(sign_in, oidc, sudo, account, passkeys, notifications, device, consent),
@@ -124,7 +125,7 @@ def install(app: Flask) -> None:
         datetime_field=filter_bar.format_datetime_field,
     )
     app.jinja_env.globals.update(
-        sign_in_settings=account.get_sign_in_settings,
+        sign_in_settings=lambda: app_state().settings,
         describe_entry=audit.describe_entry,
         actor_labels=audit.ACTOR_LABELS,
     )

@@ -6,7 +6,7 @@ import logging
 import random
 from dataclasses import dataclass
 
-from flask import Blueprint, Flask, make_response, redirect, render_template, request
+from flask import Flask, make_response, redirect, render_template, request
 from werkzeug import Response
 from werkzeug.exceptions import HTTPException, MethodNotAllowed
 
@@ -88,11 +88,6 @@ _BY_STATUS = {
 }
 
 
-def register_error_pages(blueprint: Blueprint) -> None:
-    """Render the exceptions of the blueprint's views as HTML pages."""
-    blueprint.register_error_handler(Exception, _render_error)
-
-
 def register_routing_errors(app: Flask) -> None:
     """Handle 404 and 405 with a page for browsers, and with problem details for API clients."""
 
@@ -102,13 +97,13 @@ def register_routing_errors(app: Flask) -> None:
         signed_in = read_cookie(request, SESSION_COOKIE) is not None and html == json
         if request.path.startswith(API_PREFIXES) or not (html > json or signed_in):
             return problems.handle_http_exception(error)
-        return responses.add_security_headers(_render_error(error))
+        return responses.add_security_headers(render_error(error))
 
     app.register_error_handler(404, handle)
     app.register_error_handler(405, handle)
 
 
-def _render_error(error: Exception) -> Response:
+def render_error(error: Exception) -> Response:
     if isinstance(error, SudoRequired):
         if is_background_request():
             return Response(status=204)

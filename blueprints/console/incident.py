@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
-from flask import Blueprint, redirect, request
+from flask import Blueprint, request
 from werkzeug import Response
 
 from blueprints.console import responses
@@ -28,10 +28,7 @@ _MAX_COOKIE_LENGTH = 2_000
 @permission_required(Permission.QUARANTINE_READ)
 def acknowledge(session: Session) -> Response:
     """Remember the time and the causes that are spiking in a cookie, and return to the page."""
-    next_url = responses.safe_next_url(
-        request.form.get(responses.NEXT_FIELD), max_length=responses.MAX_URL_LENGTH
-    )
-    response = redirect(next_url or responses.home_url(), 303)
+    response = responses.redirect_back()
     if (spike := find_spike(session, current_user.admin)) is not None:
         value = ".".join([database_now(session).strftime(_TIME_FORMAT), *spike.signatures])
         set_cookie(response, INCIDENT_COOKIE, value, max_age=LIFETIME)

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-from flask import Blueprint, g, redirect, request, url_for
+from flask import Blueprint, g, request, url_for
 from werkzeug import Response
 
 from blueprints.api.call import request_id
@@ -201,10 +201,7 @@ def load_badges(session: Session) -> dict[str, Any]:
 @login_required
 def set_theme(session: Session) -> Response:
     """Set or clear the theme cookie. Return 204 if the page has already changed its colors."""
-    next_url = responses.safe_next_url(
-        request.form.get(responses.NEXT_FIELD), max_length=responses.MAX_URL_LENGTH
-    )
-    response = Response(status=204) if htmx else redirect(next_url or responses.home_url(), 303)
+    response = Response(status=204) if htmx else responses.redirect_back()
     theme = request.form.get("theme", "")
     if theme in THEMES:
         set_cookie(response, THEME_COOKIE, theme, max_age=_THEME_COOKIE_LIFETIME)

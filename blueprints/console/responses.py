@@ -13,7 +13,7 @@ from typing import Any
 from urllib.parse import quote
 
 import flask_htmx
-from flask import current_app, make_response, render_template, request, url_for
+from flask import current_app, make_response, redirect, render_template, request, url_for
 from werkzeug import Response
 from werkzeug.exceptions import HTTPException
 from werkzeug.routing import RequestRedirect, Rule
@@ -120,6 +120,12 @@ def add_hsts(response: Response) -> Response:
     if cookies.is_https():
         response.headers["Strict-Transport-Security"] = "max-age=31536000"
     return response
+
+
+def redirect_back() -> Response:
+    """Redirect to the page that the submitted form names, or else to the home page."""
+    next_url = safe_next_url(request.form.get(NEXT_FIELD), max_length=MAX_URL_LENGTH)
+    return redirect(next_url or home_url(), 303)
 
 
 def home_url() -> str:

@@ -72,9 +72,7 @@ TABS = (
 )
 
 
-def render_agent_page(
-    template: str, session: Session, inbox: InboxOverview, *, tab: str, **context: Any
-) -> Response:
+def render_agent_page(session: Session, inbox: InboxOverview, tab: str, **context: Any) -> Response:
     """Render a template with the agent's header and tabs. Unused tabs go under "More"."""
     usage = {
         "a2a": inbox.agent.a2a,
@@ -82,7 +80,7 @@ def render_agent_page(
         "streams": inbox.streams > 0,
     }
     return render_form(
-        template,
+        f"console/inboxes/agent_{tab.replace('-', '_')}.html",
         section="inboxes",
         inbox=inbox,
         tab=tab,
@@ -122,10 +120,9 @@ def in_flight(session: Session, agent_id: str) -> Response:
         newest_first=False,
     )
     return render_agent_page(
-        "console/inboxes/agent_in_flight.html",
         session,
         inbox,
-        tab="in-flight",
+        "in-flight",
         in_flight=events,
         projects=load_slugs(session),
         labels=load_labels(session, current_user.admin, [event.event_id for event in events]),
@@ -141,10 +138,9 @@ def streams(session: Session, agent_id: str) -> Response:
     """List the agent's open streams."""
     inbox = load_inbox(session, agent_id)
     return render_agent_page(
-        "console/inboxes/agent_streams.html",
         session,
         inbox,
-        tab="streams",
+        "streams",
         streams=list_streams(session, current_user.admin, inbox.agent),
         max_streams=MAX_STREAMS_PER_AGENT,
     )
@@ -157,10 +153,9 @@ def grants(session: Session, agent_id: str) -> Response:
     inbox = load_inbox(session, agent_id)
     granted = load_grants(session, inbox.agent)
     return render_agent_page(
-        "console/inboxes/agent_grants.html",
         session,
         inbox,
-        tab="grants",
+        "grants",
         cells=[cell for cell in load_cells(session, granted) if cell.granted or cell.inherited],
         grant_count=len(granted.grants),
     )
@@ -175,11 +170,7 @@ def callbacks(session: Session, agent_id: str) -> Response:
         session, current_user.admin, limit=MAX_CALLBACKS_SHOWN, agent_id=inbox.agent.id
     )
     return render_agent_page(
-        "console/inboxes/agent_callbacks.html",
-        session,
-        inbox,
-        tab="callbacks",
-        listed=load_health(session, current_user.admin, page.items),
+        session, inbox, "callbacks", listed=load_health(session, current_user.admin, page.items)
     )
 
 
@@ -196,10 +187,9 @@ def history(session: Session, agent_id: str) -> Response:
         target=inbox.agent.public_id,
     )
     return render_agent_page(
-        "console/inboxes/agent_history.html",
         session,
         inbox,
-        tab="history",
+        "history",
         entries=page.items,
         page_token=page.next_token,
         names=load_names(session, [entry.actor_id for entry in page.items]),
@@ -243,10 +233,9 @@ def _render_memory(
         key=key or None,
     )
     return render_agent_page(
-        "console/inboxes/agent_memory.html",
         session,
         inbox,
-        tab="memory",
+        "memory",
         entries=entries,
         page_token=token,
         page=args.get("page") or "",

@@ -91,10 +91,9 @@ def render_settings(
     form = form or AgentForm(inbox.agent)
     people = people or AnswerersForm(answered_by=list_answerers(session, inbox.agent))
     return render_agent_page(
-        "console/inboxes/agent_settings.html",
         session,
         inbox,
-        tab="settings",
+        "settings",
         form=form,
         people=people,
         error=form.error or people.error,

@@ -8,7 +8,7 @@ from typing import Any
 from flask import Blueprint, redirect, request, url_for
 from werkzeug import Response
 
-from blueprints.console.forms import FormError, previous_result, save_result
+from blueprints.console.forms import FormError, field_errors, previous_result, save_result
 from blueprints.console.guard import permission_required
 from blueprints.console.inboxes.agent import load_inbox, render_agent_page
 from blueprints.console.new_secrets import redirect_with_secret, take_secret
@@ -66,8 +66,7 @@ def create_key(session: Session, agent_id: str) -> Response:
             session, current_user.admin, AGENT, agent_id, public_jwk=jwk
         )
     except ValidationFailed as exc:
-        first = (exc.members.get("errors") or [{}])[0]
-        error = f"The key {first.get('detail', 'cannot be used').removesuffix('.')}."
+        error = f"The key {field_errors(exc)['public_jwk'].removesuffix('.')}."
         return _render_list(session, agent_id, FormError(error))
     except TooManyKeys as exc:
         return _render_list(session, agent_id, FormError(exc.detail, status=409))
@@ -123,10 +122,9 @@ def _render_list(
         token=request.args.get("page"),
     )
     return render_agent_page(
-        "console/inboxes/agent_credentials.html",
         session,
         inbox,
-        tab="credentials",
+        "credentials",
         error=error,
         credentials=page.items,
         page_token=page.next_token,

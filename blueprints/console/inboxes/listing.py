@@ -108,10 +108,9 @@ def show(session: Session, agent_id: str) -> Response:
     )
     cells = load_cells(session, load_grants(session, inbox.agent))
     return render_agent_page(
-        "console/inboxes/agent_inbox.html",
         session,
         inbox,
-        tab="inbox",
+        "inbox",
         history=load_charts(session, inbox, filtered=False),
         state=state,
         order=order,

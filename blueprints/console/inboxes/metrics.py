@@ -19,7 +19,4 @@ blueprint = Blueprint("metrics", __name__)
 def show(session: Session, agent_id: str) -> Response:
     """Show the agent's charts for the `range` and `project` in the query."""
     inbox = load_inbox(session, agent_id)
-    history = load_charts(session, inbox)
-    return render_agent_page(
-        "console/inboxes/agent_metrics.html", session, inbox, tab="metrics", history=history
-    )
+    return render_agent_page(session, inbox, "metrics", history=load_charts(session, inbox))

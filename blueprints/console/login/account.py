@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
 from urllib.parse import urlsplit
 
-from flask import Blueprint, redirect, render_template, request, url_for
+from flask import Blueprint, redirect, request, url_for
 from flask.typing import ResponseReturnValue
 from markupsafe import Markup
 from werkzeug import Response
 
+from blueprints.console.forms import FormError
 from blueprints.console.guard import login_required, permission_required
 from blueprints.console.new_secrets import redirect_with_secret, take_secret
+from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.auth.login.links import create_device_link
 from restante.auth.login.passkeys import MAX_NAME_LENGTH, list_passkeys
 from restante.auth.login.sessions import list_sessions, revoke_all_sessions, revoke_session
-from restante.context import SessionTimeouts
 from restante.member_notifications.channels import find_channel
 from restante.session import Session
 from restante_server.config import is_loopback
@@ -61,13 +60,8 @@ def revoke_other_sessions(session: Session) -> Response:
 
 
 def render_account(
-    session: Session,
-    *,
-    status: int = 200,
-    renaming: str | None = None,
-    error: str | None = None,
-    errors: Mapping[str, str] | None = None,
-) -> ResponseReturnValue:
+    session: Session, error: FormError | None = None, *, renaming: str | None = None
+) -> Response:
     """Render the account page.
 
     `renaming` is the id of the passkey that `error` is about. `errors` belong to the notification
@@ -76,7 +70,7 @@ def render_account(
     sessions, party = list_sessions(session, current_user.operator.id), app_state().relying_party
     origin, secret = app_state().settings.public_url, take_secret(session)
     link = secret and origin + url_for("console.sign_in.confirm", secret=secret)
-    html = render_template(
+    return render_form(
         "console/login/account.html",
         link=link,
         qr_code=link and _draw_qr_code(link),
@@ -87,12 +81,10 @@ def render_account(
         renaming=renaming,
         max_name_length=MAX_NAME_LENGTH,
         error=error,
-        errors=errors or {},
         channel=find_channel(session, current_user.operator.id),
         # The sort is stable, so the other sessions keep their order.
         sessions=sorted(sessions, key=lambda login: login.session_id != current_user.session_id),
     )
-    return html, status
 
 
 def _draw_qr_code(text: str) -> Markup:
@@ -103,18 +95,3 @@ def _draw_qr_code(text: str) -> Markup:
         light="#fff", omitsize=True, svgclass=None, lineclass=None
     )
     return Markup(svg)  # noqa: S704 - the SVG has only paths, and none of the text
-
-
-@dataclass(frozen=True, slots=True)
-class SignInSettings:
-    """The part of the server's `Settings` that pages about sign-in show."""
-
-    timeouts: SessionTimeouts
-    passkey_obstacle: str | None
-    localhost_url: str | None
-
-
-def get_sign_in_settings() -> SignInSettings:
-    """Return the sign-in settings. Templates call this as `sign_in_settings()`."""
-    settings = app_state().settings
-    return SignInSettings(settings.timeouts, settings.passkey_obstacle, settings.localhost_url)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from urllib.parse import parse_qsl, urlencode
 
-from flask import Blueprint, make_response, redirect, render_template, request, url_for
+from flask import Blueprint, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from werkzeug import Response
 from werkzeug.datastructures import MultiDict
@@ -18,6 +18,7 @@ from werkzeug.datastructures import MultiDict
 from blueprints.api.auth import public, requires
 from blueprints.console import cookies, responses
 from blueprints.console.access.scope_labels import describe_scope
+from blueprints.console.forms import FormError
 from blueprints.console.guard import check_host, permission_required
 from blueprints.console.login.device import NO_AGENT, load_agent_picker
 from blueprints.console.user import current_user, is_local_demo
@@ -277,18 +278,15 @@ def _render_consent(
         template = "console/login/consent_scopes.html"
         step = {"offer": offer, "scopes": scopes, "selected": selected}
     target = parse_redirect_uri(login.redirect_uri)
-    response = make_response(
-        render_template(
-            template,
-            action=url_for("console.consent.decide", draft_id=pending.draft_id),
-            login=login,
-            client_host=login_clients.get_document_host(login.client.client_id),
-            target=target,
-            login_lifetime=FAMILY_LIFETIME,
-            error=error,
-            **step,
-        ),
-        422 if error else 200,
+    response = responses.render_form(
+        template,
+        action=url_for("console.consent.decide", draft_id=pending.draft_id),
+        login=login,
+        client_host=login_clients.get_document_host(login.client.client_id),
+        target=target,
+        login_lifetime=FAMILY_LIFETIME,
+        error=FormError(error) if error else None,
+        **step,
     )
     return responses.allow_form_redirect(response, target.scheme)
 

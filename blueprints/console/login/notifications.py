@@ -8,7 +8,7 @@ from flask import Blueprint, redirect, request, url_for
 from flask.typing import ResponseReturnValue
 from werkzeug import Response
 
-from blueprints.console.forms import field_errors
+from blueprints.console.forms import FormError, field_errors
 from blueprints.console.guard import permission_required
 from blueprints.console.login.account import render_account
 from blueprints.console.user import current_user
@@ -40,7 +40,7 @@ def save(session: Session) -> ResponseReturnValue:
             audit=current_user.origin,
         )
     except ValidationFailed as error:
-        return render_account(session, status=422, errors=field_errors(error))
+        return render_account(session, FormError(errors=field_errors(error)))
     return _redirect_to_account()
 
 
@@ -57,7 +57,7 @@ def send_test() -> ResponseReturnValue:
                 state.challenger.pad_failure_time(started)
     except RateLimited:
         errors = {"test": f"You can send {TESTS_PER_MINUTE} tests a minute. Wait, then try again."}
-        return run_in_db_session(lambda s: render_account(s, status=429, errors=errors))
+        return run_in_db_session(lambda s: render_account(s, FormError(errors=errors, status=429)))
     run_in_db_session(lambda session: record_test(session, channel, error))
     return _redirect_to_account()
 

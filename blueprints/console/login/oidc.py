@@ -97,15 +97,16 @@ def redirect_to_provider(
 def _render_failure(failure: oidc_users.LoginFailed, flow: OidcFlow) -> Response:
     """Show why the sign-in failed, without revealing anything about tenants or other operators."""
     page = _FAILURE_PAGES[failure.reason]
+    is_about_account = failure.reason in _ACCOUNT_FAILURES
     visitor = cookies.read_cookie(request, cookies.VISITOR_COOKIE) or cookies.new_visitor_token()
     response = render_for_visitor(
         "console/login/oidc_error.html",
         page.status,
         title=page.title,
         text=page.text,
-        email=failure.email if page.shows_email else None,
+        email=failure.email if is_about_account else None,
         provider=flow.name,
-        another=page.shows_email,
+        another=is_about_account,
         visitor=visitor,
         sudo_url=failure.sudo_return_path
         and url_with_next("console.sudo.new", failure.sudo_return_path),
@@ -138,8 +139,10 @@ class FailurePage:
     status: int
     title: str
     text: str
-    shows_email: bool = False
 
+
+_ACCOUNT_FAILURES = (*oidc_users.UnknownUserReason, oidc_users.OidcFailure.REQUIRED_CLAIM)
+"""The failures whose page shows the email address and offers to use another account."""
 
 _FAILURE_PAGES: dict[oidc_users.LoginFailureReason, FailurePage] = {
     InvalidState.EXPIRED: FailurePage(
@@ -151,54 +154,47 @@ _FAILURE_PAGES: dict[oidc_users.LoginFailureReason, FailurePage] = {
         400, "This sign-in was started in another browser", _START_AGAIN
     ),
     oidc_users.UnknownUserReason.UNKNOWN: FailurePage(
-        403, _UNKNOWN_USER, f"{_ASK_ADMIN} to invite this email address.", shows_email=True
+        403, _UNKNOWN_USER, f"{_ASK_ADMIN} to invite this email address."
     ),
     oidc_users.UnknownUserReason.TAKEN: FailurePage(
         403,
         _UNKNOWN_USER,
         "This email address is linked to a different account at the identity provider. Ask your "
         "server administrator to unlink that account by running restante operator unbind.",
-        shows_email=True,
     ),
     oidc_users.UnknownUserReason.NO_GROUP: FailurePage(
         403,
         _UNKNOWN_USER,
         "You are not in a group that has access to Restante. Ask your identity provider's "
         "administrator to add you to such a group.",
-        shows_email=True,
     ),
     oidc_users.UnknownUserReason.TOO_MANY_GROUPS: FailurePage(
         403,
         "The identity provider did not send your groups",
         "You are in more groups than the identity provider can list. Ask your server administrator "
         "to check the server log.",
-        shows_email=True,
     ),
     oidc_users.OidcFailure.REQUIRED_CLAIM: FailurePage(
         403,
         _UNKNOWN_USER,
         "This account is not allowed to use Restante. Sign in with your organization's account.",
-        shows_email=True,
     ),
     oidc_users.UnknownUserReason.UNVERIFIED: FailurePage(
         403,
         "Your email address is not verified",
         "Verify your email address with the identity provider, then sign in again. If it is "
         "already verified, ask your server administrator to check the server log.",
-        shows_email=True,
     ),
     oidc_users.UnknownUserReason.NO_EMAIL: FailurePage(
         403,
         "The identity provider did not send an email address",
         "Restante identifies members by email address. Ask your server administrator to check "
         "the identity provider's settings.",
-        shows_email=True,
     ),
     oidc_users.UnknownUserReason.DISABLED: FailurePage(
         403,
         "Your account is disabled",
         f"{_ASK_ADMIN} to enable it. If the whole tenant is suspended, ask your server administrator.",
-        shows_email=True,
     ),
     oidc_users.OidcFailure.DENIED: FailurePage(
         403,

@@ -12,7 +12,7 @@ from werkzeug import Response
 
 from blueprints.console.cookies import SESSION_COOKIE, read_cookie
 from blueprints.console.filters import describe_browser
-from blueprints.console.forms import field_errors
+from blueprints.console.forms import FormError, field_errors
 from blueprints.console.guard import login_required, permission_required
 from blueprints.console.login import passkey_forms
 from blueprints.console.login.account import render_account
@@ -63,9 +63,9 @@ def create(session: Session) -> ResponseReturnValue:
             audit=current_user.origin,
         )
     except ValidationFailed as error:
-        return _render_form(session, status=422, error=_describe_invalid_name(error))
+        return _render_form(session, error=_describe_invalid_name(error))
     if failure is not None:
-        return _render_form(session, status=422, error=passkey_forms.FAILURE_MESSAGES[failure])
+        return _render_form(session, error=passkey_forms.FAILURE_MESSAGES[failure])
     return redirect(_next_url(), 303)
 
 
@@ -80,7 +80,7 @@ def rename(session: Session, passkey_id: str) -> ResponseReturnValue:
         )
     except ValidationFailed as error:
         return render_account(
-            session, status=422, renaming=passkey_id, error=_describe_invalid_name(error)
+            session, FormError(_describe_invalid_name(error)), renaming=passkey_id
         )
     return redirect(url_for("console.account.index"), 303)
 
@@ -93,9 +93,7 @@ def remove(session: Session, passkey_id: str) -> Response:
     return redirect(url_for("console.account.index"), 303)
 
 
-def _render_form(
-    session: Session, *, status: int = 200, error: str | None = None
-) -> ResponseReturnValue:
+def _render_form(session: Session, *, error: str | None = None) -> ResponseReturnValue:
     count = len(passkeys.list_passkeys(session, current_user.operator))
     is_full = count >= passkeys.MAX_PASSKEYS
     html = render_template(
@@ -107,7 +105,7 @@ def _render_form(
         next_url=_next_url(),
         error=passkey_forms.FAILURE_MESSAGES[PasskeyFailure.TOO_MANY] if is_full else error,
     )
-    return html, status
+    return html, 422 if error else 200
 
 
 def _describe_invalid_name(error: ValidationFailed) -> str:

@@ -75,10 +75,9 @@ def _render_tab(
     )
     client = request.values.get("client")
     return render_agent_page(
-        "console/onboarding/connect.html",
         session,
         inbox,
-        tab="connect",
+        "connect",
         error=error,
         poll_url=url_for(
             "console.connect.show",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 import orjson
@@ -24,7 +24,7 @@ from blueprints.console.user import current_user
 from restante.accounts.names import find_id_by_name
 from restante.audit.entries import Action
 from restante.audit.listing import StoredEntry, list_entries, read_entry
-from restante.audit.verify import VerificationProgress, begin_chain, verify_batch
+from restante.audit.verify import begin_chain, verify_batch
 from restante.auth.login.sessions import resume_session
 from restante.permissions.roles import Permission, role_allows
 from restante.session import Session
@@ -127,18 +127,12 @@ def verify(session: Session) -> ResponseReturnValue:
     position = pagination.decode(session, token_scope, request.args.get("from"))
     if position is not None:
         number, last_hash, entries = position
-        progress = VerificationProgress(
-            progress.chain_id,
-            in_chain=True,
-            number=number,
-            last_hash=bytes.fromhex(last_hash),
-            chains=1,
-            entries=entries,
+        progress = replace(
+            progress, number=number, last_hash=bytes.fromhex(last_hash), entries=entries
         )
     progress = verify_batch(session, progress, batch=VERIFY_BATCH_SIZE)
-    has_more = progress.in_chain and not progress.finished
     token = None
-    if has_more:
+    if progress.in_chain and not progress.finished:
         position = [progress.number, progress.last_hash.hex(), progress.entries]
         token = pagination.encode(session, token_scope, position)
     return render_template("console/tenant/audit_verification.html", progress=progress, token=token)
