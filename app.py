@@ -94,7 +94,6 @@ def create_app(settings: Settings | None = None, *, local_demo: bool = False) ->
     state = extensions.install(app, settings)
     install_admission(app, is_public)
     problems.install(app)
-    problems.install_raw_problems(app)
     for blueprint in BLUEPRINTS:
         app.register_blueprint(blueprint)
     oauth.install(app)

@@ -52,7 +52,7 @@ def serve_a2a(agent_id: str) -> Response:
         call = authenticate(request, AgentProtocol.A2A)
         state.rate_limiter.acquire(call.principal.id)
         state.database.run(lambda session: open_channel(session, call.principal, agent_id))
-        body = json_rpc.read_body(call, _RAW_FIELDS)
+        body = json_rpc.parse_body(json_rpc.read_text(call), _RAW_FIELDS)
         message = json_rpc.read_message(body)
         if message.id is None:
             raise json_rpc.InvalidRequest(

@@ -11,7 +11,7 @@ from blueprints.api import responses, schemas
 from blueprints.api.call import ApiRequest
 from blueprints.api.endpoint import Router
 from blueprints.api.fields import ListQuery, RequestModel
-from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, reject_idempotency_key, run_once
+from blueprints.api.idempotency import reject_idempotency_key, run_once
 from restante.auth.credentials import (
     MAX_PUBLIC_KEYS,
     Credential,
@@ -149,7 +149,7 @@ def _register_routes(kind: PrincipalKind, prefix: str, noun: str, client_id: str
             "public key": {**_KEY_EXAMPLE, "client_id": client_id},
         },
         status=201,
-        problems=(TooManyKeys, *IDEMPOTENCY_PROBLEMS),
+        problems=(TooManyKeys,),
         idempotent=True,
     )
     def create(

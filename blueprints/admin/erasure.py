@@ -12,7 +12,7 @@ from blueprints.api import schemas
 from blueprints.api.call import ApiRequest
 from blueprints.api.endpoint import Router
 from blueprints.api.fields import Reason, RequestModel
-from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
+from blueprints.api.idempotency import run_once
 from blueprints.api.responses import ResponseModel
 from restante.erasure import agents, events
 from restante.permissions.roles import Permission
@@ -86,7 +86,6 @@ def erase_event(
         }
     },
     status=202,
-    problems=IDEMPOTENCY_PROBLEMS,
     idempotent=True,
 )
 def erase_agent(session: Session, call: ApiRequest, agent_id: str, body: EraseRequest) -> Job:

@@ -13,7 +13,7 @@ from blueprints.api import schemas
 from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.fields import AgentAddress, Reason, RequestModel, Slug
-from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
+from blueprints.api.idempotency import run_once
 from blueprints.api.responses import ResponseModel
 from restante.errors import RepublishRefused, ValidationFailed
 from restante.permissions.roles import Permission
@@ -57,7 +57,7 @@ class RepublishResponse(ResponseModel):
         }
     },
     status=201,
-    problems=(RepublishRefused, *IDEMPOTENCY_PROBLEMS),
+    problems=(RepublishRefused,),
     idempotent=True,
 )
 def republish_event(
@@ -130,7 +130,6 @@ _CANCEL_FIELDS = {
     },
     status=202,
     other_statuses={200: (jobs.DRY_RUN_DESCRIPTION, "dry_run")},
-    problems=IDEMPOTENCY_PROBLEMS,
     idempotent=True,
 )
 def cancel_events(

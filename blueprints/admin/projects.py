@@ -10,7 +10,7 @@ from blueprints.admin.blueprint import admin, any_permission
 from blueprints.api.call import ApiRequest
 from blueprints.api.endpoint import Router
 from blueprints.api.fields import JSON_INT, Backoff, ListQuery, RequestModel, Slug
-from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
+from blueprints.api.idempotency import run_once
 from blueprints.api.responses import NextPageToken, PageItems, PublicId, ResponseModel, UtcTimestamp
 from restante.accounts import projects as tenant_projects
 from restante.accounts.projects import list_projects as load_projects
@@ -113,7 +113,7 @@ PROJECT_EXAMPLE: dict[str, Any] = {
     examples={"basic": {"slug": "main"}},
     response_examples={"created": PROJECT_EXAMPLE},
     status=201,
-    problems=(LimitReached, *IDEMPOTENCY_PROBLEMS),
+    problems=(LimitReached,),
     idempotent=True,
 )
 def create_project(session: Session, call: ApiRequest, body: CreateProjectRequest) -> Project:

@@ -18,7 +18,6 @@ from blueprints.api import fields, schemas
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
-from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS
 from blueprints.api.parsing import check_payload_size
 from blueprints.api.responses import EventId, NextPageToken, ResponseModel, UtcTimestamp
 from blueprints.api.schemas import Event, LastError
@@ -74,15 +73,9 @@ class QuarantineFilterFields(BaseModel):
         recipient_id = None
         if self.recipient_id is not None:
             recipient_id = resolve_agent_id(session, principal.tenant_id, self.recipient_id)
-        return FailureFilter(
-            failure_signature=self.failure_signature,
-            recipient_id=recipient_id,
-            project_id=project_id,
-            code=self.code,
-            quarantine_reason=self.quarantine_reason,
-            since=self.since,
-            until=self.until,
-        )
+        as_given = QuarantineFilterFields.model_fields.keys() - {"recipient_id", "project"}
+        filters = self.model_dump(include=as_given)
+        return FailureFilter(recipient_id=recipient_id, project_id=project_id, **filters)
 
 
 class QuarantineQuery(QuarantineFilterFields, fields.ListQuery):
@@ -292,7 +285,6 @@ DISCARD_JOB_EXAMPLES = {
     "started": {**jobs.JOB_EXAMPLE, **_DISCARD_FIELDS},
     "dry_run": {**jobs.DRY_RUN_EXAMPLE, **_DISCARD_FIELDS},
 }
-TRIAGE_PROBLEMS = (*IDEMPOTENCY_PROBLEMS, PayloadTooLarge)
 
 
 @router.post(
@@ -315,7 +307,7 @@ TRIAGE_PROBLEMS = (*IDEMPOTENCY_PROBLEMS, PayloadTooLarge)
     response_examples=REDRIVE_JOB_EXAMPLES,
     status=202,
     other_statuses={200: (jobs.DRY_RUN_DESCRIPTION, "dry_run")},
-    problems=TRIAGE_PROBLEMS,
+    problems=(PayloadTooLarge,),
     idempotent=True,
     body_limit=BodyLimit.BATCH,
 )
@@ -344,7 +336,7 @@ def redrive_events(
     response_examples=DISCARD_JOB_EXAMPLES,
     status=202,
     other_statuses={200: (jobs.DRY_RUN_DESCRIPTION, "dry_run")},
-    problems=TRIAGE_PROBLEMS,
+    problems=(PayloadTooLarge,),
     idempotent=True,
     body_limit=BodyLimit.BATCH,
 )

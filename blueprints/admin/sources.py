@@ -12,7 +12,7 @@ from blueprints.api.auth import any_of
 from blueprints.api.call import ApiRequest
 from blueprints.api.endpoint import Router
 from blueprints.api.fields import AgentAddress, ListQuery, RequestModel, Slug
-from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
+from blueprints.api.idempotency import run_once
 from blueprints.api.responses import NextPageToken, PageItems, PublicId, ResponseModel, UtcTimestamp
 from restante.accounts.names import MAX_NAME_LENGTH
 from restante.errors import LimitReached, RecipientRefused
@@ -206,7 +206,7 @@ _SOURCE_EXAMPLE: dict[str, Any] = {
     examples={"github": {**_SETTINGS_EXAMPLE, "secret": "replace-with-a-long-random-secret"}},
     response_examples={"created": _SOURCE_EXAMPLE},
     status=201,
-    problems=(LimitReached, RecipientRefused, *IDEMPOTENCY_PROBLEMS),
+    problems=(LimitReached, RecipientRefused),
     idempotent=True,
 )
 def create_source(session: Session, call: ApiRequest, body: CreateSourceRequest) -> Source:

@@ -31,12 +31,12 @@ from restante.egress.url import Target
 from restante.errors import CallbackConflict, CallbackRefused, ChallengeFailed, ValidationFailed
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
+from restante.storage.ids import Prefix, parse_id
 from restante.webhooks import registration
 from restante.webhooks.attempts import list_own_attempts
 from restante.webhooks.callbacks import (
     Callback,
     CallbackMode,
-    decode_callback_id,
     find_callback,
     list_agent_callbacks,
 )
@@ -278,7 +278,7 @@ class DeleteWebhookResponse(ResponseModel):
 )
 def challenge_webhook(call: ApiRequest, callback_id: str) -> Webhook:
     """Send a new verification challenge to a callback."""
-    raw_id = decode_callback_id(callback_id)
+    raw_id = parse_id(Prefix.CALLBACK, callback_id)
     return Webhook.of(app_state().challenger.rechallenge(call.principal, raw_id, audit=call.audit))
 
 
@@ -346,7 +346,7 @@ def rotate_webhook_secret(
     changed_at = registration.change_secret(
         session,
         call.principal,
-        decode_callback_id(callback_id),
+        parse_id(Prefix.CALLBACK, callback_id),
         app_state().challenger.secrets,
         secret=body.secret,
         audit=call.audit,
@@ -364,5 +364,7 @@ def rotate_webhook_secret(
 )
 def delete_webhook(session: Session, call: ApiRequest, callback_id: str) -> DeleteWebhookResponse:
     """Remove a callback permanently."""
-    registration.remove(session, call.principal, decode_callback_id(callback_id), audit=call.audit)
+    registration.remove(
+        session, call.principal, parse_id(Prefix.CALLBACK, callback_id), audit=call.audit
+    )
     return DeleteWebhookResponse(callback_id=callback_id, status="removed")

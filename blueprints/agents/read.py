@@ -17,7 +17,6 @@ from blueprints.api import fields, schemas
 from blueprints.api.auth import own_agent
 from blueprints.api.call import REVALIDATE_HEADERS, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
-from blueprints.api.parsing import parse_id
 from blueprints.api.responses import ResponseModel, UtcTimestamp
 from blueprints.api.schemas import Event, LastError, LastProgress, StoredResult
 from restante.errors import CursorGone
@@ -26,7 +25,7 @@ from restante.inbox.read import ReadRequest, read_event, read_page
 from restante.inbox.stats import load_stats
 from restante.permissions.scopes import SLUG, ScopeAction
 from restante.session import Session
-from restante.storage.ids import Prefix
+from restante.storage.ids import Prefix, parse_id
 
 router = Router(agents, tag="Inbox")
 

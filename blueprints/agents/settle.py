@@ -36,7 +36,6 @@ from blueprints.api.auth import own_agent
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest, ApiResponse, Settled
 from blueprints.api.endpoint import Router, grouped
-from blueprints.api.parsing import parse_id
 from blueprints.api.problems import serialize_problem
 from blueprints.api.raw_json import RawJson
 from blueprints.api.responses import ResponseModel, UtcTimestamp
@@ -57,7 +56,7 @@ from restante.inbox.leasing.exchange import ExchangeRequest, ExchangeResult, set
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlement, SettleOutcome
 from restante.inbox.runs import RunReport
 from restante.permissions.scopes import ScopeAction
-from restante.storage.ids import Prefix, decode_id
+from restante.storage.ids import Prefix, decode_id, parse_id
 from restante_server.extensions import app_state
 from restante_server.fairness.scheduler import pace
 

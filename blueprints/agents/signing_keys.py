@@ -14,14 +14,13 @@ from blueprints.api.call import ApiRequest
 from blueprints.api.endpoint import Router
 from blueprints.api.fields import RequestModel
 from blueprints.api.idempotency import reject_idempotency_key
-from blueprints.api.parsing import parse_id
 from blueprints.api.responses import OptionalText, ResponseModel, UtcTimestamp
 from restante.accounts.enrollment import require_fresh_token
 from restante.auth.signatures.signing_keys import list_live_keys, revoke_key
 from restante.errors import TokenTooOld, TooManyKeys
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
-from restante.storage.ids import Prefix
+from restante.storage.ids import Prefix, parse_id
 from restante_server.extensions import app_state
 
 router = Router(agents, tag="Signing keys")

@@ -27,7 +27,7 @@ from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router, run_as_caller
 from blueprints.api.fields import JSON_INT, MAX_INT64, RequestModel, Slug
-from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
+from blueprints.api.idempotency import run_once
 from blueprints.api.middleware import get_event_traceparent
 from blueprints.api.parsing import RAW_FIELDS, idempotency_key, rewrite_pointers
 from blueprints.api.problems import serialize_problem
@@ -273,7 +273,7 @@ _PUBLISHED_EXAMPLE = {
             "publish": [_PUBLISHED_EXAMPLE],
         }
     },
-    problems=(TurnConflict, *IDEMPOTENCY_PROBLEMS, InboxFull, PayloadTooLarge),
+    problems=(TurnConflict, InboxFull, PayloadTooLarge),
     idempotent=True,
     traced=True,
     body_limit=BodyLimit.BATCH,

@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from blueprints.api.call import NO_STORE, ApiRequest
 from blueprints.api.parsing import idempotency_key
-from restante.errors import IdempotencyInFlight, IdempotencyKeyReused, ValidationFailed
+from restante.errors import ValidationFailed
 from restante.inbox.json_text import iter_members
 from restante.inbox.publishing.idempotency import (
     RequestKey,
@@ -22,7 +22,6 @@ from restante.session import Session
 Result = TypeVar("Result")
 
 REPLAY_HEADERS = {**NO_STORE, "Idempotency-Replayed": "true"}
-IDEMPOTENCY_PROBLEMS = (IdempotencyKeyReused, IdempotencyInFlight)
 
 
 def run_once(

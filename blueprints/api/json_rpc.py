@@ -132,11 +132,6 @@ def check_origin(http_request: Request, hint: str = "") -> None:
         )
 
 
-def read_body(call: ApiRequest, raw: frozenset[str]) -> dict[str, Any]:
-    """Read a body of one payload plus 64 KiB, and parse it with `parse_body`."""
-    return parse_body(read_text(call), raw)
-
-
 def read_text(call: ApiRequest) -> bytes:
     """Read a body of one payload plus 64 KiB. Raises ParseError if it is empty or incomplete."""
     try:

@@ -27,10 +27,9 @@ from restante.accounts.names import (
     REASON_PATTERN,
 )
 from restante.coordination.memory import Precondition
-from restante.errors import NotFound, PayloadTooLarge, ValidationFailed
+from restante.errors import PayloadTooLarge, ValidationFailed
 from restante.inbox.titles import TITLE_MESSAGE, TITLE_PATTERN
 from restante.instrumentation import read_traceparent
-from restante.storage.ids import Prefix, decode_id
 from restante_server.extensions import app_state
 
 M = TypeVar("M", bound=BaseModel)
@@ -274,14 +273,6 @@ def read_query(request: Request, model: type[M], *, repeatable: Container[str] =
     except ValidationError as error:
         raise ValidationFailed(errors=_convert_errors(error, is_query=True)) from None
     return query
-
-
-def parse_id(prefix: Prefix, public_id: str) -> bytes:
-    """Decode an id from the path. Raises NotFound if it is malformed."""
-    raw_id = decode_id(prefix, public_id)
-    if raw_id is None:
-        raise NotFound
-    return raw_id
 
 
 def check_payload_size(text: bytes, pointer: str) -> bytes:

@@ -282,6 +282,7 @@ def install(app: Flask) -> None:
     app.register_error_handler(errors.RestanteError, _handle_restante_error)
     app.register_error_handler(HTTPException, handle_http_exception)
     app.register_error_handler(Exception, _handle_unexpected_error)
+    app.extensions[RAW_PROBLEM_EXTENSION] = render_raw_problem
 
 
 def _handle_restante_error(error: errors.RestanteError) -> Response:
@@ -334,11 +335,6 @@ def _handle_unexpected_error(error: Exception) -> Response:
 RAW_PROBLEM_EXTENSION = "restante.unread"
 _RAW_ERRORS: tuple[type[RestanteError], ...] = (InternalError, *UnreadableRequest.__subclasses__())
 _RAW_ERROR_BY_STATUS = {PROBLEM_TYPES[error].status: error for error in _RAW_ERRORS}
-
-
-def install_raw_problems(app: Flask) -> None:
-    """Store `render_raw_problem` in `app.extensions`, where the gunicorn worker finds it."""
-    app.extensions[RAW_PROBLEM_EXTENSION] = render_raw_problem
 
 
 def render_raw_problem(status: int) -> bytes:

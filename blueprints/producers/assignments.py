@@ -12,7 +12,7 @@ from blueprints.api.auth import PUBLISH_ACCESS, any_of
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
-from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
+from blueprints.api.idempotency import run_once
 from blueprints.api.parsing import check_payload_size
 from blueprints.api.responses import ResponseModel, UtcTimestamp
 from blueprints.api.schemas import StoredResult
@@ -245,12 +245,7 @@ class CancelAssignmentRequest(fields.RequestModel):
     },
     response_examples={"created": ASSIGNMENT_EXAMPLE},
     status=201,
-    problems=(
-        errors.RecipientRefused,
-        errors.InboxFull,
-        errors.PayloadTooLarge,
-        *IDEMPOTENCY_PROBLEMS,
-    ),
+    problems=(errors.RecipientRefused, errors.InboxFull, errors.PayloadTooLarge),
     idempotent=True,
     body_limit=BodyLimit.PAYLOAD,
 )

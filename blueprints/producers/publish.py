@@ -21,9 +21,9 @@ from blueprints.api.auth import PUBLISH_ACCESS, any_of
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import BYTES_PER_EVENT, Router, grouped
-from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, get_request_key
+from blueprints.api.idempotency import get_request_key
 from blueprints.api.middleware import get_event_traceparent, record_published
-from blueprints.api.parsing import parse_id, rewrite_pointers
+from blueprints.api.parsing import rewrite_pointers
 from blueprints.api.responses import NextPageToken, ResponseModel, UtcTimestamp
 from blueprints.api.schemas import LastError, LastProgress, Producer, Status, StoredResult
 from blueprints.producers.schemas import (
@@ -51,16 +51,11 @@ from restante.lifecycle import CANCEL_REQUESTED
 from restante.permissions.scopes import ScopeAction, TenantScope
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id
+from restante.storage.ids import Prefix, decode_id, parse_id
 from restante.storage.transaction import run_before_commit
 from restante_server.extensions import app_state
 
-PUBLISH_ERRORS = (
-    errors.RecipientRefused,
-    *IDEMPOTENCY_PROBLEMS,
-    errors.InboxFull,
-    errors.PayloadTooLarge,
-)
+PUBLISH_ERRORS = (errors.RecipientRefused, errors.InboxFull, errors.PayloadTooLarge)
 PUBLISH_DESCRIPTION = (
     "The request is atomic: the server stores all of the events or none. It can create up to "
     f"{MAX_EVENTS:,} events with {MAX_TOTAL_BYTES // 2**20} MiB of payloads, counting each "

@@ -13,7 +13,7 @@ from blueprints.api.auth import PUBLISH_ACCESS, any_of
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
-from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
+from blueprints.api.idempotency import run_once
 from blueprints.api.parsing import RAW_FIELDS
 from blueprints.api.raw_json import RawJson
 from blueprints.producers.blueprint import coordination
@@ -117,7 +117,7 @@ ROOM_EXAMPLE: dict[str, Any] = {
     },
     response_examples={"created": ROOM_EXAMPLE},
     status=201,
-    problems=(LimitReached, RecipientRefused, *IDEMPOTENCY_PROBLEMS),
+    problems=(LimitReached, RecipientRefused),
     idempotent=True,
 )
 def create_room(session: Session, call: ApiRequest, body: CreateRoomRequest) -> ApiResponse[Room]:
@@ -304,7 +304,7 @@ POST_EXAMPLE: dict[str, Any] = {
     },
     response_examples={"created": POST_EXAMPLE},
     status=201,
-    problems=(*IDEMPOTENCY_PROBLEMS, InboxFull, PayloadTooLarge),
+    problems=(InboxFull, PayloadTooLarge),
     idempotent=True,
     body_limit=BodyLimit.PAYLOAD,
 )

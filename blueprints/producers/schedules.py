@@ -17,7 +17,7 @@ from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.fields import ListQuery, PrintableText, RequestModel
-from blueprints.api.idempotency import IDEMPOTENCY_PROBLEMS, run_once
+from blueprints.api.idempotency import run_once
 from blueprints.api.responses import NextPageToken, PageItems, PublicId, ResponseModel, UtcTimestamp
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.schemas import AddressedPublication, build_publications, list_addresses
@@ -200,13 +200,7 @@ SCHEDULE_EXAMPLE = {**SUMMARY_EXAMPLE, "event": EVENT_EXAMPLE}
     examples={"weekdays": {**TIMING_EXAMPLE, "event": EVENT_EXAMPLE}},
     response_examples={"created": {"schedule_id": SCHEDULE_ID, "next_at": NEXT_AT}},
     status=201,
-    problems=(
-        LimitReached,
-        RecipientRefused,
-        PayloadTooLarge,
-        ScheduleExists,
-        *IDEMPOTENCY_PROBLEMS,
-    ),
+    problems=(LimitReached, RecipientRefused, PayloadTooLarge, ScheduleExists),
     idempotent=True,
 )
 def create_schedule(
@@ -218,14 +212,7 @@ def create_schedule(
     def create() -> dict[str, Any]:
         with _build_event(session, call, body.event) as publication:
             schedule_id = manage.create_schedule(
-                session,
-                creator,
-                call.audit,
-                publication,
-                name=body.name,
-                cron=body.cron,
-                timezone=body.timezone,
-                coalesce=body.coalesce,
+                session, creator, call.audit, publication, **body.model_dump(exclude={"event"})
             )
         return CreatedSchedule.of(manage.get_schedule(session, creator, schedule_id)).to_dict()
 

@@ -25,7 +25,7 @@ from restante.sources.delivery import describe_delivery
 from restante.sources.manage import load_receiving_source
 from restante.sources.places import Headers
 from restante.sources.receive import SourceVerifier, load_verifier, receive_delivery
-from restante.storage.ids import Prefix, decode_id
+from restante.storage.ids import Prefix, parse_id
 from restante_server.extensions import app_state
 from restante_server.fairness.scheduler import end_turn, pace
 from restante_server.fairness.semaphore import Owner
@@ -57,8 +57,7 @@ class _VerifiedRequest(NamedTuple):
 @requires(public("authenticated by the provider's signature"))
 def receive_webhook(source_id: str) -> Response:
     """Publish a provider's delivery, and return 200 once it is committed."""
-    if (raw_id := decode_id(Prefix.SOURCE, source_id)) is None:
-        raise errors.NotFound
+    raw_id = parse_id(Prefix.SOURCE, source_id)
     try:
         verified = admit_caller(request, lambda: _verify(raw_id), _VerifiedRequest.get_owner)
         return ApiResponse(_receive(verified)).to_flask()

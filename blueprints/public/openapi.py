@@ -61,6 +61,7 @@ COMMON_ERRORS = (
     errors.RateLimited,
     *SERVER_ERRORS,
 )
+IDEMPOTENCY_ERRORS = (errors.IdempotencyKeyReused, errors.IdempotencyInFlight)
 BODY_ERRORS = (MalformedJson, BodyTooLarge, UnsupportedMediaType)
 
 COMPONENT_HEADERS: dict[str, Any] = {
@@ -132,7 +133,9 @@ def build_responses(endpoint: Endpoint, content: dict[str, Any]) -> dict[str, An
     body_errors = BODY_ERRORS if endpoint.body is not None else ()
     is_paged = "page_token" in endpoint.handler.query.model_fields
     page_errors = (errors.PageTokenInvalid,) if is_paged else ()
-    return responses | problem_responses((*body_errors, *page_errors, *endpoint.problems))
+    key_errors = IDEMPOTENCY_ERRORS if endpoint.idempotent else ()
+    extra_errors = (*body_errors, *page_errors, *endpoint.problems, *key_errors)
+    return responses | problem_responses(extra_errors)
 
 
 def problem_responses(

@@ -20,6 +20,8 @@ from typing import Any
 
 from sqlalchemy import ColumnElement
 
+from restante.errors import NotFound
+
 
 class Prefix(StrEnum):
     """The part of a public id before the underscore, which gives the type of resource."""
@@ -105,6 +107,14 @@ def decode_id(prefix: Prefix, text: str) -> bytes | None:
     except ValueError:
         return None
     return raw if raw.hex() == digits else None
+
+
+def parse_id(prefix: Prefix, public_id: str) -> bytes:
+    """Decode an id from the path. Raises NotFound if it is malformed."""
+    raw_id = decode_id(prefix, public_id)
+    if raw_id is None:
+        raise NotFound
+    return raw_id
 
 
 _SELF_TEST_PREFIX = b"\x00doc"

@@ -15,11 +15,11 @@ from sqlalchemy import Select, and_, or_, select, update
 
 from restante.accounts.operators import Administrator
 from restante.egress.errors import CallFailed, EgressRefused
-from restante.errors import CallbackConflict, NotFound
+from restante.errors import CallbackConflict
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.session import Session
-from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.ids import Prefix, encode_id, parse_id
 from restante.storage.loading import RowLoader, count_rows
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import principal
@@ -247,7 +247,7 @@ def find_callback(
     session: Session, tenant_id: bytes, public_id: str, *, agent_id: bytes | None = None
 ) -> Callback:
     """Return a callback of the tenant, and of `agent_id` if given. Raises NotFound, also if removed."""
-    return _find(session, tenant_id, decode_callback_id(public_id), agent_id=agent_id)
+    return _find(session, tenant_id, parse_id(Prefix.CALLBACK, public_id), agent_id=agent_id)
 
 
 def lock_callback(
@@ -263,14 +263,6 @@ def lock_callback(
 def update_callback(session: Session, callback_id: bytes, **values: Any) -> None:
     """Set columns of a callback that the transaction has locked."""
     session.execute(update(callback).filter_by(callback_id=callback_id).values(values))
-
-
-def decode_callback_id(public_id: str) -> bytes:
-    """Decode a callback's public id, or raise NotFound if it is malformed."""
-    callback_id = decode_id(Prefix.CALLBACK, public_id)
-    if callback_id is None:
-        raise NotFound
-    return callback_id
 
 
 def list_agent_callbacks(

@@ -15,11 +15,10 @@ from sqlalchemy import Select, select
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
-from restante.errors import NotFound
 from restante.permissions.roles import Permission
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.ids import Prefix, encode_id, parse_id
 from restante.storage.loading import fetch_one
 from restante.storage.tables.webhooks import callback_attempt, callback_response
 from restante.webhooks.attempts import ATTEMPTS, DeliveryAttempt, disclose_attempt, may_diagnose
@@ -60,9 +59,7 @@ def read_attempt(
     if with_excerpt:
         admin.require(Permission.CALLBACKS_DEBUG)
         admin.require(Permission.PAYLOADS_UNREDACTED)  # Redaction rules cannot match free text.
-    raw_id = decode_id(Prefix.ATTEMPT, attempt_id)
-    if raw_id is None:
-        raise NotFound
+    raw_id = parse_id(Prefix.ATTEMPT, attempt_id)
     query = ATTEMPTS.select(callback_attempt.c.callback_id, callback_attempt.c.request_headers)
     row = fetch_one(session, query.where(callback_attempt.c.attempt_id == raw_id))
     hook = find_callback(session, admin.tenant_id, encode_id(Prefix.CALLBACK, row.callback_id))

@@ -22,7 +22,7 @@ from restante.inbox.timers import end_retry_delays
 from restante.permissions.roles import Permission
 from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
-from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.ids import Prefix, encode_id, new_id, parse_id
 from restante.storage.tables.webhooks import callback
 from restante.storage.transaction import Database
 from restante.webhooks import callbacks
@@ -82,9 +82,7 @@ def prepare_test(
         RateLimited: The callback has had too many tests and retries.
     """
     admin.require(Permission.CALLBACKS_DEBUG)
-    hook = callbacks.lock_callback(
-        session, admin.tenant_id, callbacks.decode_callback_id(public_id)
-    )
+    hook = callbacks.lock_callback(session, admin.tenant_id, parse_id(Prefix.CALLBACK, public_id))
     if not hook.is_approved:
         raise CallbackConflict("Only an approved webhook can receive a test delivery.")
     now = database_now(session)

@@ -21,9 +21,9 @@ from restante.errors import ValidationFailed
 from restante.permissions.roles import Permission
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.ids import Prefix, encode_id, new_id, parse_id
 from restante.storage.tables.webhooks import callback_secret
-from restante.webhooks.callbacks import decode_callback_id, lock_callback
+from restante.webhooks.callbacks import lock_callback
 
 PREFIX = "whsec_"
 MIN_SECRET_BYTES = 32
@@ -145,7 +145,7 @@ def rotate_secret(
         The secret, which is shown only once, and the time until which the previous one also signs.
     """
     admin.require(Permission.CALLBACKS_WRITE)
-    hook = lock_callback(session, admin.tenant_id, decode_callback_id(public_id))
+    hook = lock_callback(session, admin.tenant_id, parse_id(Prefix.CALLBACK, public_id))
     secret = PREFIX + b64encode(randomness.token_bytes(KEY_BYTES)).decode()
     now = database_now(session)
     secrets.add(session, hook.id, secret, now=now)
