@@ -7,7 +7,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from enum import StrEnum
 
 from restante.auth.access_tokens import Claims
@@ -134,28 +134,24 @@ class Stream(Subscription):
         self.back_off(now)
 
 
+@dataclass(eq=False, repr=False)
 class OpenStreams:
     """The open streams of this process, up to `limit`.
 
     A ninth stream for one recipient replaces the oldest.
     """
 
-    def __init__(
-        self,
-        hub: Hub,
-        *,
-        limit: int,
-        heartbeat_seconds: float,
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
-        self.hub = hub
-        self.limit = limit
-        self.heartbeat_seconds = heartbeat_seconds
-        self.clock = clock
+    hub: Hub
+    _: KW_ONLY
+    limit: int
+    heartbeat_seconds: float
+    clock: Callable[[], float] = time.monotonic
+
+    def __post_init__(self) -> None:
         self._lock = threading.Lock()
         self._streams: dict[bytes, Stream] = {}
         self._by_tenant: Counter[bytes] = Counter()
-        hub.on_wake = self._on_wake
+        self.hub.on_wake = self._on_wake
 
     def __len__(self) -> int:
         return len(self._streams)

@@ -13,7 +13,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from math import inf
 
@@ -103,21 +103,17 @@ class Caller:
         return self.assumption.signer if self.signed else self.assumption.principal
 
 
+@dataclass(eq=False, repr=False)
 class Authenticator:
     """Turns access tokens into callers, and confirms the callers. Each process has one."""
 
-    def __init__(
-        self,
-        database: Database,
-        token_keys: TokenKeys,
-        signing_keys: SigningKeys,
-        *,
-        monotonic: Callable[[], float] = time.monotonic,
-    ) -> None:
-        self._database = database
-        self._token_keys = token_keys
-        self._signing_keys = signing_keys
-        self._monotonic = monotonic
+    database: Database
+    token_keys: TokenKeys
+    signing_keys: SigningKeys
+    _: KW_ONLY
+    monotonic: Callable[[], float] = time.monotonic
+
+    def __post_init__(self) -> None:
         self._clock_difference = 0.0
         self._public_keys: Mapping[str, OKPKey] = {}
         self._next_key_reload_at = -inf
@@ -214,8 +210,8 @@ class Authenticator:
             return None
         key = self._verifying_keys.get((principal_id, raw_id))
         if key is None:
-            load = partial(self._signing_keys.load_verifying_keys, principal_id=principal_id)
-            key = self._database.run(load).get(key_id)
+            load = partial(self.signing_keys.load_verifying_keys, principal_id=principal_id)
+            key = self.database.run(load).get(key_id)
             if key is None:
                 return None
             self._verifying_keys.put((principal_id, raw_id), key)
@@ -224,13 +220,13 @@ class Authenticator:
 
     def estimate_time(self) -> float:
         """Return the database's clock as Unix time, extrapolated from its last reading."""
-        return self._monotonic() + self._clock_difference
+        return self.monotonic() + self._clock_difference
 
     def _add_token(
         self, key: bytes | access_tokens.Claims, claims: access_tokens.Claims
     ) -> _KnownToken:
         """Cache a token, and evict old ones. Expired tokens would otherwise fill the cache."""
-        now = self._monotonic()
+        now = self.monotonic()
         self._tokens.evict_while(lambda old: now - old.added_at > access_tokens.LIFETIME_SECONDS)
         known = _KnownToken(token_state.TokenLookup(claims), now)
         self._tokens.put(key, known)
@@ -238,19 +234,19 @@ class Authenticator:
 
     def _set_clock(self, snapshot: token_state.Snapshot) -> None:
         if snapshot.now is not None:
-            self._clock_difference = snapshot.now - self._monotonic()
+            self._clock_difference = snapshot.now - self.monotonic()
 
     def _read_claims(self, token: str) -> access_tokens.Claims:
         """Verify a token's signature. An unknown key may be new, so it reloads the keys."""
-        issuer, keys = self._token_keys.issuer, self._public_keys
+        issuer, keys = self.token_keys.issuer, self._public_keys
         try:
             return access_tokens.read_claims(token, issuer=issuer, keys=keys)
         except access_tokens.UnknownTokenKey:
             with self._public_keys_lock:
-                if keys is self._public_keys and self._monotonic() >= self._next_key_reload_at:
-                    self._public_keys = self._database.run(self._token_keys.load_public_keys)
+                if keys is self._public_keys and self.monotonic() >= self._next_key_reload_at:
+                    self._public_keys = self.database.run(self.token_keys.load_public_keys)
                     if self._public_keys.keys() <= keys.keys():
-                        self._next_key_reload_at = self._monotonic() + KEY_RELOAD_SECONDS
+                        self._next_key_reload_at = self.monotonic() + KEY_RELOAD_SECONDS
         return access_tokens.read_claims(token, issuer=issuer, keys=self._public_keys)
 
     def _load(
@@ -270,7 +266,7 @@ class Authenticator:
                 raise
             return token.assumption, snapshot
 
-        return self._database.run(load)
+        return self.database.run(load)
 
     def _remember_rejection(
         self, token: _KnownToken, state: token_state.TokenState, error: Unauthenticated

@@ -18,7 +18,7 @@ import re
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from itertools import islice
 
 import h11
@@ -203,26 +203,19 @@ class EgressResponse:
         return 200 <= self.status < 300
 
 
+@dataclass(eq=False, repr=False)
 class Egress:
     """The client for all outbound requests. Do not use it while a transaction is open.
 
     `before_wait` is called at the start of each check or request.
     """
 
-    def __init__(
-        self,
-        policy: Policy,
-        *,
-        resolver: Resolver,
-        connect: Connect,
-        clock: Clock = time.monotonic,
-        before_wait: Callable[[], None] = lambda: None,
-    ) -> None:
-        self._before_wait = before_wait
-        self.policy = policy
-        self._resolver = resolver
-        self._connect = connect
-        self._clock = clock
+    policy: Policy
+    _: KW_ONLY
+    resolver: Resolver
+    connect: Connect
+    clock: Clock = time.monotonic
+    before_wait: Callable[[], None] = lambda: None
 
     def check(
         self, url: str, *, purpose: Purpose = Purpose.CALLBACK, seconds: float = LOOKUP_SECONDS
@@ -233,7 +226,7 @@ class Egress:
             EgressRefused: The policy does not allow the URL or one of its addresses.
             CallFailed: The DNS lookup failed.
         """
-        return self._resolve_route(url, purpose, Deadline(seconds, self._clock))
+        return self._resolve_route(url, purpose, Deadline(seconds, self.clock))
 
     def probe(self, url: str, *, purpose: Purpose = Purpose.CALLBACK) -> Address:
         """Connect to a URL's host and verify its certificate, but send no request.
@@ -245,7 +238,7 @@ class Egress:
             EgressRefused: The policy does not allow the URL or one of its addresses.
             CallFailed: The lookup, the connection or the TLS handshake failed.
         """
-        deadline = Deadline(TOTAL_SECONDS, self._clock)
+        deadline = Deadline(TOTAL_SECONDS, self.clock)
         route = self._resolve_route(url, purpose, deadline)
         address, connection = self._open_connection(route, deadline)
         connection.close()
@@ -279,8 +272,8 @@ class Egress:
             CallFailed: The lookup, the connection or the exchange failed.
             ValueError: The method or a header is not allowed.
         """
-        started_at = self._clock()
-        deadline = Deadline(total_seconds, self._clock)
+        started_at = self.clock()
+        deadline = Deadline(total_seconds, self.clock)
         with _wrap_unexpected_errors():
             route = self._resolve_route(url, purpose, deadline)
         all_headers = {"User-Agent": f"Restante/{__version__}", **headers}
@@ -290,9 +283,9 @@ class Egress:
             address, connection = self._open_connection(route, deadline)
         try:
             if before_send is not None:
-                hook_started_at = self._clock()
+                hook_started_at = self.clock()
                 before_send()
-                hook_seconds = self._clock() - hook_started_at
+                hook_seconds = self.clock() - hook_started_at
                 deadline.extend(hook_seconds)
                 started_at += hook_seconds
             with _wrap_unexpected_errors():
@@ -309,15 +302,15 @@ class Egress:
             truncated=response.truncated,
             address=address,
             certificate=connection.certificate,
-            seconds=self._clock() - started_at,
+            seconds=self.clock() - started_at,
         )
 
     def _resolve_route(self, url: str, purpose: Purpose, deadline: Deadline) -> CheckedRoute:
         target = check_url(url, self.policy, purpose=purpose)
-        self._before_wait()
+        self.before_wait()
         if target.literal is not None:
             return CheckedRoute(target, (target.literal,))
-        resolved = self._resolver(target.host, target.port, deadline.next_timeout(LOOKUP_SECONDS))
+        resolved = self.resolver(target.host, target.port, deadline.next_timeout(LOOKUP_SECONDS))
         return CheckedRoute(target, check_addresses(target, resolved, self.policy, purpose=purpose))
 
     def _open_connection(
@@ -327,7 +320,7 @@ class Egress:
         last_error = CallFailed(FailureCause.CONNECT, "the host has no IP address to connect to")
         for address in route.addresses[:MAX_ADDRESSES_TRIED]:
             try:
-                return address, self._connect(address, route.target, deadline)
+                return address, self.connect(address, route.target, deadline)
             except CallFailed as error:
                 if error.cause is not FailureCause.CONNECT:
                     raise

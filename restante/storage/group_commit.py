@@ -15,6 +15,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, Hashable, Sequence
+from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeVar
 
 from restante.errors import OutcomeUnknown, Overloaded, RestanteError
@@ -66,6 +67,7 @@ class _Waiter:
         self.wake.acquire()
 
 
+@dataclass(eq=False, repr=False)
 class GroupCommitter:
     """The queues that combine one process's concurrent requests into shared transactions.
 
@@ -78,17 +80,12 @@ class GroupCommitter:
         on_postponed: Called before the calling request waits for a locked inbox.
     """
 
-    def __init__(
-        self,
-        database: Database,
-        let_others_arrive: Callable[[], None] = lambda: None,
-        get_partition: Callable[[], Hashable] = lambda: None,
-        on_postponed: Callable[[], None] = lambda: None,
-    ) -> None:
-        self._database = database
-        self._let_others_arrive = let_others_arrive
-        self._get_partition = get_partition
-        self._on_postponed = on_postponed
+    database: Database
+    let_others_arrive: Callable[[], None] = lambda: None
+    get_partition: Callable[[], Hashable] = lambda: None
+    on_postponed: Callable[[], None] = lambda: None
+
+    def __post_init__(self) -> None:
         self._mutex = threading.Lock()
         # A queue exists while one of its groups is running.
         self._queues: dict[_QueueId, list[_Waiter]] = {}
@@ -106,16 +103,16 @@ class GroupCommitter:
             RestanteError: The operation's error for this request, or an error of `Database.run`.
         """
         outcome: Any = _RUN_ALONE
-        partition = self._get_partition()
+        partition = self.get_partition()
         if size <= MAX_GROUP_SIZE:
             outcome = self._run_queued((operation, None, partition), _Waiter(request, size))
         if isinstance(outcome, Postponed):
-            self._on_postponed()
+            self.on_postponed()
             outcome = self._run_queued(
                 (operation, outcome.waits_for, partition), _Waiter(request, size)
             )
         if outcome is _RUN_ALONE:
-            (outcome,) = self._database.run(lambda session: operation(session, [request]))
+            (outcome,) = self.database.run(lambda session: operation(session, [request]))
         if isinstance(outcome, RestanteError):
             raise outcome
         result: Result = outcome
@@ -137,7 +134,7 @@ class GroupCommitter:
             if waiter.outcome is not _LEAD:
                 # No outcome means that the leader was interrupted, possibly during its COMMIT.
                 return OutcomeUnknown() if waiter.outcome is _WAITING else waiter.outcome
-            self._let_others_arrive()
+            self.let_others_arrive()
             self._fill_group(queue_id, group)
             own, *others = self._run_group(queue_id, [member.request for member in group])
             for member, outcome in zip(group[1:], others, strict=True):
@@ -175,7 +172,7 @@ class GroupCommitter:
     def _run_group(self, queue_id: _QueueId, requests: Sequence[Any]) -> Sequence[Any]:
         operation, waits_for, _ = queue_id
         try:
-            return self._database.run(
+            return self.database.run(
                 lambda session: operation(session, requests), wait=waits_for is not None
             )
         except (Overloaded, OutcomeUnknown) as error:

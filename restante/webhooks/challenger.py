@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import AuditContext
@@ -75,23 +75,18 @@ class RegistrationKey:
     request_hash: bytes
 
 
+@dataclass(eq=False, repr=False)
 class Challenger:
     """The runner of challenges. Create one per process, and call it with no transaction open."""
 
-    def __init__(
-        self,
-        database: Database,
-        egress: Egress,
-        secrets: CallbackSecrets,
-        *,
-        sleep: Sleep = time.sleep,
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
-        self.secrets = secrets
-        self.egress = egress
-        self.sleep = sleep
-        self._database = database
-        self._clock = clock
+    database: Database
+    egress: Egress
+    secrets: CallbackSecrets
+    _: KW_ONLY
+    sleep: Sleep = time.sleep
+    clock: Callable[[], float] = time.monotonic
+
+    def __post_init__(self) -> None:
         self._slots = threading.BoundedSemaphore(MAX_CONCURRENT_CHALLENGES)
 
     @property
@@ -131,7 +126,7 @@ class Challenger:
             return pending
 
         with self.acquire_slot():
-            pending = self._database.run(begin)
+            pending = self.database.run(begin)
             if isinstance(pending, Callback):
                 return pending, True
             return self.finish(agent.tenant_id, pending, audit=audit), False
@@ -139,7 +134,7 @@ class Challenger:
     def rechallenge(self, agent: Principal, callback_id: bytes, *, audit: AuditContext) -> Callback:
         """Challenge one of the agent's callbacks again. Raises NotFound and the errors of `register`."""
         with self.acquire_slot():
-            challenge = self._database.run(
+            challenge = self.database.run(
                 lambda s: registration.restart_challenge(
                     s, agent.tenant_id, callback_id, self.secrets, agent_id=agent.id
                 )
@@ -157,7 +152,7 @@ class Challenger:
             )
 
         with self.acquire_slot():
-            return self.finish(admin.tenant_id, self._database.run(begin), audit=admin.audit)
+            return self.finish(admin.tenant_id, self.database.run(begin), audit=admin.audit)
 
     def change(
         self,
@@ -181,18 +176,18 @@ class Challenger:
             return pending or lock_callback(session, agent.tenant_id, hook.id)
 
         with self.acquire_slot():
-            pending = self._database.run(begin)
+            pending = self.database.run(begin)
             if isinstance(pending, Callback):
                 return pending
             return self.finish(agent.tenant_id, pending, audit=audit)
 
     def finish(self, tenant_id: bytes, challenge: Challenge, *, audit: AuditContext) -> Callback:
         """Send a challenge and record its result. Raises ChallengeFailed if it fails."""
-        started = self._clock()
+        started = self.clock()
         result = self.post(challenge)
         if result.reason is ChallengeFailure.UNREACHABLE:
             self.pad_failure_time(started)
-        hook = self._database.run(
+        hook = self.database.run(
             lambda s: approval.record_challenge(s, tenant_id, challenge, result, audit=audit)
         )
         if hook.challenge_reason is not None:
@@ -226,12 +221,12 @@ class Challenger:
     ) -> Callback:
         """Check a callback's URL again, then approve or resume it. See `check_url` and `apply_decision`."""
         approval.check_reason(reason)
-        hook, needs_change = self._database.run(
+        hook, needs_change = self.database.run(
             lambda s: approval.check_decision(s, admin, public_id, transition)
         )
         if needs_change:
             self.check_url(hook.url)
-        return self._database.run(
+        return self.database.run(
             lambda s: approval.apply_decision(
                 s, admin, public_id, transition, reason=reason, url=hook.url
             )
@@ -244,7 +239,7 @@ class Challenger:
             CallbackRefused: The URL itself is not allowed.
             ChallengeFailed: The host does not resolve, or its addresses are not allowed.
         """
-        started = self._clock()
+        started = self.clock()
         registration.check_callback_url(url, self.policy)
         try:
             self.egress.check(url)
@@ -271,7 +266,7 @@ class Challenger:
 
     def pad_failure_time(self, started: float) -> None:
         """Sleep until `UNREACHABLE_SECONDS` after `started`."""
-        self.sleep(max(0.0, started + UNREACHABLE_SECONDS - self._clock()))
+        self.sleep(max(0.0, started + UNREACHABLE_SECONDS - self.clock()))
 
 
 def describe_egress_error(error: EgressRefused | CallFailed) -> str:

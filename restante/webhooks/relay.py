@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import Protocol, TypeVar
 
@@ -98,31 +98,23 @@ ParallelMap = Callable[
 """A function that runs the deliveries of a batch. The built-in `map` runs them sequentially."""
 
 
+@dataclass(eq=False, repr=False)
 class Relay:
     """The sender of webhooks. Create one per process, and call it with no transaction open."""
 
-    def __init__(
-        self,
-        database: Database,
-        egress: Egress,
-        secrets: CallbackSecrets,
-        keys: ServerKeys,
-        *,
-        map_parallel: ParallelMap = map,
-        tracing: Tracing = untraced,
-        clock: Callable[[], float] = time.monotonic,
-        sleep: Callable[[float], None] = time.sleep,
-    ) -> None:
-        self.database = database
-        self._egress = egress
-        self._secrets = secrets
-        self._keys = keys
-        self._map_parallel = map_parallel
-        self._tracing = tracing
+    database: Database
+    egress: Egress
+    secrets: CallbackSecrets
+    keys: ServerKeys
+    _: KW_ONLY
+    map_parallel: ParallelMap = map
+    tracing: Tracing = untraced
+    clock: Callable[[], float] = time.monotonic
+    sleep: Callable[[float], None] = time.sleep
+
+    def __post_init__(self) -> None:
         self._transaction_slots = threading.BoundedSemaphore(MAX_TRANSACTIONS)
-        self._clock = clock
-        self._sleep = sleep
-        self._challenger = Challenger(database, egress, secrets)
+        self._challenger = Challenger(self.database, self.egress, self.secrets)
 
     def acquire_leases(self, capacity: scheduler.Capacity) -> scheduler.AcquiredLeases:
         """Lease as many due callbacks as `capacity` allows."""
@@ -134,8 +126,8 @@ class Relay:
         Stops when nothing is left, a delivery fails, or the lease reaches its limit of time or
         deliveries.
         """
-        started, sent, concurrency = self._clock(), 0, lease.concurrency
-        while sent < MAX_DELIVERIES_PER_LEASE and self._clock() - started < MAX_CLAIMING_SECONDS:
+        started, sent, concurrency = self.clock(), 0, lease.concurrency
+        while sent < MAX_DELIVERIES_PER_LEASE and self.clock() - started < MAX_CLAIMING_SECONDS:
             try:
                 batch = self._prepare(lease, concurrency)
             except LeaseEnded:
@@ -151,7 +143,7 @@ class Relay:
             deliver = partial(
                 self._deliver, lease, final_concurrency=concurrency if is_final else None
             )
-            reports = list(self._map_parallel(deliver, batch.deliveries))
+            reports = list(self.map_parallel(deliver, batch.deliveries))
             sent += len(reports)
             if not all(report.continues for report in reports):
                 return sent
@@ -173,15 +165,15 @@ class Relay:
 
     def post(self, lease: scheduler.CallbackLease, delivery: Delivery) -> DeliveryResult:
         """Send one delivery. The egress policy checks the URL every time. Raises LeaseEnded."""
-        with self._tracing(lease, delivery) as span:
+        with self.tracing(lease, delivery) as span:
             result = send_signed(
-                self._egress,
+                self.egress,
                 lease.callback,
                 delivery,
                 carries_event=delivery.event_id is not None,
                 traceparent=span.traceparent,
                 before_send=partial(self._check_lease, lease),
-                clock=self._clock,
+                clock=self.clock,
             )
             span.record_result(result)
         return result
@@ -207,7 +199,7 @@ class Relay:
         """Challenge one callback, and return whether a challenge was sent."""
         try:
             challenge = self.database.run(
-                lambda s: restart_challenge(s, tenant_id, callback_id, self._secrets, agent_id=None)
+                lambda s: restart_challenge(s, tenant_id, callback_id, self.secrets, agent_id=None)
             )
         except (RateLimited, NotFound, CallbackConflict):
             return False  # The challenge is due again in 15 minutes.
@@ -220,7 +212,7 @@ class Relay:
 
     def _prepare(self, lease: scheduler.CallbackLease, limit: int) -> DeliveryBatch:
         return self._run_with_retry(
-            lambda s: prepare_batch(s, lease, self._keys, self._secrets, limit=limit)
+            lambda s: prepare_batch(s, lease, self.keys, self.secrets, limit=limit)
         )
 
     def _check_lease(self, lease: scheduler.CallbackLease) -> None:
@@ -250,14 +242,14 @@ class Relay:
 
     def _run_with_retry(self, work: Callable[[Session], T]) -> T:
         """Run a transaction, retrying a busy database, because an unrecorded delivery is sent again."""
-        started = self._clock()
+        started = self.clock()
         while True:
             try:
                 return self._run(work)
             except Overloaded:
-                if self._clock() - started >= DATABASE_RETRY_SECONDS:
+                if self.clock() - started >= DATABASE_RETRY_SECONDS:
                     raise
-                self._sleep(random.uniform(0.1, 1.0))  # noqa: S311 - Jitter needs no secure randomness.
+                self.sleep(random.uniform(0.1, 1.0))  # noqa: S311 - Jitter needs no secure randomness.
 
     def _run(self, work: Callable[[Session], T]) -> T:
         with self._transaction_slots:
