@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterable, Sequence
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 
 import psutil
@@ -51,6 +51,10 @@ _DELIVERY_BUCKETS_MS = (
 _COMPLETION_BUCKETS_SECONDS = (0.1, 0.5, 1, 5, 15, 60, 300, 900, 3_600, 14_400, 86_400)
 _LAG_BUCKETS_SECONDS = (0.5, 1, 2, 5, 15, 60, 300, 3_600, 86_400)
 _REQUEST_BUCKETS_SECONDS = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 30)
+
+
+_histogram = partial(Histogram, registry=_REGISTRY)
+_gauge = partial(Gauge, registry=_REGISTRY)
 
 
 def _counter(name: str, description: str, *labels: str) -> Counter:
@@ -106,31 +110,27 @@ for _metric, _values in {
     for _value in _values:  # Export each series from zero, so that rate() sees the first increase.
         COUNTERS[_metric].labels(_value)
 HISTOGRAMS = {
-    EngineMetric.DELIVERED_MS: Histogram(
+    EngineMetric.DELIVERED_MS: _histogram(
         "delivery_latency_ms",
         "Milliseconds from when an event became available until it was completed.",
         buckets=_DELIVERY_BUCKETS_MS,
-        registry=_REGISTRY,
     ),
-    EngineMetric.COMPLETED_SECONDS: Histogram(
+    EngineMetric.COMPLETED_SECONDS: _histogram(
         "completion_seconds",
         "Seconds from an event's first claim until it was acknowledged.",
         buckets=_COMPLETION_BUCKETS_SECONDS,
-        registry=_REGISTRY,
     ),
-    EngineMetric.SCHEDULE_LAG_SECONDS: Histogram(
+    EngineMetric.SCHEDULE_LAG_SECONDS: _histogram(
         "schedule_lag_seconds",
         "Seconds from the time of a schedule's occurrence until it was published.",
         buckets=_LAG_BUCKETS_SECONDS,
-        registry=_REGISTRY,
     ),
 }
-REQUESTS = Histogram(
+REQUESTS = _histogram(
     "http_request_seconds",
     "HTTP request duration in seconds, excluding streams and long polls.",
     ("method", "route", "status"),
     buckets=_REQUEST_BUCKETS_SECONDS,
-    registry=_REGISTRY,
 )
 NOTIFICATIONS = _counter(
     "rings_total", "Notifications delivered to waiting streams and long polls."
@@ -154,22 +154,15 @@ QUEUE_TIMEOUTS = _counter(
 for _value in ("normal", "urgent", "liveness", "large", "memory", "connection"):
     QUEUE_SECONDS.labels(_value)
     QUEUE_TIMEOUTS.labels(_value)
-STREAMS = Gauge(
-    "streams_open",
-    "Open server-sent event streams.",
-    registry=_REGISTRY,
-    multiprocess_mode="livesum",
-)
-DATABASE_REWOUND = Gauge(
+STREAMS = _gauge("streams_open", "Open server-sent event streams.", multiprocess_mode="livesum")
+DATABASE_REWOUND = _gauge(
     "database_rewound",
     "1 while requests are refused because the database has lost commits, otherwise 0.",
-    registry=_REGISTRY,
     multiprocess_mode="livemax",
 )
-LEASE_EXPIRY_RATE = Gauge(
+LEASE_EXPIRY_RATE = _gauge(
     "lease_expiration_rate",
     "Expired leases per second, averaged over the last minute.",
-    registry=_REGISTRY,
     multiprocess_mode="livesum",
 )
 

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from restante.storage.ids import Prefix, encode_id
-from restante.webhooks.delivery import Delivery, DeliveryOutcome, DeliveryResult
+from restante.webhooks.delivery import Delivery, DeliveryResult
 from restante.webhooks.relay import DeliverySpan, Tracing, untraced
 from restante.webhooks.scheduler import CallbackLease
 
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 ENDPOINT_VARIABLES = ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT")
 FLUSH_TIMEOUT_SECONDS = 2.0
 """How long a process waits at exit for its remaining spans to be exported."""
-SUCCESSFUL_OUTCOMES = (DeliveryOutcome.DELIVERED, DeliveryOutcome.ACCEPTED)
 
 
 def is_tracing_configured(environ: Mapping[str, str]) -> bool:
@@ -123,5 +122,5 @@ class _TracedAttempt:
         self._span.set_attribute("restante.outcome", result.outcome.value)
         if result.status is not None:
             self._span.set_attribute("http.response.status_code", result.status)
-        if result.outcome not in SUCCESSFUL_OUTCOMES:
+        if not result.outcome.is_success:
             self._span.set_status(StatusCode.ERROR)

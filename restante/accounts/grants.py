@@ -334,11 +334,11 @@ def list_agent_grants(
         query = query.with_hint(principal, NAME_INDEX_HINT, "mysql")
     page = fetch_page(session, query, list_key, by=principal.c.name, limit=limit, token=token)
     grants = load_grants_by_principal(session, [row.principal_id for row in page.items])
-    agents = [
-        AgentGrants(row.principal_id, row.name, ClientStatus(row.status), grants[row.principal_id])
-        for row in page.items
-    ]
-    return Page(agents, page.next_token)
+    return page.map(
+        lambda row: AgentGrants(
+            row.principal_id, row.name, ClientStatus(row.status), grants[row.principal_id]
+        )
+    )
 
 
 def load_grants_by_principal(

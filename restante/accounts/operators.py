@@ -343,11 +343,7 @@ class Administrator:
             if self.scopes.isdisjoint(scopes):
                 raise InsufficientScope(scopes[0])
             return
-        matching = [
-            roles.RULES[permission]
-            for permission in permissions
-            if self.role in roles.RULES[permission].roles
-        ]
+        matching = [roles.RULES[p] for p in permissions if roles.role_allows(self.role, p)]
         if not matching:
             raise roles.permission_error(permissions[0])
         if not self.sudo and all(rule.requires_sudo for rule in matching):

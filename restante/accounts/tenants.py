@@ -43,6 +43,9 @@ class Tenant:
     status: TenantStatus = TenantStatus.ACTIVE
 
 
+_TENANTS = RowLoader(Tenant, tenant)
+
+
 def create_tenant(
     session: Session, name: str, *, require_signatures: bool, audit: AuditContext = IN_PROCESS
 ) -> Tenant:
@@ -89,15 +92,9 @@ def lookup_tenant(session: Session, text: str) -> Tenant | None:
     """Return the tenant with this public id or name, or None."""
     tenant_id = decode_id(Prefix.TENANT, text)
     condition = tenant.c.tenant_id == tenant_id if tenant_id else tenant.c.name == text
-    row = session.execute(
-        select(
-            tenant.c.tenant_id, tenant.c.name, tenant.c.require_signatures, tenant.c.status
-        ).where(condition)
-    ).one_or_none()
+    found = _TENANTS.first(session, _TENANTS.select().where(condition))
     # Compare again, because utf8mb4_bin ignores trailing spaces.
-    if row is None or not (tenant_id or row.name == text):
-        return None
-    return Tenant(row.tenant_id, row.name, row.require_signatures, TenantStatus(row.status))
+    return found if found and (tenant_id or found.name == text) else None
 
 
 def require_active_tenant(session: Session, tenant_id: bytes, caller_id: str) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any
 
@@ -155,7 +155,7 @@ def add_secret(
         raise _limit_error(client, MAX_SECRETS, "client secrets")
     raw_id = new_id()
     secret = add_client_secret(session, client.id, credential_id=raw_id)
-    return _audit_and_load(session, admin, client, raw_id, CLIENT_SECRET, secret=secret)
+    return replace(_audit_and_load(session, admin, client, raw_id, CLIENT_SECRET), secret=secret)
 
 
 def rotate_secret(
@@ -289,17 +289,11 @@ def _limit_error(client: Client, limit: int, noun: str) -> TooManyKeys:
 
 
 def _audit_and_load(
-    session: Session,
-    admin: Administrator,
-    client: Client,
-    raw_id: bytes,
-    kind: str,
-    *,
-    secret: str | None = None,
+    session: Session, admin: Administrator, client: Client, raw_id: bytes, kind: str
 ) -> Credential:
     name = encode_id(Prefix.KEY, raw_id)
     admin.record(session, Action.CREDENTIAL_CREATE, client.public_id, reason=f"{kind} {name}")
-    return _CREDENTIALS.build(fetch_one(session, _select_by_id(client, raw_id)), secret=secret)
+    return _CREDENTIALS.one(session, _select_by_id(client, raw_id))
 
 
 _EXPIRES_AT = refresh_family.c.expires_at

@@ -146,7 +146,7 @@ def _handle_quarantined(session: Session, row: Assignment, failure: failures.Fai
 
 def _reroute(session: Session, row: Assignment, cause: str) -> bytes | None:
     """Send the work to the next candidate. Return the event id, or None if the assignment ends."""
-    if row.deadline_at is not None and row.deadline_at <= database_now(session):
+    if has_passed(row.deadline_at, database_now(session)):
         end_assignment(session, row, AssignmentState.EXPIRED, reason=cause)
         return None
     candidates, chosen, reason = _choose_next_candidate(session, row)

@@ -84,9 +84,14 @@ def discard(
     transitions.apply_trigger(session, locked, Trigger.DISCARD, note=reason, actor=actor)
 
 
+def is_removed(session: Session, agent_id: bytes) -> bool:
+    """Return whether an agent was removed."""
+    return session.scalar(select(principal.c.status).filter_by(principal_id=agent_id)) == "removed"
+
+
 def check_recipient_exists(session: Session, recipient_id: bytes) -> None:
     """Raise RecipientGone if the agent was removed."""
-    if session.scalar(_AGENT_STATUS, {"agent": recipient_id}) == "removed":
+    if is_removed(session, recipient_id):
         raise RecipientGone
 
 
@@ -130,4 +135,3 @@ def lock_quarantined(session: Session, found: rows.LocatedEvent) -> locks.Locked
 _UPDATE_CONTENT = update(event_content).filter_by(
     recipient_id=bindparam("recipient"), sequence_number=bindparam("number")
 )
-_AGENT_STATUS = select(principal.c.status).where(principal.c.principal_id == bindparam("agent"))

@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 import orjson
-from sqlalchemy import select, update
+from sqlalchemy import update
 
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import can_receive
@@ -20,10 +20,10 @@ from restante.inbox.publishing.append import lock_inboxes
 from restante.lifecycle import STATUS_BY_STATE, Status, effective_state
 from restante.permissions.roles import Permission
 from restante.quarantine.amend import publish_correction
+from restante.quarantine.redrive import is_removed
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
-from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import archived_event
 
 _ASK_PRODUCER = "If the work is needed, ask the sender to publish a new event."
@@ -125,8 +125,7 @@ def _check_eligible(session: Session, tenant_id: bytes, found: rows.LocatedEvent
             reason="assignment",
         )
     if not can_receive(session, tenant_id, found.recipient_id, envelope["project"]):
-        agent_status = select(principal.c.status).filter_by(principal_id=found.recipient_id)
-        if session.scalar(agent_status) == "removed":
+        if is_removed(session, found.recipient_id):
             raise RepublishRefused(
                 "The recipient was removed. Publish the payload to another agent.",
                 reason="recipient_gone",

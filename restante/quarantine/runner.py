@@ -84,9 +84,7 @@ def _has_failed(session: Session, event: rows.LocatedEvent, *, since: datetime) 
     if event.state in FINAL_STATES or event.state is State.QUARANTINED:
         return True
     failed_at = session.scalar(select(event_failure.c.failed_at).filter_by(event_id=event.event_id))
-    try:
-        redrive.check_recipient_exists(session, event.recipient_id)
-    except redrive.RecipientGone:
+    if redrive.is_removed(session, event.recipient_id):
         return True
     return failed_at is not None and failed_at > since
 

@@ -99,18 +99,14 @@ class FailureFilter:
 
     def index_hint(self) -> str:
         """Return the hint for the index that has the matching events in time order."""
-        index = (
-            "ix_restante_event_failure_by_inbox"  # It also contains the signature.
-            if self.recipient_id
-            else "ix_restante_event_failure_by_signature"
-            if self.failure_signature
-            else "ix_restante_event_failure_by_project"
-            if self.project_id
-            else "ix_restante_event_failure_by_reason"
-            if self.quarantine_reason
-            else "ix_restante_event_failure_by_time"
-        )
-        return f"FORCE INDEX ({index})"
+        by_filter = {
+            "inbox": self.recipient_id,
+            "signature": self.failure_signature,
+            "project": self.project_id,
+            "reason": self.quarantine_reason,
+        }
+        name = next((name for name, value in by_filter.items() if value), "time")
+        return f"FORCE INDEX (ix_restante_event_failure_by_{name})"
 
     def conditions(self) -> list[ColumnElement[bool]]:
         """Return the filter as SQL conditions on `event_failure`."""

@@ -82,9 +82,9 @@ def check_durability(variables: Mapping[str, str]) -> Iterator[Finding]:
     """
     binary_log = variables.get("log_bin") == "ON"
     if variables.get("innodb_flush_log_at_trx_commit", "1") != "1":
-        yield _data_loss_warning("innodb_flush_log_at_trx_commit", variables, required="1")
+        yield _data_loss_warning("innodb_flush_log_at_trx_commit", variables)
     if binary_log and variables.get("sync_binlog", "1") != "1":
-        yield _data_loss_warning("sync_binlog", variables, required="1")
+        yield _data_loss_warning("sync_binlog", variables)
     if variables.get("innodb_doublewrite", "ON") == "OFF":
         yield Finding.warning(
             "innodb_doublewrite",
@@ -107,11 +107,11 @@ def check_durability(variables: Mapping[str, str]) -> Iterator[Finding]:
         )
 
 
-def _data_loss_warning(name: str, variables: Mapping[str, str], *, required: str) -> Finding:
+def _data_loss_warning(name: str, variables: Mapping[str, str]) -> Finding:
     return Finding.warning(
         name,
         f"{name} is {variables[name]}, so a power failure can lose committed events. Run `SET "
-        f"GLOBAL {name} = {required}`, and add the setting to the database server's configuration.",
+        f"GLOBAL {name} = 1`, and add the setting to the database server's configuration.",
     )
 
 

@@ -33,14 +33,19 @@ class FastSession(Session):
 
     def connection(self) -> Connection:
         """Send any deferred statements and return the connection, with its transaction begun."""
-        connection = self._ensure_connection()
+        connection = self.connection_without_flush()
         if self._deferred:
             self.execute_batch()
         return connection
 
     def connection_without_flush(self) -> Connection:
         """Return the connection without sending the deferred statements."""
-        return self._ensure_connection()
+        connection = self._connection
+        if connection is None:
+            # Store the connection first, so that close() releases it even if begin() fails.
+            connection = self._connection = self._engine.connect()
+            connection.begin()
+        return connection
 
     def defer(self, *statements: str) -> None:
         """Queue statements to be sent with the next one."""
@@ -65,9 +70,9 @@ class FastSession(Session):
         self._discard_writes()
         queued = [sql for sql, _ in deferred]
         if self.marks_commit and mark is None and any(map(changes_data, queued)):
-            mark, sql = next_mark(self._ensure_connection().info)
+            mark, sql = next_mark(self.connection_without_flush().info)
             queued.append(sql)
-        results = execute_batch(self._ensure_connection(), [*queued, *statements])
+        results = execute_batch(self.connection_without_flush(), [*queued, *statements])
         self.mark = mark
         for (_, on_rows), result in zip(deferred, results, strict=False):
             if on_rows is not None:
@@ -99,14 +104,6 @@ class FastSession(Session):
     def _discard_writes(self) -> None:
         self._deferred = [(sql, on_rows) for sql, on_rows in self._deferred if on_rows]
 
-    def _ensure_connection(self) -> Connection:
-        connection = self._connection
-        if connection is None:
-            # Store the connection first, so that close() releases it even if begin() fails.
-            connection = self._connection = self._engine.connect()
-            connection.begin()
-        return connection
-
 
 class OrmSession(Session):
     """A session in the transaction of an ORM session, such as Flask-SQLAlchemy's `db.session`."""
@@ -128,8 +125,6 @@ ServerSession = FastSession | OrmSession
 
 def get_connection(session: Session) -> Connection:
     """Return the connection of any session, without sending deferred statements."""
-    return (
-        session.connection_without_flush()
-        if isinstance(session, FastSession)
-        else session.connection()
-    )
+    if isinstance(session, FastSession):
+        return session.connection_without_flush()
+    return session.connection()

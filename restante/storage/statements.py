@@ -223,8 +223,6 @@ def _defer(session: Session, connection: Connection, statements: list[str]) -> N
 def _execute(
     session: Session, connection: Connection, statements: list[str]
 ) -> list[StatementResult]:
-    return (
-        session.execute_batch(*statements)
-        if isinstance(session, FastSession)
-        else execute_batch(connection, statements)
-    )
+    if isinstance(session, FastSession):
+        return session.execute_batch(*statements)
+    return execute_batch(connection, statements)

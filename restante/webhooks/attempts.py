@@ -300,10 +300,8 @@ def list_attempts(
     """
     admin.require(Permission.CALLBACKS_READ)
     hook = callbacks.find_callback(session, admin.tenant_id, public_id)
-    with_cause = may_diagnose(admin, hook)
-    return _load_page(
-        session, hook, limit=limit, token=token, with_tests=with_tests, with_cause=with_cause
-    )
+    page = _load_page(session, hook, limit=limit, token=token, with_tests=with_tests)
+    return page.map(partial(disclose_attempt, with_cause=may_diagnose(admin, hook)))
 
 
 def list_own_attempts(
@@ -311,27 +309,21 @@ def list_own_attempts(
 ) -> Page[DeliveryAttempt]:
     """Return a page like `list_attempts`, for one of the agent's own callbacks."""
     hook = callbacks.find_callback(session, agent.tenant_id, public_id, agent_id=agent.id)
-    return _load_page(session, hook, limit=limit, token=token)
+    page = _load_page(session, hook, limit=limit, token=token, with_tests=False)
+    return page.map(partial(disclose_attempt, with_cause=False))
 
 
 def _load_page(
-    session: Session,
-    hook: callbacks.Callback,
-    *,
-    limit: int,
-    token: str | None,
-    with_tests: bool = False,
-    with_cause: bool = False,
-) -> Page[DeliveryAttempt]:
+    session: Session, hook: callbacks.Callback, *, limit: int, token: str | None, with_tests: bool
+) -> Page[Row[Any]]:
     list_key = ("attempts", hook.tenant_id.hex(), hook.public_id)
     query = ATTEMPTS.select().where(callback_attempt.c.callback_id == hook.id)
     if not with_tests:
         query = query.where(callback_attempt.c.is_test == false())
     attempt_id = callback_attempt.c.attempt_id
-    page = fetch_page(
+    return fetch_page(
         session, query, list_key, by=attempt_id, limit=limit, token=token, descending=True
     )
-    return page.map(partial(disclose_attempt, with_cause=with_cause))
 
 
 def may_diagnose(admin: Administrator, hook: callbacks.Callback) -> bool:

@@ -264,10 +264,12 @@ def _build_delivery(
 
 def _count_in_flight(session: Session, lease: CallbackLease) -> int:
     """Count the callback's claimed events, including those that its receiver settles later."""
-    count = session.execute(
-        indexes.select_events(lease_entry, func.count()).where(
-            lease_entry.c.recipient_id == lease.callback.agent_id,
-            claimed_by(consumer_name(lease)),
+    return (
+        session.scalar(
+            indexes.select_events(lease_entry, func.count()).where(
+                lease_entry.c.recipient_id == lease.callback.agent_id,
+                claimed_by(consumer_name(lease)),
+            )
         )
+        or 0
     )
-    return int(count.scalar() or 0)

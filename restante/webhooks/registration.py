@@ -112,7 +112,8 @@ def register(
     )
     secrets.add(session, callback_id, secret, now=now)
     reason = _describe_config(config)
-    _record_audit(session, agent, Action.CALLBACK_REGISTER, callback_id, audit=audit, reason=reason)
+    target = encode_id(Prefix.CALLBACK, callback_id)
+    record(session, agent.tenant_id, audit, Action.CALLBACK_REGISTER, target, reason=reason)
     return _start_challenge(session, callback_id, config.target.url, config.target.host, secret)
 
 
@@ -161,7 +162,7 @@ def change(
         row |= {**RESET_COLUMNS, "notified_cursor": None, "challenge_cause": None}
     callbacks.update_callback(session, callback_id, changed_at=now, **row)
     reason = _describe_config(config)
-    _record_audit(session, agent, Action.CALLBACK_UPDATE, callback_id, audit=audit, reason=reason)
+    record(session, agent.tenant_id, audit, Action.CALLBACK_UPDATE, hook.public_id, reason=reason)
     if not needs_challenge:
         return None
     newest = secrets.load_live(session, callback_id, now)[0]
@@ -179,10 +180,10 @@ def change_secret(
 ) -> datetime:
     """Add a secret and return the time. The previous one signs for another day. Raises NotFound."""
     check_secret(secret)
-    callbacks.lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
+    hook = callbacks.lock_callback(session, agent.tenant_id, callback_id, agent_id=agent.id)
     now = database_now(session)
     secrets.add(session, callback_id, secret, now=now)
-    _record_audit(session, agent, Action.CALLBACK_SECRET, callback_id, audit=audit)
+    record(session, agent.tenant_id, audit, Action.CALLBACK_SECRET, hook.public_id)
     return now
 
 
@@ -201,7 +202,7 @@ def remove(session: Session, agent: Principal, callback_id: bytes, *, audit: Aud
         **UNSCHEDULED_COLUMNS,
     )
     delete_secrets(session, callback_id)
-    _record_audit(session, agent, Action.CALLBACK_REMOVE, callback_id, audit=audit)
+    record(session, agent.tenant_id, audit, Action.CALLBACK_REMOVE, hook.public_id)
 
 
 def describe_url_error(error: CallbackRefused) -> str:
@@ -252,19 +253,6 @@ def prune_callbacks(session: Session) -> int:
 def _describe_config(config: CallbackConfig) -> str:
     """Describe the callback for the audit log. The URL's path is left out, as it may hold a secret."""
     return f"mode {config.mode}, host {config.target.authority}"
-
-
-def _record_audit(
-    session: Session,
-    agent: Principal,
-    action: Action,
-    callback_id: bytes,
-    *,
-    audit: AuditContext,
-    reason: str | None = None,
-) -> None:
-    target = encode_id(Prefix.CALLBACK, callback_id)
-    record(session, agent.tenant_id, audit, action, target, reason=reason)
 
 
 SUSPENDED_EVENT_TYPE = "callback_suspended"

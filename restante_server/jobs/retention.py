@@ -45,7 +45,8 @@ def apply_retention(job: Job) -> JobResult:
             has_backlog |= not is_finished
         except (RestanteError, SQLAlchemyError) as error:
             failed += 1
-            _log_failure(recipient_id, error)
+            message = "Could not apply retention to an inbox."
+            log_failure(message, "retention_failed", error, recipient=recipient_id.hex())
     pruned = _prune_archive(job, recipients)
     is_last_page = len(recipients) < INBOXES_PER_PASS
     scheduled = job.database.run(retention.prune_scheduled) if is_last_page else 0
@@ -97,8 +98,3 @@ def _archive_inbox(job: Job, recipient_id: bytes) -> tuple[int, bool]:
         if oldest_cursor is None and not moved:
             return archived, True
     return archived, False
-
-
-def _log_failure(recipient_id: bytes, error: Exception) -> None:
-    message = "Could not apply retention to an inbox."
-    log_failure(message, "retention_failed", error, recipient=recipient_id.hex())

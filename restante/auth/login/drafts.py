@@ -72,17 +72,12 @@ def read_draft(session: Session, signed_in: SignedIn, draft_id: str) -> Draft | 
     except ValueError:
         return None
     columns = form_draft.c
-    row = (
-        session.execute(
-            select(form_draft).where(
-                columns.draft_id == raw_id,
-                columns.session_id.in_((signed_in.session_id, signed_in.operator.id)),
-                columns.expires_at > database_now(session),
-            )
-        ).one_or_none()
-        if len(raw_id) == 16
-        else None
+    query = select(form_draft).where(
+        columns.draft_id == raw_id,
+        columns.session_id.in_((signed_in.session_id, signed_in.operator.id)),
+        columns.expires_at > database_now(session),
     )
+    row = session.execute(query).one_or_none() if len(raw_id) == 16 else None
     if row is None:
         return None
     fields = tuple((name, text) for name, text in orjson.loads(row.fields))

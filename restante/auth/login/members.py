@@ -219,18 +219,16 @@ def enable_member(session: Session, admin: Administrator, public_id: str) -> Ope
 
 def end_member_session(
     session: Session, admin: Administrator, public_id: str, session_id: str
-) -> Operator:
+) -> None:
     """End one of a member's sessions, on every node at once."""
     target = _lock_for_revocation(session, admin, public_id)
     login_sessions.revoke_session(session, target, session_id, audit=admin.audit)
-    return target
 
 
-def end_member_sessions(session: Session, admin: Administrator, public_id: str) -> Operator:
+def end_member_sessions(session: Session, admin: Administrator, public_id: str) -> None:
     """End all of a member's sessions."""
     target = _lock_for_revocation(session, admin, public_id)
     login_sessions.revoke_all_sessions(session, target, audit=admin.audit)
-    return target
 
 
 def _issue_link(

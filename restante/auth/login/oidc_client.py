@@ -349,11 +349,8 @@ def _get_url(document: Mapping[str, Any], name: str, issuer: str) -> str | None:
 
 def _get_string_set(document: Mapping[str, Any], name: str) -> frozenset[str]:
     value = document.get(name)
-    return (
-        frozenset(item for item in value if isinstance(item, str))
-        if isinstance(value, list)
-        else frozenset()
-    )
+    items = value if isinstance(value, list) else []
+    return frozenset(item for item in items if isinstance(item, str))
 
 
 T = TypeVar("T")
@@ -463,8 +460,7 @@ class OidcProvider:
         endpoint = self.metadata().userinfo_endpoint
         if endpoint is None or tokens.access_token is None:
             return {}
-        headers = {"Authorization": f"Bearer {tokens.access_token}", "Accept": "application/json"}
-        document = _parse_response(self._call("GET", endpoint, headers))
+        document = self._get_json(endpoint, Authorization=f"Bearer {tokens.access_token}")
         if document.get("sub") != subject:
             raise InvalidIdToken("the UserInfo response and the ID token have different subjects")
         return document
@@ -483,22 +479,19 @@ class OidcProvider:
 
     def _load_metadata(self) -> ProviderMetadata:
         issuer = self.configuration.issuer
-        document = _parse_response(
-            self._call("GET", discovery_url(issuer), {"Accept": "application/json"})
-        )
-        return parse_metadata(document, issuer)
+        return parse_metadata(self._get_json(discovery_url(issuer)), issuer)
 
     def _load_keys(self) -> Sequence[Mapping[str, Any]]:
-        document = _parse_response(
-            self._call("GET", self.metadata().jwks_uri, {"Accept": "application/json"})
-        )
-        keys = document.get("keys")
+        keys = self._get_json(self.metadata().jwks_uri).get("keys")
         if not isinstance(keys, list):
             raise ProviderFailed(
                 ProviderFailureCause.UNREADABLE,
                 f"the response from the provider's jwks_uri has no list of keys. {_SIGNING_KEY_REMEDY}",
             )
         return [key for key in keys if isinstance(key, dict)]
+
+    def _get_json(self, url: str, **headers: str) -> Mapping[str, Any]:
+        return _parse_response(self._call("GET", url, {**headers, "Accept": "application/json"}))
 
     def _call(
         self, method: str, url: str, headers: Mapping[str, str], body: bytes | None = None

@@ -345,13 +345,12 @@ FAMILY_RETENTION = timedelta(days=90)
 def prune_families(session: Session) -> int:
     """Delete a batch of families that expired over 90 days ago, and return how many."""
     cutoff = database_now(session) - FAMILY_RETENTION
-    result = session.execute(
+    expired_ids = session.scalars(
         select(refresh_family.c.family_id)
         .where(refresh_family.c.expires_at < cutoff)
         .order_by(refresh_family.c.expires_at)
         .limit(BATCH_SIZE)
-    )
-    expired_ids = result.scalars().all()
+    ).all()
     if expired_ids:
         for table in (signing_key, credential):
             session.execute(delete(table).where(table.c.credential_id.in_(expired_ids)))

@@ -70,12 +70,8 @@ def find_own_token(
         claims = verify(token, issuer=keys.issuer, keys=keys.load_public_keys(session), now=now)
     except Unauthenticated:
         return None
-    return claims if owns_claims(session, holder, claims) else None
-
-
-def owns_claims(session: Session, holder: TokenHolder, claims: Claims) -> bool:
-    """Return whether the token with these claims belongs to the holder."""
-    return _is_owner(holder, claims.principal_id, find_family(session, claims.credential_id))
+    family = find_family(session, claims.credential_id)
+    return claims if _is_owner(holder, claims.principal_id, family) else None
 
 
 def _is_owner(holder: TokenHolder, principal_id: bytes, family: Any) -> bool:

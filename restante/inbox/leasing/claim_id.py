@@ -197,17 +197,19 @@ def _select_live(recipient_id: bytes, projects: Sequence[Project], now: datetime
 
 
 def _load(session: Session, statement: Select[Any], now: datetime) -> list[bytes]:
-    return [
-        serialize_claimed_event(
-            row,
-            row,
-            generation=row.claim_generation,
-            attempts=row.attempts,
-            lease_end=row.claim_expires_at,
-            now=now,
-        )
-        for row in session.execute(statement)
-    ]
+    return [serialize_held_event(row, now) for row in session.execute(statement)]
+
+
+def serialize_held_event(row: Any, now: datetime) -> bytes:
+    """Return the JSON of a claimed event, from its row joined with its content."""
+    return serialize_claimed_event(
+        row,
+        row,
+        generation=row.claim_generation,
+        attempts=row.attempts,
+        lease_end=row.claim_expires_at,
+        now=now,
+    )
 
 
 def serialize_claimed_event(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from restante.errors import NotFound, StaleClaim
-from restante.inbox.leasing.claim_id import serialize_claimed_event
+from restante.inbox.leasing.claim_id import serialize_held_event
 from restante.inbox.leasing.fence import find_own_event
 from restante.lifecycle import check_fence
 from restante.permissions.principal import Principal
@@ -41,12 +41,4 @@ def find_claim(session: Session, agent: Principal, event_id: bytes, generation: 
     row, now = event.row, database_now(session)
     if reason := check_fence(row, generation, now):
         return FoundClaim(row.envelope, StaleClaim(reason, row.claim_generation, generation))
-    text = serialize_claimed_event(
-        row,
-        row,
-        generation=generation,
-        attempts=row.attempts,
-        lease_end=row.claim_expires_at,
-        now=now,
-    )
-    return FoundClaim(text, None, row.cancel_requested)
+    return FoundClaim(serialize_held_event(row, now), None, row.cancel_requested)
