@@ -28,7 +28,7 @@ from restante.inbox.rows import select_by_event_id
 from restante.notifications.notify import notify_outcome
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
 from restante.storage.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.a2a import a2a_entry, a2a_message, a2a_task
 from restante.storage.tables.inbox import agent_inbox
@@ -68,10 +68,7 @@ class Task:
     stored_bytes: int = 0
     idle_since: datetime | None = None
 
-    @property
-    def public_id(self) -> str:
-        """The id as A2A clients see it. It is also the ordering key of the task's events."""
-        return encode_id(Prefix.TASK, self.task_id)
+    public_id = PublicIdProperty(Prefix.TASK, "task_id")
 
     @property
     def ordering_key_id(self) -> ordering.OrderingKeyId:

@@ -17,7 +17,7 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.ids import Prefix, PublicIdProperty, encode_id
 from restante.storage.loading import RowLoader, as_public_id
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import authorization_code, device_authorization, refresh_family
@@ -40,10 +40,8 @@ class ApprovedLogin:
     refreshed_at: datetime
     expires_at: datetime
 
-    @property
-    def credential_id(self) -> str:
-        """Return the login's public id, `key_…`."""
-        return encode_id(Prefix.KEY, self.id)
+    credential_id = PublicIdProperty(Prefix.KEY)
+    """Return the login's public id, `key_…`."""
 
 
 _LOGINS = RowLoader(

@@ -31,7 +31,7 @@ from restante.permissions.scopes import (
 )
 from restante.permissions.token_scopes import effective_scopes
 from restante.session import Session
-from restante.storage.ids import Prefix, decode_id, encode_id
+from restante.storage.ids import Prefix, PublicIdProperty, decode_id
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.text import contains_text
@@ -283,10 +283,7 @@ class AgentGrants:
     status: ClientStatus
     grants: frozenset[Scope]
 
-    @property
-    def public_id(self) -> str:
-        """Return the public id, `agt_…`."""
-        return encode_id(Prefix.AGENT, self.id)
+    public_id = PublicIdProperty(Prefix.AGENT)
 
     def verbs(self, project: str) -> frozenset[ScopeAction]:
         """Return the actions granted for exactly this slug. `*` counts as a slug of its own."""

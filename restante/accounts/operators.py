@@ -25,7 +25,7 @@ from restante.permissions.principal import NoSingleScope, Principal
 from restante.permissions.scopes import Scope, TenantScope
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.ids import Prefix, PublicIdProperty, encode_id, new_id
 from restante.storage.loading import RowLoader
 from restante.storage.tables.accounts import (
     member_channel,
@@ -69,10 +69,7 @@ class Operator:
         """Return whether the operator cannot sign in: it is disabled, or its tenant is suspended."""
         return self.status is OperatorStatus.DISABLED or self.tenant_suspended
 
-    @property
-    def public_id(self) -> str:
-        """Return the public id, `opr_…`."""
-        return encode_id(Prefix.OPERATOR, self.id)
+    public_id = PublicIdProperty(Prefix.OPERATOR)
 
     @property
     def actor(self) -> Actor:

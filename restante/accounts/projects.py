@@ -28,7 +28,7 @@ from restante.permissions.roles import Permission
 from restante.permissions.scopes import SLUG, ScopeAction
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id, new_id
+from restante.storage.ids import Prefix, PublicIdProperty, encode_id, new_id
 from restante.storage.loading import RowLoader
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import granted_scope, principal, project, tenant
@@ -176,10 +176,7 @@ class ProjectSettings:
     backoff: dict[str, float] | None
     created_at: datetime
 
-    @property
-    def public_id(self) -> str:
-        """Return the public id, `prj_…`."""
-        return encode_id(Prefix.PROJECT, self.id)
+    public_id = PublicIdProperty(Prefix.PROJECT)
 
 
 _SETTINGS = RowLoader(ProjectSettings, project)

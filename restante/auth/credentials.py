@@ -33,7 +33,7 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader, count_rows, fetch_one
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import credential
@@ -102,10 +102,7 @@ class Credential:
     # Set only on a client secret that has just been created.
     secret: str | None = field(default=None, repr=False)
 
-    @property
-    def public_id(self) -> str:
-        """The public id, `key_…`."""
-        return encode_id(Prefix.KEY, self.id)
+    public_id = PublicIdProperty(Prefix.KEY)
 
 
 def list_credentials(

@@ -13,7 +13,7 @@ from restante.auth.audiences import Audience
 from restante.permissions.roles import Permission
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.ids import Prefix, PublicIdProperty
 from restante.storage.loading import RowLoader, as_public_id
 from restante.storage.tables.accounts import credential, principal
 from restante.storage.tables.auth import refresh_family
@@ -37,10 +37,7 @@ class EndingLogin:
         """Return whether the device must log in again."""
         return self.lost_at is not None or self.expires_at <= now
 
-    @property
-    def public_id(self) -> str:
-        """The public id of the login's credential, `key_…`."""
-        return encode_id(Prefix.KEY, self.id)
+    public_id = PublicIdProperty(Prefix.KEY)
 
 
 _LOGINS = RowLoader(

@@ -30,7 +30,7 @@ from restante.quarantine.jobs import JobState, TriageAction, insert_job
 from restante.quarantine.runner import ScanProgress
 from restante.schedules.template import load_template
 from restante.session import Session
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.ids import Prefix, PublicIdProperty, encode_id
 from restante.storage.tables import inbox as inbox_tables
 from restante.storage.tables.a2a import a2a_task
 from restante.storage.tables.accounts import credential, principal
@@ -112,9 +112,7 @@ class _Batch:
     erased: int = 0
     found: int = 0
 
-    @property
-    def public_id(self) -> str:
-        return encode_id(Prefix.AGENT, self.agent_id)
+    public_id = PublicIdProperty(Prefix.AGENT, "agent_id")
 
     def next_keys(self, key: Column[Any], after: str, *where: ColumnElement[bool]) -> Sequence[Any]:
         """Return the next values of a binary column, after the one whose hex digits are `after`."""

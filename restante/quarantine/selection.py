@@ -100,7 +100,7 @@ class FailureFilter:
     def index_hint(self) -> str:
         """Return the hint for the index that has the matching events in time order."""
         by_filter = {
-            "inbox": self.recipient_id,
+            "inbox": self.recipient_id,  # This index also contains the signature.
             "signature": self.failure_signature,
             "project": self.project_id,
             "reason": self.quarantine_reason,

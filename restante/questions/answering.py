@@ -45,7 +45,7 @@ from restante.questions.payload import (
 )
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.ids import Prefix, PublicIdProperty, encode_id
 from restante.storage.tables.questions import answer
 from restante.storage.types import not_null
 
@@ -130,10 +130,7 @@ class RecordedAnswer:
     answered_at: datetime
     reply_hash: bytes
 
-    @property
-    def public_id(self) -> str:
-        """The public id of the event."""
-        return encode_id(Prefix.EVENT, self.event_id)
+    public_id = PublicIdProperty(Prefix.EVENT, "event_id")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

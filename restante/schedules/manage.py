@@ -36,7 +36,7 @@ from restante.schedules.cron import Recurrence, parse_recurrence
 from restante.schedules.template import dump_template, load_template
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader, fetch_one
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import project
@@ -79,10 +79,7 @@ class Schedule:
     paused_reason: str | None
     delayed_reason: str | None
 
-    @property
-    def public_id(self) -> str:
-        """The id as the API shows it (`sch_…`)."""
-        return encode_id(Prefix.SCHEDULE, self.id)
+    public_id = PublicIdProperty(Prefix.SCHEDULE)
 
     @property
     def paused(self) -> bool:

@@ -31,7 +31,7 @@ from restante.sources.places import check_header, check_place, check_pointer
 from restante.sources.schemes import Scheme
 from restante.sources.type_filter import encode_patterns
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader, fetch_one
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import project as project_table
@@ -78,10 +78,7 @@ class Source:
     created_at: datetime
     updated_at: datetime
 
-    @property
-    def public_id(self) -> str:
-        """The id as the API shows it, `src_…`."""
-        return encode_id(Prefix.SOURCE, self.id)
+    public_id = PublicIdProperty(Prefix.SOURCE)
 
     def build_url(self, public_url: str) -> str:
         """Return the URL to give to the provider, given the server's public URL."""

@@ -97,6 +97,16 @@ def encode_id(prefix: Prefix, raw: bytes) -> str:
     return prefix + "_" + raw.hex()
 
 
+class PublicIdProperty:
+    """A read-only attribute that holds the public form of the id in another attribute."""
+
+    def __init__(self, prefix: Prefix, attribute: str = "id") -> None:
+        self._prefix, self._attribute = prefix, attribute
+
+    def __get__(self, instance: object, owner: type | None = None) -> str:
+        return encode_id(self._prefix, getattr(instance, self._attribute))
+
+
 def decode_id(prefix: Prefix, text: str) -> bytes | None:
     """Return the 16 bytes of a public id, or None if it is malformed or has another prefix."""
     head, _, digits = text.partition("_")
@@ -110,7 +120,7 @@ def decode_id(prefix: Prefix, text: str) -> bytes | None:
 
 
 def parse_id(prefix: Prefix, public_id: str) -> bytes:
-    """Decode an id from the path. Raises NotFound if it is malformed."""
+    """Decode a public id, or raise NotFound if it is malformed."""
     raw_id = decode_id(prefix, public_id)
     if raw_id is None:
         raise NotFound

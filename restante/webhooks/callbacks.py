@@ -19,7 +19,7 @@ from restante.errors import CallbackConflict
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
 from restante.session import Session
-from restante.storage.ids import Prefix, encode_id, parse_id
+from restante.storage.ids import Prefix, PublicIdProperty, parse_id
 from restante.storage.loading import RowLoader, count_rows
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import principal
@@ -198,10 +198,7 @@ class Callback:
     suspended_at: datetime | None
     delivered_at: datetime | None
 
-    @property
-    def public_id(self) -> str:
-        """Return the public id, `cb_…`."""
-        return encode_id(Prefix.CALLBACK, self.id)
+    public_id = PublicIdProperty(Prefix.CALLBACK)
 
     @property
     def is_approved(self) -> bool:

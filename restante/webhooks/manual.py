@@ -22,7 +22,7 @@ from restante.inbox.timers import end_retry_delays
 from restante.permissions.roles import Permission
 from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
-from restante.storage.ids import Prefix, encode_id, new_id, parse_id
+from restante.storage.ids import Prefix, PublicIdProperty, encode_id, new_id, parse_id
 from restante.storage.tables.webhooks import callback
 from restante.storage.transaction import Database
 from restante.webhooks import callbacks
@@ -49,10 +49,8 @@ class PreparedTest:
     signer: WebhookKeys = field(repr=False)
     now: datetime
 
-    @property
-    def message_id(self) -> str:
-        """Return the `webhook-id`, which is also the attempt's public id."""
-        return encode_id(Prefix.ATTEMPT, self.attempt_id)
+    message_id = PublicIdProperty(Prefix.ATTEMPT, "attempt_id")
+    """Return the `webhook-id`, which is also the attempt's public id."""
 
     @property
     def body(self) -> bytes:

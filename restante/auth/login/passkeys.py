@@ -20,7 +20,7 @@ from restante.audit.entries import Action, AuditContext
 from restante.errors import NotFound, ValidationFailed
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader
 from restante.storage.tables.accounts import passkey
 from restante.storage.transaction import RetryTransaction, retry_on_duplicate
@@ -58,10 +58,7 @@ class Passkey:
     created_at: datetime
     used_at: datetime | None
 
-    @property
-    def public_id(self) -> str:
-        """The public id, `psk_…`."""
-        return encode_id(Prefix.PASSKEY, self.id)
+    public_id = PublicIdProperty(Prefix.PASSKEY)
 
 
 _PASSKEYS = RowLoader(Passkey, passkey)

@@ -30,7 +30,7 @@ from restante.errors import NotFound
 from restante.permissions.roles import PermissionDenied
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, decode_id, encode_id, new_id
+from restante.storage.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
 from restante.storage.loading import RowLoader
 from restante.storage.tables.accounts import operator, operator_session
 from restante.tokens import hash_secret, new_secret
@@ -96,10 +96,7 @@ class SessionSummary:
     address: str | None
     user_agent: str | None
 
-    @property
-    def public_id(self) -> str:
-        """The public id, `ses_…`. It cannot be used to sign in."""
-        return encode_id(Prefix.SESSION, self.session_id)
+    public_id = PublicIdProperty(Prefix.SESSION, "session_id")
 
 
 _SUMMARIES = RowLoader(SessionSummary, operator_session)

@@ -15,7 +15,7 @@ from restante.inbox.envelope import EventOptions
 from restante.lifecycle import STATUS_BY_STATE, State
 from restante.permissions.principal import Principal
 from restante.storage.clock import format_timestamp
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.ids import Prefix, PublicIdProperty, encode_id
 
 
 # Not frozen: a frozen dataclass sets each field through object.__setattr__, which costs 3 µs per
@@ -225,10 +225,7 @@ class Published:
     sequence_number: int | None = None
     existing: bool = False
 
-    @property
-    def public_id(self) -> str:
-        """The event's id as the HTTP API shows it (`evt_…`)."""
-        return encode_id(Prefix.EVENT, self.event_id)
+    public_id = PublicIdProperty(Prefix.EVENT, "event_id")
 
 
 def serialize_published(published: Sequence[Published]) -> list[dict[str, Any]]:
