@@ -324,12 +324,17 @@ def _handle_unexpected_error(error: Exception) -> Response:
             },
         )
         return problem_response(errors.Overloaded(), request)
+    log_unexpected_error(error)
+    return problem_response(InternalError(), request)
+
+
+def log_unexpected_error(error: Exception) -> None:
+    """Log the error that made the current request fail, with its traceback."""
     log.error(
         "The request failed with an unexpected error.",
         extra={"verb": "request_failed", "request_id": request_id(request)},
         exc_info=error,
     )
-    return problem_response(InternalError(), request)
 
 
 RAW_PROBLEM_EXTENSION = "restante.unread"

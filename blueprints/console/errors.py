@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import random
 from dataclasses import dataclass
 
@@ -23,7 +22,6 @@ from restante.permissions.roles import PermissionDenied, SudoRequired
 from restante.storage.failures import is_database_refusal
 from restante_server.extensions import app_state, htmx
 
-log = logging.getLogger("restante.http")
 API_PREFIXES = ("/api/", "/oauth/", "/.well-known/", "/health/", "/metrics")
 
 
@@ -111,11 +109,7 @@ def render_error(error: Exception) -> Response:
         return responses.htmx_redirect(url) if htmx else redirect(url, 303)
     page = _choose_error_page(error)
     if page is _SERVER_ERROR:
-        log.error(
-            "The request failed with an unexpected error.",
-            extra={"verb": "request_failed", "request_id": request_id(request)},
-            exc_info=error,
-        )
+        problems.log_unexpected_error(error)
     text = f"{error} {page.text}" if isinstance(error, PermissionDenied) else page.text
     if htmx and request.method == "POST":
         message = f"{page.title}. {text} Request ID: {request_id(request)}"

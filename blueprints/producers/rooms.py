@@ -56,19 +56,6 @@ class RoomMember(responses.ResponseModel):
     )
 
 
-class Room(responses.ResponseModel):
-    """A room and its members, in the order in which they joined."""
-
-    room_id: str
-    project: str
-    name: str
-    members: list[str] = Field(description="The IDs of the member agents.")
-    read: list[RoomMember] = Field(description="The read position of each member.")
-    created_by: str = Field(description="The ID of the agent or service that created the room.")
-    created_at: responses.UtcTimestamp
-    last_number: int = Field(description="The number of the latest post, or 0.")
-
-
 class RoomSummary(responses.ResponseModel):
     """A room without its members."""
 
@@ -78,6 +65,13 @@ class RoomSummary(responses.ResponseModel):
     created_by: str = Field(description="The ID of the agent or service that created the room.")
     created_at: responses.UtcTimestamp
     last_number: int = Field(description="The number of the latest post, or 0.")
+
+
+class Room(RoomSummary):
+    """A room and its members, in the order in which they joined."""
+
+    members: list[str] = Field(description="The IDs of the member agents.")
+    read: list[RoomMember] = Field(description="The read position of each member.")
 
 
 class RoomList(responses.ResponseModel):

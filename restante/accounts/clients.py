@@ -29,7 +29,7 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.session import Session
 from restante.storage.clock import database_now
-from restante.storage.ids import decode_id, encode_id
+from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.loading import RowLoader
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import credential, granted_scope, principal
@@ -149,6 +149,11 @@ def find_client(
     if locked:
         session.execute(select(principal.c.principal_id).where(*conditions).with_for_update())
     return CLIENTS.one(session, select_clients().where(*conditions))
+
+
+def load_agent(session: Session, tenant_id: bytes, agent_id: bytes) -> Client:
+    """Return an agent of the tenant by its raw id, or raise NotFound."""
+    return find_client(session, tenant_id, PrincipalKind.AGENT, encode_id(Prefix.AGENT, agent_id))
 
 
 def lookup_client(

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Any, NamedTuple
+from typing import Any
 
 from sqlalchemy import insert, or_, select, update
 
@@ -358,7 +358,7 @@ def send_end_report(
         return
     reports.queue_report(
         session,
-        _LastEvent(row.event_id, not_null(row.agent_id), row.project_id),
+        reports.ReportedEvent(row.event_id, not_null(row.agent_id), row.project_id),
         row.envelope,
         state,
         database_now(session),
@@ -366,12 +366,6 @@ def send_end_report(
         result=result,
         assignment_id=encode_id(Prefix.ASSIGNMENT, row.assignment_id),
     )
-
-
-class _LastEvent(NamedTuple):
-    event_id: bytes
-    recipient_id: bytes
-    project_id: bytes
 
 
 def link_event(session: Session, assignment_id: bytes, event_id: bytes, agent_id: bytes) -> None:

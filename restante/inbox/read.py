@@ -193,11 +193,9 @@ def _scan_page(
             matches = row.project_id in projects and not (
                 request.open_only and effective_state(row, now) in FINAL_STATES
             )
-            if matches and (len(page_rows) == request.limit or (page_rows and size > PAGE_BYTES)):
-                return page_rows, cursor, True
             if matches:
                 size += 0 if row.state in _WITHOUT_PAYLOAD else row.payload_bytes
-                if page_rows and size > PAGE_BYTES:
+                if len(page_rows) == request.limit or (page_rows and size > PAGE_BYTES):
                     return page_rows, cursor, True
                 page_rows.append(row)
             cursor = row.sequence_number
@@ -255,10 +253,7 @@ _SCAN = (
 )
 _CONTENT = select(
     event_content.c.sequence_number, event_content.c.envelope, event_content.c.payload
-).where(
-    event_content.c.recipient_id == bindparam("recipient"),
-    event_content.c.sequence_number.in_(bindparam("numbers", expanding=True)),
-)
+).where(*rows.is_listed(event_content))
 _CURSOR_BOUNDS = select(inbox.c.epoch, inbox.c.head, inbox.c.oldest_cursor).filter_by(
     recipient_id=bindparam("recipient")
 )

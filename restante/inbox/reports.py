@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from datetime import datetime
-from typing import Any, Protocol
+from typing import Any, NamedTuple
 
 import orjson
 
@@ -33,15 +33,12 @@ SERVER_PRODUCER = {"kind": "server", "id": "restante", "name": "restante", "sign
 _FOLLOW_UPS: TransactionLocal[list[NewEvent]] = TransactionLocal()
 
 
-class ReportedEventRow(Protocol):
-    """The event that a delivery report is about."""
+class ReportedEvent(NamedTuple):
+    """The event that a report is about."""
 
-    @property
-    def event_id(self) -> bytes: ...
-    @property
-    def recipient_id(self) -> bytes: ...
-    @property
-    def project_id(self) -> bytes: ...
+    event_id: bytes
+    recipient_id: bytes
+    project_id: bytes
 
 
 def append_before_commit(session: Session, event: NewEvent) -> None:
@@ -119,7 +116,7 @@ def report_outcome(
 
 def queue_report(
     session: Session,
-    row: ReportedEventRow,
+    row: LockedEvent | ReportedEvent,
     original: bytes,
     status: str,
     now: datetime,

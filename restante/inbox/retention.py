@@ -12,12 +12,12 @@ from datetime import datetime, timedelta
 from functools import cache, partial
 from typing import Any
 
-from sqlalchemy import bindparam, delete, insert, or_, select, update
+from sqlalchemy import Row, bindparam, delete, insert, or_, select, update
 
 from restante.context import context
 from restante.inbox import indexes, locks, ordering, page_size, transitions
 from restante.inbox.publishing.append import lock_inboxes
-from restante.inbox.rows import StoredEventRow, select_by_pk
+from restante.inbox.rows import select_by_pk
 from restante.lifecycle import FINAL_STATES, PENDING_STATES, State, Trigger, effective_state
 from restante.session import Session
 from restante.storage.clock import database_now
@@ -70,9 +70,7 @@ def advance_oldest_cursor(session: Session, recipient_id: bytes) -> int | None:
     row = lock_inboxes(session, [recipient_id]).get(recipient_id)
     if row is None:
         return None
-    oldest_cursor = session.execute(
-        select(inbox.c.oldest_cursor).filter_by(recipient_id=recipient_id)
-    ).scalar_one()
+    oldest_cursor = _load_oldest_cursor(session, recipient_id)
     new_cursor = oldest_cursor
     keeps_pending = cache(
         partial(_keeps_pending_events, session, recipient_id, max(cutoff, now - RESUME_GRACE))
@@ -88,7 +86,7 @@ def advance_oldest_cursor(session: Session, recipient_id: bytes) -> int | None:
     session.execute(
         update(inbox).filter_by(recipient_id=recipient_id).values(oldest_cursor=new_cursor)
     )
-    return int(new_cursor)
+    return new_cursor
 
 
 def archive(session: Session, recipient_id: bytes) -> int:
@@ -103,9 +101,7 @@ def archive(session: Session, recipient_id: bytes) -> int:
     if not context(session).limits.retention_keeps_unsettled:
         # A redriven event lies below the oldest cursor but must still be delivered.
         archivable.append(agent_inbox.c.redriven.is_(False))
-    oldest_cursor = session.execute(
-        select(inbox.c.oldest_cursor).filter_by(recipient_id=recipient_id)
-    ).scalar_one()
+    oldest_cursor = _load_oldest_cursor(session, recipient_id)
     candidates = session.execute(
         select(*locks.LOCATION_COLUMNS, agent_inbox.c.state)
         .where(
@@ -149,9 +145,7 @@ def prune_scheduled(session: Session) -> int:
         .with_for_update(skip_locked=True)
     ).all()
     if rows:
-        session.execute(
-            insert(archived_event), [_build_archive_row(row, None, now) for row in rows]
-        )
+        session.execute(insert(archived_event), [_build_archive_row(row, now) for row in rows])
         session.execute(
             delete(scheduled_event).where(
                 scheduled_event.c.event_id.in_([row.event_id for row in rows])
@@ -189,6 +183,11 @@ _DUE_INBOXES = (
     )
     .order_by(inbox.c.recipient_id)
 )
+
+
+def _load_oldest_cursor(session: Session, recipient_id: bytes) -> int:
+    query = select(inbox.c.oldest_cursor).filter_by(recipient_id=recipient_id)
+    return int(session.execute(query).scalar_one())
 
 
 def _select_oldest_events(recipient_id: bytes, oldest_cursor: int) -> Any:
@@ -254,9 +253,7 @@ def _move_to_archive(
     session.execute(
         insert(archived_event),
         [
-            _build_archive_row(
-                row, row.sequence_number, now, expired_by_retention=row.sequence_number in unsettled
-            )
+            _build_archive_row(row, now, expired_by_retention=row.sequence_number in unsettled)
             for row in rows
         ],
     )
@@ -270,34 +267,20 @@ def _move_to_archive(
 
 
 def _build_archive_row(
-    row: StoredEventRow, number: int | None, now: datetime, *, expired_by_retention: bool = False
+    row: Row[*tuple[Any, ...]], now: datetime, *, expired_by_retention: bool = False
 ) -> dict[str, Any]:
-    return {
-        "event_id": row.event_id,
-        "recipient_id": row.recipient_id,
-        "sequence_number": number,
-        "project_id": row.project_id,
-        "state": row.state,
-        "attempts": getattr(row, "attempts", 0),
-        "max_attempts": row.max_attempts,
-        "claim_generation": getattr(row, "claim_generation", 0),
-        "ordering_sequence": getattr(row, "ordering_sequence", None),
-        "available_at": row.available_at,
-        "first_claimed_at": getattr(row, "first_claimed_at", None),
-        "expires_at": row.expires_at,
-        "finished_at": row.finished_at,
-        "archived_at": now,
-        "cancel_requested": getattr(row, "cancel_requested", False),
-        "redriven": getattr(row, "redriven", False),
-        "reason": REASON if expired_by_retention else None,
-        "type": row.type,
-        "sender": row.sender,
-        "envelope": row.envelope,
-        "payload": row.payload if expired_by_retention else None,
-        "result": getattr(row, "result", None),
-        "progress": getattr(row, "progress", None),
-    }
+    values = _NEVER_CLAIMED | row._asdict() | {"archived_at": now}
+    values |= {"reason": REASON} if expired_by_retention else {"payload": None}
+    return {column.name: values.get(column.name) for column in archived_event.c}
 
+
+_NEVER_CLAIMED: dict[str, Any] = {
+    "attempts": 0,
+    "claim_generation": 0,
+    "cancel_requested": False,
+    "redriven": False,
+}
+"""The values for the archive's required columns that a scheduled event lacks."""
 
 _PENDING_VALUES = frozenset(state.value for state in PENDING_STATES)
 _FINAL_VALUES = frozenset(state.value for state in FINAL_STATES)

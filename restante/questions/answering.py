@@ -16,7 +16,7 @@ from typing import Any
 import orjson
 from sqlalchemy import select
 
-from restante.accounts.clients import Client, ClientStatus, find_client
+from restante.accounts.clients import Client, ClientStatus, load_agent
 from restante.accounts.operators import Operator
 from restante.accounts.redaction import TOKEN
 from restante.audit.chain import record
@@ -33,7 +33,6 @@ from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.follow_ups import find_conversation_id
 from restante.lifecycle import LockedEvent, State, Trigger, effective_state, has_passed, next_state
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import PermissionDenied
 from restante.questions.answerers import build_consumer, is_answerer
 from restante.questions.payload import (
@@ -255,8 +254,7 @@ def _find_question(
     event = rows.find_tenant_event(session, tenant_id, event_id, without=CONTENT_COLUMNS)
     if not is_answerer(session, person.id, event.recipient_id):
         raise NotAnAnswerer
-    agent_id = encode_id(Prefix.AGENT, event.recipient_id)
-    return event, find_client(session, tenant_id, PrincipalKind.AGENT, agent_id)
+    return event, load_agent(session, tenant_id, event.recipient_id)
 
 
 def _get_state(row: Any, agent: Client, now: datetime) -> QuestionState:

@@ -14,7 +14,7 @@ from itertools import islice
 
 from sqlalchemy import bindparam, func, select
 
-from restante.accounts.clients import Client, ClientStatus, find_client
+from restante.accounts.clients import Client, ClientStatus, load_agent
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.auth.ending_logins import EndingLogin, list_ending_logins
@@ -25,7 +25,6 @@ from restante.inbox.leasing.claim_order import select_claimable
 from restante.inbox.outages import LONG_OUTAGE, MAX_REPORT_GAP
 from restante.inbox.stuck_events import StuckEvent, list_stuck_events
 from restante.lifecycle import ClaimEnd, Status
-from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission, role_allows
 from restante.quarantine.causes import FailureCause, list_groups
 from restante.quarantine.jobs import TriageJob
@@ -40,7 +39,6 @@ from restante.session import Session
 from restante.sources.counts import RefusingSource, list_refusing_sources
 from restante.storage.clock import database_now
 from restante.storage.diagnostics import LowDisk, find_low_disk
-from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox, inbox_outage, lease_entry, timer_entry
 from restante.storage.tables.quarantine import event_failure
@@ -76,8 +74,7 @@ def _list_nearly_full(
         limit = limits.get(depth.recipient_id, default_limit)
         if depth.unsettled < inbox_reports.NEARLY_FULL * limit or len(found) == MAX_NEARLY_FULL:
             break
-        public_id = encode_id(Prefix.AGENT, depth.recipient_id)
-        agent = find_client(session, tenant_id, PrincipalKind.AGENT, public_id)
+        agent = load_agent(session, tenant_id, depth.recipient_id)
         if agent.status is not ClientStatus.REMOVED:
             found.append(NearlyFullInbox(agent, depth.unsettled, limit))
     return found
@@ -310,8 +307,7 @@ def _iter_overviews(
     session: Session, tenant_id: bytes, ids: Sequence[bytes], now: datetime
 ) -> Iterator[inbox_reports.InboxOverview]:
     for recipient_id in ids:
-        public_id = encode_id(Prefix.AGENT, recipient_id)
-        agent = find_client(session, tenant_id, PrincipalKind.AGENT, public_id)
+        agent = load_agent(session, tenant_id, recipient_id)
         yield inbox_reports.load_inbox_overview(session, agent, now)
 
 

@@ -297,12 +297,10 @@ def _select_members(session: Session, tenant_id: bytes | None) -> Select[Any]:
     roles = MEMBER_ROLES if tenant_id else (Role.PLATFORM_ADMIN,)
     open_sessions = (
         select(func.count())
-        .select_from(operator_session)
         .where(
             operator_session.c.operator_id == operator.c.operator_id,
             operator_session.c.expires_at > database_now(session),
         )
-        .scalar_subquery()
         .label("sessions")
     )
     return select_operators(operator.c.created_at, operator.c.signed_in_at, open_sessions).where(

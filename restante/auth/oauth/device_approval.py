@@ -18,7 +18,7 @@ from typing import Protocol
 
 from sqlalchemy import func, select, update
 
-from restante.accounts.clients import Client, ClientStatus, find_client
+from restante.accounts.clients import ClientStatus, load_agent
 from restante.accounts.grants import get_grants
 from restante.accounts.names import find_agent_id_by_name, load_client_name
 from restante.accounts.operators import Operator
@@ -285,14 +285,10 @@ def _save_decision(
 
 def require_agent(session: Session, tenant_id: bytes, principal_id: bytes) -> str:
     """Return the name of one of the tenant's active agents, or raise NotFound."""
-    agent = _find_agent(session, tenant_id, principal_id)
+    agent = load_agent(session, tenant_id, principal_id)
     if agent.status is not ClientStatus.ACTIVE:
         raise NotFound
     return agent.name
-
-
-def _find_agent(session: Session, tenant_id: bytes, agent_id: bytes) -> Client:
-    return find_client(session, tenant_id, PrincipalKind.AGENT, encode_id(Prefix.AGENT, agent_id))
 
 
 def _describe_location(request: DeviceRequest) -> str:
@@ -347,7 +343,7 @@ def review_device(
     Raises:
         NotFound: The tenant has no such agent.
     """
-    agent = _find_agent(session, tenant_id, principal_id)
+    agent = load_agent(session, tenant_id, principal_id)
     grants = expand_grants(get_grants(session, principal_id), load_projects(session, tenant_id))
     granted = {str(scope): scope for scope in grants}
     requested = (device.requested_scopes or "").split() or list(granted)[:MAX_OFFERED_SCOPES]

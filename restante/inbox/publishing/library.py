@@ -16,6 +16,7 @@ from typing import Any
 import orjson
 from sqlalchemy import select
 
+from restante.accounts.enrollment import parse_client_id
 from restante.accounts.grants import get_grants
 from restante.accounts.names import MAX_NAME_LENGTH, NO_CONTROLS_MESSAGE, has_no_controls
 from restante.accounts.projects import load_projects
@@ -25,7 +26,7 @@ from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish as publish_resolved
 from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.inbox.titles import TITLE_MESSAGE, TITLE_PATTERN
-from restante.permissions.principal import CLIENT_KINDS, Principal
+from restante.permissions.principal import Principal
 from restante.permissions.scopes import SLUG
 from restante.permissions.token_scopes import expand_grants
 from restante.storage.application import AnySession, join_transaction, write_in_transaction
@@ -100,28 +101,17 @@ def producer_of(session: AnySession, public_id: str) -> Principal:
         NotFound: The producer is unknown, disabled or removed, or its tenant is suspended.
     """
     session = join_transaction(session)
-    for kind in CLIENT_KINDS:
-        principal_id = decode_id(kind.prefix, public_id)
-        if principal_id is None:
-            continue
-        row = session.execute(
-            select(principal).where(
-                principal.c.principal_id == principal_id,
-                principal.c.kind == kind.value,
-                principal.c.status == "active",
-                not_suspended(principal),
-            )
-        ).one_or_none()
-        if row is None:
-            break
-        projects = load_projects(session, row.tenant_id)
-        scopes = get_grants(session, principal_id)
-        expanded = frozenset(expand_grants(scopes, projects.keys()))
-        return Principal(row.tenant_id, kind, principal_id, row.name, expanded, projects)
-    raise NotFound(
-        "The sender was not found. Pass the ID of an active service (svc_…) or agent (agt_…) "
-        "whose tenant is not suspended."
-    )
+    kind, principal_id = parse_client_id(public_id)
+    query = select(principal).filter_by(principal_id=principal_id, kind=kind.value, status="active")
+    row = session.execute(query.where(not_suspended(principal))).one_or_none()
+    if row is None:
+        raise NotFound(
+            "The sender was not found. Pass the ID of an active service (svc_…) or agent (agt_…) "
+            "whose tenant is not suspended."
+        )
+    projects = load_projects(session, row.tenant_id)
+    scopes = frozenset(expand_grants(get_grants(session, principal_id), projects.keys()))
+    return Principal(row.tenant_id, kind, principal_id, row.name, scopes, projects)
 
 
 def message(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
@@ -27,13 +28,9 @@ def publish_as_operator(
     recipient_id: bytes,
     *,
     project: str,
-    type: str,
     payload: bytes,
-    title: str | None = None,
-    correlation_id: str | None = None,
-    ordering_key: str | None = None,
-    delay_seconds: float | None = None,
     copy_of: str | None = None,
+    **fields: Any,
 ) -> Published:
     """Publish one event, and record it in the audit log without its contents.
 
@@ -53,16 +50,7 @@ def publish_as_operator(
     """
     admin.require(Permission.EVENTS_SEND)
     recipient = encode_id(Prefix.AGENT, recipient_id)
-    checked = message(
-        [recipient],
-        project=project,
-        type=type,
-        title=title,
-        payload={},
-        correlation_id=correlation_id,
-        ordering_key=ordering_key,
-        delay_seconds=delay_seconds,
-    )
+    checked = message([recipient], project=project, payload={}, **fields)
     publication = replace(checked.publication, recipients=(recipient_id,), payload=payload)
     producer = build_producer(session, admin.tenant_id, admin.audit.actor.id or "")
     original_id = _lock_original(session, admin, copy_of, recipient_id) if copy_of else None

@@ -176,20 +176,15 @@ def has_active_callback(agent_id: Any) -> ColumnElement[bool]:
 def _build_presence_columns(agent_id: Any) -> list[ColumnElement[Any]]:
     return [
         utc_now().label("now"),
-        select(presence.c.last_seen_at)
-        .filter_by(recipient_id=agent_id)
-        .scalar_subquery()
-        .label("last_seen_at"),
+        select(presence.c.last_seen_at).filter_by(recipient_id=agent_id).label("last_seen_at"),
         select(func.max(node.c.seen_at))
         .select_from(open_stream)
         .join(node, node.c.node_id == open_stream.c.node_id)
         .where(open_stream.c.recipient_id == agent_id)
-        .scalar_subquery()
         .label("stream_seen_at"),
         has_active_callback(agent_id).label("has_callback"),
         select(principal.c.answered_by_people)
         .filter_by(principal_id=agent_id)
-        .scalar_subquery()
         .label("answered_by_people"),
     ]
 
@@ -208,9 +203,8 @@ _SELECT_REACHABILITY = CompiledStatement(
         *_build_presence_columns(bindparam("recipient")),
         select(func.coalesce(func.max(inbox.c.head), 0))
         .where(inbox.c.recipient_id == bindparam("recipient"))
-        .scalar_subquery()
         .label("head"),
-        select(func.count()).select_from(_PENDING).scalar_subquery().label("pending"),
+        select(func.count()).select_from(_PENDING).label("pending"),
     ),
     ReachabilityRow,
 )

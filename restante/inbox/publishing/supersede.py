@@ -85,16 +85,15 @@ def cancel_within_transaction(session: Session, newer: Sequence[NewEvent]) -> No
 def prune(session: Session, *, limit: int) -> int:
     """Delete up to `limit` keys of events that retention has archived, and return the count."""
     cutoff = retention_cutoff(session)
+    stored = (
+        select(table.c.event_id).filter_by(event_id=supersede_key.c.event_id)
+        for table in (agent_inbox, scheduled_event)
+    )
     orphans = session.execute(
         select(supersede_key.c.created_at, supersede_key.c.event_id)
         .where(
             supersede_key.c.created_at < cutoff,
-            ~select(agent_inbox.c.event_id)
-            .where(agent_inbox.c.event_id == supersede_key.c.event_id)
-            .exists(),
-            ~select(scheduled_event.c.event_id)
-            .where(scheduled_event.c.event_id == supersede_key.c.event_id)
-            .exists(),
+            *(~events.exists() for events in stored),
         )
         .order_by(supersede_key.c.created_at)
         .limit(limit)
