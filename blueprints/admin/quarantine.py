@@ -20,7 +20,6 @@ from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.parsing import check_payload_size
 from blueprints.api.responses import EventId, NextPageToken, ResponseModel, UtcTimestamp
-from blueprints.api.schemas import Event, LastError
 from restante.accounts.names import resolve_agent_id
 from restante.errors import PayloadTooLarge, ValidationFailed
 from restante.permissions.principal import Principal
@@ -82,12 +81,12 @@ class QuarantineQuery(QuarantineFilterFields, fields.ListQuery):
     """The query parameters that select a page of quarantined events."""
 
 
-class QuarantinedEvent(Event):
+class QuarantinedEvent(schemas.Event):
     """A quarantined event with its payload, recipient and last error."""
 
     recipient_id: str
     quarantined_at: UtcTimestamp
-    last_error: LastError
+    last_error: schemas.LastError
     failure_signature: str = Field(description="The signature of the event's failure group.")
 
 

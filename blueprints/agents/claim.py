@@ -25,7 +25,6 @@ from blueprints.api.call import ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.parsing import traceparent
 from blueprints.api.responses import NextPageToken, ResponseModel, UtcTimestamp
-from blueprints.api.schemas import ClaimedEvent
 from restante.errors import CursorGone
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.claim_id import list_live_claims
@@ -129,7 +128,7 @@ class ClaimRequest(SettleRequest):
 class ClaimResponse(ResponseModel):
     """The claimed events, and when to poll again."""
 
-    events: list[ClaimedEvent]
+    events: list[schemas.ClaimedEvent]
     results: list[SettleResult] | None = Field(
         default=None,
         description="Present if the request had `ack`, `release`, `reject` or `renew`. It has one "
@@ -169,7 +168,7 @@ class ClaimListQuery(fields.QueryModel):
 class ClaimList(ResponseModel):
     """A page of the events that the agent currently holds, with their payloads."""
 
-    events: list[ClaimedEvent]
+    events: list[schemas.ClaimedEvent]
     next_page_token: NextPageToken
 
 

@@ -18,7 +18,6 @@ from blueprints.api.auth import own_agent
 from blueprints.api.call import REVALIDATE_HEADERS, ApiRequest, ApiResponse
 from blueprints.api.endpoint import Router
 from blueprints.api.responses import ResponseModel, UtcTimestamp
-from blueprints.api.schemas import Event, LastError, LastProgress, StoredResult
 from restante.errors import CursorGone
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.read import ReadRequest, read_event, read_page
@@ -80,7 +79,7 @@ class StatsQuery(fields.QueryModel):
 class InboxPage(ResponseModel):
     """A page of events after the cursor, in commit order."""
 
-    events: list[Event]
+    events: list[schemas.Event]
     next_cursor: int = Field(
         description="The `after_cursor` for the next request. It can advance even if the page is "
         "empty."
@@ -127,13 +126,13 @@ class TimelineEntry(ResponseModel):
     )
 
 
-class EventDetail(Event):
+class EventDetail(schemas.Event):
     """An event with its result, progress, last error and timeline."""
 
-    result: StoredResult
+    result: schemas.StoredResult
     answered_by: schemas.StoredAnsweredBy
-    progress: LastProgress
-    last_error: LastError | None
+    progress: schemas.LastProgress
+    last_error: schemas.LastError | None
     failure_signature: str | None = Field(
         description="A hash that is the same for events that failed with similar errors."
     )

@@ -20,7 +20,6 @@ from blueprints.api.auth import Access, requires
 from blueprints.api.call import LATENCY_START_KEY, NO_STORE, ApiRequest, ApiResponse
 from blueprints.api.protocol_auth import authenticate
 from blueprints.mcp import messages, resources, tools
-from blueprints.mcp.messages import CURRENT_VERSION, VERSIONS, check_params, select_version
 from restante import __version__
 from restante.errors import RestanteError
 from restante.permissions.principal import PrincipalKind
@@ -58,7 +57,7 @@ def serve_mcp() -> Response:
             return _serve_batch(call, batch)
         body = json_rpc.parse_body(text, tools.RAW_ARGUMENTS)
         message = json_rpc.read_message(body)
-        version = select_version(message, request.headers)
+        version = messages.select_version(message, request.headers)
     except json_rpc.RpcError as error:
         return json_rpc.respond(json_rpc.get_id(body), error.status, error=error.serialize())
     if message.id is None:
@@ -67,7 +66,7 @@ def serve_mcp() -> Response:
         return json_rpc.respond(message.id, 200, result=_dispatch(call, message, version))
     except json_rpc.RpcError as error:
         # Older clients do not read the body of an error status, and take 404 for a lost session.
-        status = error.status if version == CURRENT_VERSION else 200
+        status = error.status if version == messages.CURRENT_VERSION else 200
         return json_rpc.respond(message.id, status, error=error.serialize())
 
 
@@ -98,9 +97,9 @@ def _dispatch(call: ApiRequest, message: json_rpc.Message, version: str) -> Resu
         raise json_rpc.MethodNotFound(
             f"The method {method[:100]!r} is not supported. Use one of: {known}."
         )
-    check_params(message, version)
+    messages.check_params(message, version)
     result = METHODS[method](call, message.params, version)
-    if version != CURRENT_VERSION:
+    if version != messages.CURRENT_VERSION:
         return result
     caching = {"ttlMs": CACHE_MS, "cacheScope": "private"} if method in CACHEABLE_METHODS else {}
     meta = {**result.get("_meta", {}), SERVER_INFO_META_KEY: SERVER_INFO}
@@ -109,7 +108,7 @@ def _dispatch(call: ApiRequest, message: json_rpc.Message, version: str) -> Resu
 
 def _discover(call: ApiRequest, params: dict[str, Any], version: str) -> Result:
     return {
-        "supportedVersions": VERSIONS,
+        "supportedVersions": messages.VERSIONS,
         "capabilities": CAPABILITIES,
         "instructions": tools.INSTRUCTIONS,
     }
@@ -138,7 +137,7 @@ def _call_tool(call: ApiRequest, params: dict[str, Any], version: str) -> Result
 
 def _read_resource(call: ApiRequest, params: dict[str, Any], version: str) -> Result:
     result = resources.read_resource(call, params["uri"])
-    return {**result, "ttlMs": 0} if version == CURRENT_VERSION else result
+    return {**result, "ttlMs": 0} if version == messages.CURRENT_VERSION else result
 
 
 METHODS: dict[str, Callable[[ApiRequest, dict[str, Any], str], Result]] = {

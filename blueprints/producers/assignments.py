@@ -15,7 +15,6 @@ from blueprints.api.endpoint import Router
 from blueprints.api.idempotency import run_once
 from blueprints.api.parsing import check_payload_size
 from blueprints.api.responses import ResponseModel, UtcTimestamp
-from blueprints.api.schemas import StoredResult
 from blueprints.producers.blueprint import coordination
 from blueprints.producers.schemas import CausationId
 from restante import errors
@@ -73,7 +72,7 @@ class Assignment(ResponseModel):
     policy: Literal["least_loaded", "sticky", "in_order"]
     capability: str | None
     routing: list[RoutingDecision] = Field(description="The routing decisions, oldest first.")
-    result: StoredResult
+    result: schemas.StoredResult
     reason: str | None = Field(description="Why the assignment ended without being completed.")
     created_by: str = Field(
         description="The ID of the agent or service that created the assignment."

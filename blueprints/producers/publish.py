@@ -25,7 +25,6 @@ from blueprints.api.idempotency import get_request_key
 from blueprints.api.middleware import get_event_traceparent, record_published
 from blueprints.api.parsing import rewrite_pointers
 from blueprints.api.responses import NextPageToken, ResponseModel, UtcTimestamp
-from blueprints.api.schemas import LastError, LastProgress, Producer, Status, StoredResult
 from blueprints.producers.schemas import (
     MAX_EVENTS,
     MAX_TOTAL_BYTES,
@@ -113,7 +112,7 @@ class PublishedEvent(ResponseModel):
     sequence_number: int | None = Field(
         description="The event's position in the inbox. Null while the event is scheduled."
     )
-    status: Status = Field(
+    status: schemas.Status = Field(
         description="`quarantined` for a new event means that it is beyond the project's `max_hops`."
     )
     existing: bool | None = Field(
@@ -219,8 +218,8 @@ class Receipt(ResponseModel):
     type: str
     correlation_id: str | None
     hops: schemas.Hops
-    producer: Producer
-    status: Status
+    producer: schemas.Producer
+    status: schemas.Status
     stage: Literal[
         "accepted",
         "available",
@@ -256,10 +255,10 @@ class Receipt(ResponseModel):
         description="Present if the event is quarantined because its last lease expired, and its "
         "worker may only be asleep. Keep waiting for the result.",
     )
-    result: StoredResult
+    result: schemas.StoredResult
     answered_by: schemas.StoredAnsweredBy
-    progress: LastProgress
-    last_error: LastError | None
+    progress: schemas.LastProgress
+    last_error: schemas.LastError | None
 
 
 class ReceiptsQuery(fields.QueryModel):

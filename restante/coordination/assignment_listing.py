@@ -23,7 +23,6 @@ from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.loading import RowLoader, as_public_id, count_rows, fetch_one
-from restante.storage.pagination import Page
 from restante.storage.tables.coordination import assignment, assignment_event
 
 COUNT_CAP = 1_000
@@ -94,7 +93,7 @@ def list_assignments(
     token: str | None = None,
     state: AssignmentState | None = None,
     agent_id: bytes | None = None,
-) -> Page[AssignmentSummary]:
+) -> pagination.Page[AssignmentSummary]:
     """Return a page of assignments, in STATE_ORDER and then newest first.
 
     Pass `agent_id` to list only the assignments that this agent has, or had last.

@@ -28,7 +28,6 @@ from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.loading import count_rows
-from restante.storage.pagination import Page
 from restante.storage.tables.accounts import principal, project
 from restante.storage.tables.audit import audit_entry
 from restante.storage.tables.inbox import agent_inbox, inbox, queue_entry
@@ -167,7 +166,7 @@ def list_open(
     *,
     limit: int,
     token: str | None = None,
-) -> Page[OpenQuestion]:
+) -> pagination.Page[OpenQuestion]:
     """Return a page of open questions, oldest first.
 
     The summaries are not redacted, so the caller must audit them with `audit_reads`.
@@ -182,7 +181,7 @@ def list_open(
     page, next_token = pagination.paginate(session, key, queue, limit, list)
     events = (rows.find_event(session, item.event_id) for item in page)
     questions = [_build_open(event) for event in events if event.row.payload is not None]
-    return Page(questions, next_token)
+    return pagination.Page(questions, next_token)
 
 
 def list_answered(
@@ -192,7 +191,7 @@ def list_answered(
     *,
     limit: int,
     token: str | None = None,
-) -> Page[RecordedAnswer]:
+) -> pagination.Page[RecordedAnswer]:
     """Return a page of everyone's answers in these inboxes, newest first. See `list_open`."""
     key = ("answers", person.public_id)
     query = select(answer).order_by(answer.c.answered_at.desc(), answer.c.event_id.desc())

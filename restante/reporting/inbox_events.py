@@ -25,7 +25,6 @@ from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.loading import count_rows
-from restante.storage.pagination import Page
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import (
     agent_inbox,
@@ -100,7 +99,7 @@ def list_events(
     token: str | None = None,
     newest_first: bool = True,
     only_delayed: bool = False,
-) -> Page[InboxEvent]:
+) -> pagination.Page[InboxEvent]:
     """Return a page of an inbox's events.
 
     Events that have no sequence number yet count as the newest, in the order of their due time.

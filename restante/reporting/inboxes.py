@@ -52,7 +52,6 @@ from restante.reporting.stats.depths import select_depths
 from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
-from restante.storage.pagination import Page
 from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import (
     agent_inbox,
@@ -282,7 +281,7 @@ def list_inboxes(
     project: str = "",
     sort_by: InboxSort = InboxSort.NAME,
     reverse: bool = False,
-) -> Page[InboxOverview]:
+) -> pagination.Page[InboxOverview]:
     """Return a page of the tenant's inboxes.
 
     Names sort from A to Z. Other columns put the largest count, the longest wait or the most
@@ -295,7 +294,7 @@ def list_inboxes(
     administrator.require(Permission.EVENTS_READ)
     tenant_id, now = administrator.tenant_id, database_now(session)
     if project and project not in load_projects(session, tenant_id):
-        return Page([])
+        return pagination.Page([])
     listed = (category or "", name_part, project, sort_by, str(reverse))
     list_key = ("inbox list", tenant_id.hex(), *listed)
     offset = pagination.decode(session, list_key, token) or 0

@@ -43,7 +43,6 @@ from restante.webhooks.challenge import (
     ChallengeFailure,
     check_response,
 )
-from restante.webhooks.registration import CallbackConfig
 from restante.webhooks.secrets import CallbackSecrets
 
 log = logging.getLogger("restante.webhooks")
@@ -97,7 +96,7 @@ class Challenger:
     def register(
         self,
         agent: Principal,
-        config: CallbackConfig,
+        config: registration.CallbackConfig,
         *,
         secret: str,
         audit: AuditContext,
@@ -158,7 +157,7 @@ class Challenger:
         self,
         agent: Principal,
         public_id: str,
-        build_config: Callable[[Callback], CallbackConfig],
+        build_config: Callable[[Callback], registration.CallbackConfig],
         *,
         audit: AuditContext,
     ) -> Callback:

@@ -32,7 +32,6 @@ from restante.storage.lookups import find_tenant_ids
 from restante.storage.transaction import Database
 from restante_server import metrics
 from restante_server.jobs.base import Job, JobResult
-from restante_server.metrics import Metrics
 from restante_server.streams import OpenStreams
 
 TOP_INBOXES = 20
@@ -147,7 +146,7 @@ def _save_counts(session: Session, counts: Mapping[CounterKey, ActivityCounts]) 
 class MetricsUpdater:
     """The objects whose counters a process publishes as metrics."""
 
-    process_metrics: Metrics
+    process_metrics: metrics.Metrics
     databases: list[Database]
     streams: OpenStreams | None = None
 

@@ -17,7 +17,6 @@ from restante.auth.authenticator import reauthorize_streams
 from restante.errors import RestanteError
 from restante.notifications import registry
 from restante.notifications.presence import PresenceBuffer
-from restante.notifications.registry import StreamRegistration
 from restante.storage.ids import new_id
 from restante.storage.transaction import Database
 from restante_server.jobs.base import Job, JobResult
@@ -150,7 +149,7 @@ class StreamRegistryJob(Job):
         """Make this node's rows match its streams, and end those that exceed an agent's limit."""
         run, now = self.database.run, self._streams.clock()
         opened = [
-            StreamRegistration(stream_id, stream.recipient_id, now - stream.opened_at)
+            registry.StreamRegistration(stream_id, stream.recipient_id, now - stream.opened_at)
             for stream_id, stream in streams.items()
             if self._needs_full_write or stream_id not in self._registered
         ]

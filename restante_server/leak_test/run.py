@@ -19,7 +19,6 @@ from restante_server.leak_test.sandbox import (
     Sandbox,
     create_sandbox,
 )
-from restante_server.leak_test.schema_checks import DeletionMonitor
 
 CHECKS: dict[str, Callable[[Sandbox], str]] = {
     "unique_idempotency": schema_checks.check_unique_idempotency,
@@ -61,7 +60,7 @@ def run_leak_test(
         NotDisposable: The database is in use. Nothing has been changed.
     """
     sandbox = create_sandbox(engine, migrations, seed)
-    deletions = DeletionMonitor(engine)
+    deletions = schema_checks.DeletionMonitor(engine)
     report = LeakTestReport(seed)
     url = engine.url.render_as_string(hide_password=False)
     steps = dict(CHECKS)
@@ -85,7 +84,7 @@ def _run_check(name: str, step: Callable[[Sandbox], str], sandbox: Sandbox) -> C
         return CheckResult(name, ok=False, detail=f"{type(error).__name__}: {error}"[:500])
 
 
-def _check_deletions(deletions: DeletionMonitor) -> str:
+def _check_deletions(deletions: schema_checks.DeletionMonitor) -> str:
     if deletions.violations:
         raise GuaranteeViolated(
             f"a statement deleted a quarantined event: {deletions.violations[0]}"

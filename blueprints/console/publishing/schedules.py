@@ -33,7 +33,6 @@ from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction
 from restante.schedules import manage
 from restante.schedules.cron import explain_expression, load_zone
-from restante.schedules.manage import read_schedule_payload
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante_server.extensions import app_state
@@ -126,7 +125,7 @@ def show(session: Session, schedule_id: str) -> Response:
 @permission_required(Permission.SCHEDULES_READ)
 def show_payload(session: Session, schedule_id: str) -> Response:
     """Show a schedule with its payload. This is a POST because it writes an audit entry."""
-    payload = read_schedule_payload(session, current_user.admin, _decode(schedule_id))
+    payload = manage.read_schedule_payload(session, current_user.admin, _decode(schedule_id))
     return _render_schedule(session, schedule_id, payload=payload)
 
 

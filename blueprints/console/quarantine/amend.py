@@ -25,7 +25,6 @@ from restante.lifecycle import Status
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
 from restante.quarantine.amend import check_may_amend
-from restante.quarantine.jobs import TriageAction, TriageRequest
 from restante.reporting.event_detail import inspect_event, read_payload
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
@@ -49,8 +48,8 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
         return render_template("console/quarantine/no_matches.html", assigned=quarantined), 409
     check_may_amend(session, admin)
     original = format_json(read_payload(session, admin, raw_id) or b"{}")
-    order = TriageRequest(
-        action=TriageAction.AMEND,
+    order = jobs.TriageRequest(
+        action=jobs.TriageAction.AMEND,
         chosen=[raw_id],
         reason=forms.read_reason(),
         force=request.form.get("force") == "yes",
@@ -86,7 +85,7 @@ def single(session: Session, event_id: str) -> ResponseReturnValue:
     )
 
 
-def _needs_force(session: Session, admin: Administrator, order: TriageRequest) -> bool:
+def _needs_force(session: Session, admin: Administrator, order: jobs.TriageRequest) -> bool:
     try:
         return not jobs.preview_job(session, admin, replace(order, force=False)).total
     except ValidationFailed:  # The event has left the quarantine. The job will report that.

@@ -12,7 +12,6 @@ from blueprints.console.lookups import load_names
 from blueprints.console.user import current_user
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs, remaining
-from restante.quarantine.jobs import JobState, find_cancelling_actor, list_jobs
 from restante.quarantine.progress import list_job_progress
 from restante.reporting.canaries import load_canary
 from restante.session import Session
@@ -28,7 +27,7 @@ PAGE_SIZE = 25
 def index(session: Session) -> ResponseReturnValue:
     """List triage jobs, newest first."""
     admin = current_user.admin
-    page, token = list_jobs(session, admin, limit=PAGE_SIZE, token=request.args.get("page"))
+    page, token = jobs.list_jobs(session, admin, limit=PAGE_SIZE, token=request.args.get("page"))
     return render_template(
         "console/quarantine/jobs.html",
         jobs=page,
@@ -43,9 +42,9 @@ def show(session: Session, job_id: str) -> ResponseReturnValue:
     """Show a job."""
     admin = current_user.admin
     job = jobs.read_job(session, admin, decode_id(Prefix.JOB, job_id))
-    stopper_id = find_cancelling_actor(session, admin, job)
+    stopper_id = jobs.find_cancelling_actor(session, admin, job)
     running = list_job_progress(session, admin, job_id=job.job_id)
-    is_halted = job.awaits_canary or job.state is JobState.CANCELLED
+    is_halted = job.awaits_canary or job.state is jobs.JobState.CANCELLED
     return render_template(
         "console/quarantine/job.html",
         section="events" if job.action in ("cancel", "erase") else "quarantine",
@@ -77,7 +76,7 @@ def resume(session: Session, job_id: str) -> Response:
     the job stays stopped and its page shows why.
     """
     admin, raw_id = current_user.admin, decode_id(Prefix.JOB, job_id)
-    if request.form.get("state") == JobState.RUNNING:
+    if request.form.get("state") == jobs.JobState.RUNNING:
         remaining.skip_canary(session, admin, raw_id)
     elif new_id := remaining.continue_job(session, admin, raw_id, canary="test" in request.form):
         job_id = encode_id(Prefix.JOB, new_id)

@@ -23,7 +23,6 @@ from restante.errors import ValidationFailed
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
 from restante.quarantine.causes import list_groups, mark_variants
-from restante.quarantine.jobs import SelectionChanged, TriageAction, TriageJob, TriageRequest
 from restante.quarantine.progress import list_job_progress
 from restante.reporting.event_detail import inspect_event
 from restante.reporting.inboxes import read_inbox
@@ -49,34 +48,34 @@ INVALID_REASON = (
 @permission_required(Permission.EVENTS_REDRIVE)
 def confirm(session: Session) -> ResponseReturnValue:
     """Show a dry run of redriving the selected events."""
-    return _render_dry_run(session, TriageAction.REDRIVE)
+    return _render_dry_run(session, jobs.TriageAction.REDRIVE)
 
 
 @blueprint.post("/quarantine/redrive")
 @permission_required(Permission.EVENTS_REDRIVE, max_bytes=BodyLimit.PAYLOAD_FORM)
 def create(session: Session) -> ResponseReturnValue:
     """Start a job that redrives the counted events."""
-    return _start_job(session, TriageAction.REDRIVE)
+    return _start_job(session, jobs.TriageAction.REDRIVE)
 
 
 @blueprint.get("/quarantine/discard")
 @permission_required(Permission.EVENTS_DISCARD)
 def confirm_discard(session: Session) -> ResponseReturnValue:
     """Show a dry run of discarding the selected events."""
-    return _render_dry_run(session, TriageAction.DISCARD)
+    return _render_dry_run(session, jobs.TriageAction.DISCARD)
 
 
 @blueprint.post("/quarantine/discard")
 @permission_required(Permission.EVENTS_DISCARD, max_bytes=BodyLimit.PAYLOAD_FORM)
 def discard(session: Session) -> ResponseReturnValue:
     """Start a job that discards the counted events."""
-    return _start_job(session, TriageAction.DISCARD)
+    return _start_job(session, jobs.TriageAction.DISCARD)
 
 
-def _render_dry_run(session: Session, action: TriageAction) -> ResponseReturnValue:
+def _render_dry_run(session: Session, action: jobs.TriageAction) -> ResponseReturnValue:
     admin, draft = current_user.admin, load_triage_form(session)
     selection = _load_selection(session, draft)
-    order = TriageRequest(action=action, chosen=selection.target, reason="", canary=True)
+    order = jobs.TriageRequest(action=action, chosen=selection.target, reason="", canary=True)
     try:
         dry_run = jobs.preview_job(session, admin, order)
     except ValidationFailed:
@@ -147,7 +146,7 @@ def _show_error(session: Session, action: str, error: str, field: str = "") -> R
 def _describe_dry_run(
     session: Session,
     selection: quarantine_filter.QuarantineFilter,
-    dry_run: TriageJob,
+    dry_run: jobs.TriageJob,
     draft: MultiDict[str, str],
 ) -> dict[str, Any]:
     """Return the template variables for a dry run: its events, running jobs and saved input."""
@@ -181,13 +180,13 @@ def _describe_dry_run(
     }
 
 
-def _start_job(session: Session, action: TriageAction) -> ResponseReturnValue:
+def _start_job(session: Session, action: jobs.TriageAction) -> ResponseReturnValue:
     form = request.form
     if form.get("to") in TRIAGE_FORMS:  # Switch the action or refresh the counts.
         return _redirect_to_form(session, form["to"], {}, recount=True)
     if forms.check_reason():
         return _show_error(session, action, INVALID_REASON, "why")
-    force = action is TriageAction.REDRIVE and form.get("force") == "yes"
+    force = action is jobs.TriageAction.REDRIVE and form.get("force") == "yes"
     expected = forms.parse_count(form.get("matched" if force else "total", ""))
     if not force and expected == 0:
         error = (
@@ -195,10 +194,10 @@ def _start_job(session: Session, action: TriageAction) -> ResponseReturnValue:
             "include them. Nothing was changed."
         )
         return _show_error(session, action, error, "force")
-    if action is TriageAction.DISCARD and forms.parse_count(form.get("typed", "")) != expected:
+    if action is jobs.TriageAction.DISCARD and forms.parse_count(form.get("typed", "")) != expected:
         error = "The number you typed does not match the number of events. Nothing was changed."
         return _show_error(session, action, error, "typed")
-    order = TriageRequest(
+    order = jobs.TriageRequest(
         action=action,
         chosen=quarantine_filter.parse_selection(session, form).target,
         reason=forms.read_reason(),
@@ -208,7 +207,7 @@ def _start_job(session: Session, action: TriageAction) -> ResponseReturnValue:
     )
     try:
         return start_job_once(session, order)
-    except SelectionChanged:
+    except jobs.SelectionChanged:
         return _show_error(session, action, SELECTION_CHANGED)
     except ValidationFailed:
         return _render_no_matches(action, status=404)

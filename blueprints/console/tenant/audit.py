@@ -30,7 +30,6 @@ from restante.permissions.roles import Permission, role_allows
 from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import format_timestamp
-from restante.storage.pagination import Page
 from restante_server.extensions import app_state
 
 blueprint = Blueprint("audit", __name__)
@@ -80,7 +79,7 @@ def index(session: Session) -> ResponseReturnValue:
     admin = current_user.admin
     admin.require(Permission.AUDIT_READ)
     audit_filter = parse_audit_filter(session, request.args)
-    page: Page[StoredEntry] = Page([])
+    page: pagination.Page[StoredEntry] = pagination.Page([])
     if not audit_filter.errors:
         token = request.args.get("page")
         page = list_entries(
@@ -218,7 +217,7 @@ def export(session: Session) -> Response:
 
 
 def _stream_entries(
-    first_page: Page[StoredEntry], tenant_id: bytes, filters: Mapping[str, Any]
+    first_page: pagination.Page[StoredEntry], tenant_id: bytes, filters: Mapping[str, Any]
 ) -> Iterator[list[StoredEntry]]:
     """Return an iterator over pages of entries, which stops if the operator loses access.
 
@@ -237,7 +236,7 @@ def _stream_entries(
             if after is None or sent >= MAX_EXPORT_ENTRIES:
                 return
 
-            def read(session: Session, after: str = after) -> Page[StoredEntry] | None:
+            def read(session: Session, after: str = after) -> pagination.Page[StoredEntry] | None:
                 login = resume_session(session, token, extend=False)
                 if login is None or not role_allows(login.operator.role, Permission.AUDIT_READ):
                     return None

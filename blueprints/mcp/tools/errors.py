@@ -8,7 +8,6 @@ from contextlib import contextmanager
 
 from blueprints.mcp.tools.untrusted import escape_markup
 from restante import errors
-from restante.errors import RestanteError
 
 LEASE_LOST_STEP = (
     "Stop working on this event, because you no longer hold it. Call claim for the next event."
@@ -31,7 +30,7 @@ _ARGUMENT_BY_API_FIELD = {
     "expires_in_seconds": "deadline_seconds",
 }
 
-_NEXT_STEPS: dict[type[RestanteError], str] = {
+_NEXT_STEPS: dict[type[errors.RestanteError], str] = {
     errors.StaleClaim: LEASE_LOST_STEP,
     errors.RecipientRefused: "Nothing was published. Each recipient must be the name or ID "
     "(agt_...) of an agent that has access to the project. Call agents to list them. To answer "
@@ -73,13 +72,13 @@ class ToolFailure(Exception):
         return {"error": str(self), "next": self.next_step}
 
 
-def to_tool_failure(error: RestanteError) -> ToolFailure | None:
+def to_tool_failure(error: errors.RestanteError) -> ToolFailure | None:
     """Explain an error to the model. Return None if the whole request must fail, as with a 401."""
     step = next((_NEXT_STEPS[kind] for kind in type(error).__mro__ if kind in _NEXT_STEPS), None)
     return None if step is None else ToolFailure(describe_error(error), step)
 
 
-def describe_error(error: RestanteError) -> str:
+def describe_error(error: errors.RestanteError) -> str:
     """Describe an API error in the terms of the tools."""
     if isinstance(error, errors.StaleClaim):
         return f"The lease has ended ({error.members['reason']})."
@@ -110,7 +109,7 @@ def describe_invalid_arguments(problems: Sequence[tuple[str, str]]) -> str:
     return f"Invalid arguments: {listed}."
 
 
-def describe_version_conflict(error: RestanteError, key: str, if_version: int | None) -> str:
+def describe_version_conflict(error: errors.RestanteError, key: str, if_version: int | None) -> str:
     """Describe a VersionConflict with the key, which the API's error does not name."""
     version = error.members["current_version"]
     state = "does not exist" if version is None else f"has version {version}"

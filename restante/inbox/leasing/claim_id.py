@@ -30,7 +30,6 @@ from restante.session import Session
 from restante.storage import pagination
 from restante.storage.clock import database_now
 from restante.storage.ids import new_id
-from restante.storage.pagination import Page
 from restante.storage.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, claim_record, event_content, lease_entry
 
@@ -140,7 +139,7 @@ def load_live_events(
 
 def list_live_claims(
     session: Session, agent: Principal, *, consumer: str | None, limit: int, token: str | None
-) -> Page[bytes]:
+) -> pagination.Page[bytes]:
     """List one page of the events that an agent holds under a live lease, in claim order.
 
     Args:
@@ -174,7 +173,7 @@ def list_live_claims(
         session, list_key, rows, len(fitting), lambda row: [row.rank, row.sequence_number]
     )
     numbers = [row.sequence_number for row in page]
-    return Page(_load(session, live.where(number.in_(numbers)), now), next_token)
+    return pagination.Page(_load(session, live.where(number.in_(numbers)), now), next_token)
 
 
 def _select_live(recipient_id: bytes, projects: Sequence[Project], now: datetime) -> Select[Any]:

@@ -15,7 +15,6 @@ from sqlalchemy import bindparam, case, exists, or_
 
 from restante.errors import NotFound
 from restante.inbox import locks, ordering, rows
-from restante.inbox.locks import LockedEvents
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.lifecycle import ClaimEnd, LockedEvent, State
 from restante.permissions.principal import Principal
@@ -29,7 +28,7 @@ from restante.storage.transaction import retry_count
 
 def lock_for_settle(
     session: Session, callers: Mapping[bytes, Principal], *, only_acks: bool
-) -> LockedEvents:
+) -> locks.LockedEvents:
     """Lock events and their ordering keys.
 
     Args:
@@ -49,7 +48,7 @@ def lock_for_settle(
     own = _own(found, callers)
     keys = ordering.lock_keys(session, ordering.key_ids(own), skip_locked=True)
     has_outage = any(row.has_outage for row in found[:1])
-    return LockedEvents({row.event_id: row for row in own}, keys, now, has_outage)
+    return locks.LockedEvents({row.event_id: row for row in own}, keys, now, has_outage)
 
 
 def find_own_event(

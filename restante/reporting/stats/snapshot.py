@@ -15,7 +15,6 @@ from sqlalchemy import bindparam, select
 
 from restante.notifications.tailer import find_last_id
 from restante.reporting.stats import depths
-from restante.reporting.stats.depths import InboxDepth
 from restante.reporting.stats.slots import QUARTER_HOUR, slot_start
 from restante.session import Session
 from restante.storage.clock import database_now
@@ -32,7 +31,7 @@ class DepthSnapshot:
 
     at: datetime | None = None
     notification_id: int = 0
-    inboxes: Mapping[bytes, InboxDepth] = field(default_factory=dict)
+    inboxes: Mapping[bytes, depths.InboxDepth] = field(default_factory=dict)
 
     def list_changed(self, session: Session, now: datetime, last_id: int) -> list[bytes] | None:
         """Return the inboxes that have changed since the snapshot, or None to count them all."""
@@ -46,7 +45,7 @@ class DepthSnapshot:
         changed = {*ids, *session.scalars(_WITH_LEASES)}
         return sorted(changed) if len(changed) < depths.INBOXES_PER_BATCH else None
 
-    def measure_tenant(self, session: Session, tenant_id: bytes) -> list[InboxDepth]:
+    def measure_tenant(self, session: Session, tenant_id: bytes) -> list[depths.InboxDepth]:
         """Return the current depths of a tenant's inboxes that have unfinished events."""
         changed = self.list_changed(session, database_now(session), find_last_id(session))
         if changed is None:
