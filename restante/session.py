@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeVar, TypeVarTuple, overload
 
 from sqlalchemy import Connection, CursorResult, Executable, ScalarResult, Table
@@ -55,3 +55,8 @@ class Session(ABC):
     def insert(self, table: Table, /, **values: Any) -> None:
         """Insert one row, whose values are given by column name."""
         self.execute(table.insert().values(values))
+
+    def insert_many(self, table: Table, rows: Iterable[Mapping[str, Any]]) -> None:
+        """Insert rows that all have the same columns. Without rows, nothing is sent."""
+        if parameters := list(rows):
+            self.execute(table.insert(), parameters)

@@ -25,14 +25,13 @@ def prune_tasks(session: Session) -> int:
         The number of deleted tasks.
     """
     cutoff = retention_cutoff(session)
-    found = session.execute(
+    task_ids = session.scalars(
         select(a2a_task.c.task_id)
         .where(a2a_task.c.idle_since < cutoff - ARCHIVE_MARGIN, not_suspended(a2a_task))
         .order_by(a2a_task.c.idle_since)
         .limit(BATCH_SIZE)
         .with_for_update(skip_locked=True)
-    )
-    task_ids = found.scalars().all()
+    ).all()
     for task_id in task_ids:
         # With a list of ids, the database may scan a small table and wait for other tasks' rows.
         for table in (a2a_message, a2a_entry, a2a_task):

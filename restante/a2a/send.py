@@ -7,7 +7,7 @@ import re
 from typing import Any
 
 import orjson
-from sqlalchemy import insert, select
+from sqlalchemy import select
 
 from restante.a2a import tasks
 from restante.a2a.agents import Channel
@@ -73,9 +73,8 @@ def send_message(
         if message.task_id
         else tasks.create_task(session, task)
     )
-    session.execute(
-        insert(a2a_message),
-        {"event_id": event.event_id, "task_id": task.task_id, "is_open": True, **hashes},
+    session.insert(
+        a2a_message, event_id=event.event_id, task_id=task.task_id, is_open=True, **hashes
     )
     writer.add_message(message)
     if not writer.task.is_active:

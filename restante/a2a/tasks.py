@@ -16,7 +16,7 @@ from enum import StrEnum
 from typing import Any
 
 import orjson
-from sqlalchemy import bindparam, delete, insert, select, update
+from sqlalchemy import bindparam, delete, select, update
 
 from restante.a2a import models
 from restante.a2a.agents import Channel
@@ -131,7 +131,7 @@ def lock_events(session: Session, event_ids: Collection[bytes]) -> None:
 
 def create_task(session: Session, task: Task) -> TaskWriter:
     """Insert a new task, and return a writer for its first entries."""
-    session.execute(insert(a2a_task), asdict(task))
+    session.insert(a2a_task, **asdict(task))
     return TaskWriter(session, task)
 
 

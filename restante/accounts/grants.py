@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
-from sqlalchemy import ColumnElement, delete, insert, select
+from sqlalchemy import ColumnElement, delete, select
 
 from restante.accounts.clients import NAME_INDEX_HINT, ClientStatus, find_client, lock_live_client
 from restante.accounts.operators import Administrator
@@ -84,8 +84,7 @@ def check_grants(
 def add_grants(session: Session, principal_id: bytes, scopes: Iterable[Scope]) -> None:
     """Grant scopes to a principal, which must not have any of them yet."""
     rows = [{"principal_id": principal_id, "scope": str(scope)} for scope in scopes]
-    if rows:
-        session.execute(insert(granted_scope), rows)
+    session.insert_many(granted_scope, rows)
 
 
 def get_grants(session: Session, principal_id: bytes) -> frozenset[Scope]:

@@ -136,5 +136,4 @@ def _first_number_since(session: Session, chain_id: bytes, at: datetime) -> int 
         .order_by(audit_entry.c.at, audit_entry.c.number)
         .limit(1)
     )
-    number: int | None = session.execute(query).scalar_one_or_none()
-    return number
+    return session.scalar(query)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Any
 
-from sqlalchemy import Column, ColumnElement, Exists, RowMapping, func, literal, or_, select
+from sqlalchemy import Column, ColumnElement, Exists, RowMapping, exists, func, literal, or_, select
 
 from restante.audit.chain import GENESIS_HASH, PLATFORM_CHAIN_ID, entry_hash
 from restante.session import Session
@@ -146,9 +146,9 @@ def _check_chain_end(session: Session, progress: VerificationProgress) -> Verifi
         .filter_by(chain_id=progress.chain_id)
         .with_for_update()
     ).one_or_none()
-    newest = session.execute(
-        select(func.max(audit_entry.c.number)).where(audit_entry.c.chain_id == progress.chain_id)
-    ).scalar_one()
+    newest = session.scalar(
+        select(func.max(audit_entry.c.number)).filter_by(chain_id=progress.chain_id)
+    )
     last = 0 if end is None else end.last_number
     if progress.number < (newest or 0) <= last:
         return progress  # Entries were added after the batch was read.
@@ -170,11 +170,7 @@ def _find_missing_chain(session: Session) -> ChainBreak | None:
     has a project or a client.
     """
     has_contents = (
-        select(literal(1))
-        .select_from(table)
-        .where(table.c.tenant_id == tenant.c.tenant_id)
-        .correlate(tenant)
-        .exists()
+        exists().where(table.c.tenant_id == tenant.c.tenant_id).correlate(tenant)
         for table in (project, principal)
     )
     tenants = select(tenant.c.tenant_id).where(not_self_test(tenant.c.tenant_id))

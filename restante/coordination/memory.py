@@ -16,7 +16,7 @@ from datetime import datetime
 from typing import Any, Protocol
 
 import orjson
-from sqlalchemy import bindparam, insert, literal, select, update
+from sqlalchemy import bindparam, literal, select, update
 
 from restante import errors
 from restante.accounts import caps
@@ -198,8 +198,7 @@ def save_entries(
         else:
             key_columns = {"agent_id": agent_id, "project_id": project_id, "key_hash": key_hash}
             inserts.append(key_columns | {"entry_key": entry.key} | columns)
-    if inserts:
-        session.execute(insert(memory_entry), inserts)
+    session.insert_many(memory_entry, inserts)
     if updates:
         session.execute(_UPDATE_ENTRY, updates)
     session.execute(

@@ -84,9 +84,8 @@ def create_room(
         created_at=now,
         empty_since=None if agents else now,
     )
-    if agents:
-        rows = [{"room_id": room_id, "agent_id": agent, "joined_at": now} for agent in agents]
-        session.execute(insert(room_member), rows)
+    rows = [{"room_id": room_id, "agent_id": agent, "joined_at": now} for agent in agents]
+    session.insert_many(room_member, rows)
     return room_id
 
 

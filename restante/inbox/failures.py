@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import bindparam, delete, insert, select, update
+from sqlalchemy import bindparam, delete, select, update
 
 from restante.inbox.error_text import clean_error, parse_error, shorten_error
 from restante.inbox.publishing.publication import NewEvent
@@ -156,8 +156,7 @@ def save_failures(session: Session, failed: Sequence[FailedEvent], now: datetime
         if quarantine_reason:
             source = MetricSource(event.recipient_id, event.project_id, now)
             record_metric(session, EngineMetric.QUARANTINED, quarantine_reason, source=source)
-    if inserted:
-        session.execute(insert(event_failure), inserted)
+    session.insert_many(event_failure, inserted)
     if updated:
         session.execute(_UPDATE_FAILURE, updated)
 

@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from sqlalchemy import delete, insert, select, update
+from sqlalchemy import delete, select, update
 
 from restante.context import MAX_CLAIM_SECONDS
 from restante.inbox.timeline import TimelineKind
@@ -64,8 +64,7 @@ def add_lapses(session: Session, events: Iterable[tuple[LockedEvent, bool]], now
         for row, is_reported_later in events
         if can_resume(row)
     ]
-    if values:
-        session.execute(insert(lease_lapse), values)
+    session.insert_many(lease_lapse, values)
 
 
 def list_lapses(session: Session, recipient_id: bytes, claim_ref: bytes) -> list[Lapse]:

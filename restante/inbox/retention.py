@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from functools import cache, partial
 from typing import Any
 
-from sqlalchemy import Row, bindparam, delete, insert, or_, select, update
+from sqlalchemy import Row, bindparam, delete, or_, select, update
 
 from restante.context import context
 from restante.inbox import indexes, locks, ordering, page_size, transitions
@@ -145,7 +145,7 @@ def prune_scheduled(session: Session) -> int:
         .with_for_update(skip_locked=True)
     ).all()
     if rows:
-        session.execute(insert(archived_event), [_build_archive_row(row, now) for row in rows])
+        session.insert_many(archived_event, [_build_archive_row(row, now) for row in rows])
         session.execute(
             delete(scheduled_event).where(
                 scheduled_event.c.event_id.in_([row.event_id for row in rows])
@@ -250,8 +250,8 @@ def _move_to_archive(
             agent_inbox.c.sequence_number.in_(numbers),
         )
     ).all()
-    session.execute(
-        insert(archived_event),
+    session.insert_many(
+        archived_event,
         [
             _build_archive_row(row, now, expired_by_retention=row.sequence_number in unsettled)
             for row in rows

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from datetime import datetime
 from functools import cache
 from typing import Any, Protocol
 
@@ -41,23 +40,6 @@ class EventPosition(Protocol):
     def recipient_id(self) -> bytes: ...
     @property
     def sequence_number(self) -> int: ...
-
-
-class StoredEventRow(Protocol):
-    """The columns that the inbox, scheduled and archived tables all have."""
-
-    event_id: bytes
-    recipient_id: bytes
-    project_id: bytes
-    type: str
-    sender: str
-    state: int
-    max_attempts: int
-    available_at: datetime
-    expires_at: datetime | None
-    finished_at: datetime | None
-    envelope: bytes
-    payload: bytes | None
 
 
 class ProjectEnvelopeRow(Protocol):

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import bindparam, insert, select, update
+from sqlalchemy import bindparam, select, update
 
 from restante.inbox.rows import select_by_event_id
 from restante.session import Session
@@ -60,8 +60,7 @@ def save_runs(session: Session, runs: Sequence[EventRun]) -> None:
             inserted.append(values | {"event_id": event_id})
         else:
             updated.append(values | {"event": event_id})
-    if inserted:
-        session.execute(insert(event_run), inserted)
+    session.insert_many(event_run, inserted)
     if updated:
         session.execute(update(event_run).where(key == bindparam("event")), updated)
 

@@ -15,7 +15,7 @@ from sqlalchemy import ColumnElement, Select, Table, bindparam, delete, func, se
 from restante.inbox import failures, indexes, locks, ordering, transitions
 from restante.inbox.page_size import fit_page
 from restante.inbox.publishing.append import append, lock_inboxes
-from restante.inbox.publishing.publication import NewEvent
+from restante.inbox.publishing.publication import SCHEDULED_FIELDS, NewEvent
 from restante.lifecycle import LockedEvent, State, Trigger, has_passed
 from restante.session import Session
 from restante.storage.clock import database_now
@@ -173,17 +173,7 @@ def _append_scheduled(
     session.execute(delete(scheduled_event).where(scheduled_event.c.event_id.in_(fitting)))
     events = [
         NewEvent(
-            event_id=row.event_id,
-            recipient_id=row.recipient_id,
-            project_id=row.project_id,
-            rank=row.rank,
-            max_attempts=row.max_attempts,
-            key_hash=row.key_hash,
-            available_at=row.available_at,
-            expires_at=row.expires_at,
-            envelope=row.envelope,
-            options=row.options,
-            payload=row.payload,
+            **{name: getattr(row, name) for name in SCHEDULED_FIELDS},
             claim_generation=row.first_generation,
         )
         for row in rows

@@ -133,19 +133,14 @@ class Hub:
     def add(self, subscription: Subscription) -> None:
         """Start delivering notifications to a subscription."""
         with self._lock:
-            self._subscriptions[subscription.recipient_id] = (
-                *self._subscriptions.get(subscription.recipient_id, ()),
-                subscription,
-            )
+            current = self.get_subscriptions(subscription.recipient_id)
+            self._subscriptions[subscription.recipient_id] = (*current, subscription)
 
     def remove(self, subscription: Subscription) -> None:
         """Remove a subscription if it is still present."""
         with self._lock:
-            remaining = tuple(
-                other
-                for other in self._subscriptions.get(subscription.recipient_id, ())
-                if other is not subscription
-            )
+            current = self.get_subscriptions(subscription.recipient_id)
+            remaining = tuple(other for other in current if other is not subscription)
             if remaining:
                 self._subscriptions[subscription.recipient_id] = remaining
             else:

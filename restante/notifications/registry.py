@@ -11,7 +11,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 
-from sqlalchemy import bindparam, delete, func, insert, select, update
+from sqlalchemy import bindparam, delete, func, select, update
 
 from restante.session import Session
 from restante.storage.clock import clock_offset, database_now, utc_now_plus
@@ -41,8 +41,8 @@ def write_changes(
     """Insert the opened streams and delete the closed ones."""
     if opened:
         now = database_now(session)
-        session.execute(
-            insert(open_stream),
+        session.insert_many(
+            open_stream,
             [
                 {
                     "stream_id": stream.stream_id,

@@ -13,7 +13,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
-from sqlalchemy import delete, func, insert, select, update
+from sqlalchemy import delete, func, select, update
 
 from restante.accounts.clients import ClientStatus
 from restante.accounts.operators import Administrator
@@ -239,8 +239,7 @@ def start_job(session: Session, administrator: Administrator, request: TriageReq
         {"job_id": job_id, "ordinal": n, "event_id": event_id}
         for n, event_id in enumerate(_eligible_ids(request, selection))
     ]
-    if items:
-        session.execute(insert(triage_item), items)
+    session.insert_many(triage_item, items)
     administrator.record(
         session,
         _AUDIT_ACTIONS[request.action],
@@ -261,21 +260,19 @@ def insert_job(
 ) -> bytes:
     """Insert a job that is due immediately, or already completed if it has no work. Return its id."""
     job_id, now, actor = new_id(), database_now(session), administrator.audit.actor
-    session.execute(
-        insert(triage_job),
-        {
-            "job_id": job_id,
-            "tenant_id": administrator.tenant_id,
-            "action": action,
-            "state": JobState.RUNNING if has_work else JobState.COMPLETED,
-            "reason": reason,
-            "actor_kind": actor.kind,
-            "actor_id": actor.id,
-            "created_at": now,
-            "finished_at": None if has_work else now,
-            "due_at": now if has_work else None,
-            **columns,
-        },
+    session.insert(
+        triage_job,
+        job_id=job_id,
+        tenant_id=administrator.tenant_id,
+        action=action,
+        state=JobState.RUNNING if has_work else JobState.COMPLETED,
+        reason=reason,
+        actor_kind=actor.kind,
+        actor_id=actor.id,
+        created_at=now,
+        finished_at=None if has_work else now,
+        due_at=now if has_work else None,
+        **columns,
     )
     return job_id
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from sqlalchemy import delete, func, insert, select, update
+from sqlalchemy import delete, func, select, update
 
 from restante.accounts.operators import Administrator
 from restante.permissions.roles import Permission
@@ -57,8 +57,8 @@ class OutcomeCount:
 
 def create_counts(session: Session, source_id: bytes) -> None:
     """Start a new source's counts at zero."""
-    session.execute(
-        insert(source_count),
+    session.insert_many(
+        source_count,
         [{"source_id": source_id, "outcome": outcome.value} for outcome in sorted(Outcome)],
     )
 

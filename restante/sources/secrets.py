@@ -19,7 +19,6 @@ from restante.session import Session
 from restante.sources.schemes import Scheme
 from restante.storage.ids import Prefix, encode_id, new_id
 from restante.storage.tables.sources import source_secret
-from restante.webhooks.secrets import encryption_context
 
 ENCRYPTION_PURPOSE = "source-secrets"
 MAX_SECRET_LENGTH = 512
@@ -167,3 +166,8 @@ def delete_secrets(session: Session, source_id: bytes, *, keep_current: bool = F
     if keep_current:
         statement = statement.where(source_secret.c.expires_at.is_not(None))
     session.execute(statement)
+
+
+def encryption_context(secret_id: bytes) -> str:
+    """Return the associated data that binds a secret's ciphertext to its row."""
+    return encode_id(Prefix.KEY, secret_id)

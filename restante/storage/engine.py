@@ -29,12 +29,18 @@ WAL_LIMIT_BYTES = 1_000 * 4_096
 _connectors: WeakValueDictionary[str, Connector] = WeakValueDictionary()
 
 
-def make_engine(
-    url: str, *, slots: int = 10, read_timeout_seconds: int = 30, busy_seconds: float = 0.05
-) -> Engine:
-    """Create and configure an engine.
+def make_engine(url: str, **options: Any) -> Engine:
+    """Create and configure an engine, with the options that `engine_options` takes.
 
     MySQL and MariaDB use PyMySQL, which cooperates with gevent.
+    """
+    return configure_engine(create_engine(**engine_options(url, **options)), url)
+
+
+def engine_options(
+    url: str, *, slots: int = 10, read_timeout_seconds: int = 30, busy_seconds: float = 0.05
+) -> dict[str, Any]:
+    """Return the arguments for `create_engine`. Pass the new engine to `configure_engine`.
 
     Args:
         url: The database URL. If it lists several hosts, connections go to their primary.
@@ -43,16 +49,6 @@ def make_engine(
         busy_seconds: How long SQLite waits for its write lock. The wait blocks the whole process,
             so keep it short in a server.
     """
-    options = engine_options(
-        url, slots=slots, read_timeout_seconds=read_timeout_seconds, busy_seconds=busy_seconds
-    )
-    return configure_engine(create_engine(**options), url)
-
-
-def engine_options(
-    url: str, *, slots: int = 10, read_timeout_seconds: int = 30, busy_seconds: float = 0.05
-) -> dict[str, Any]:
-    """Return the arguments for `create_engine`. Pass the new engine to `configure_engine`."""
     address = parse_database_url(url)
     common = {"hide_parameters": True}  # Errors are logged, and payloads must not be.
     if address.url.get_backend_name() == "sqlite":

@@ -98,7 +98,7 @@ def encode_id(prefix: Prefix, raw: bytes) -> str:
 
 
 class PublicIdProperty:
-    """A read-only attribute that holds the public form of the id in another attribute."""
+    """An attribute that computes the public form of the id in another attribute."""
 
     def __init__(self, prefix: Prefix, attribute: str = "id") -> None:
         self._prefix, self._attribute = prefix, attribute

@@ -111,9 +111,9 @@ def test_jo_007_sql_injection_in_kid_is_rejected(alice: Attacker, kid: str) -> N
 def test_jo_008_unknown_kids_reload_the_keys_once_per_interval(alice: Attacker) -> None:
     assert alice.stats().status == 200
     authenticator = alice.target_server.app.extensions["restante"].authenticator
-    foreign, start = OKPKey.generate_key("Ed25519"), authenticator._monotonic()
+    foreign, start = OKPKey.generate_key("Ed25519"), authenticator.monotonic()
     for now in (start + 2 * KEY_RELOAD_SECONDS, start + 4 * KEY_RELOAD_SECONDS):
-        authenticator._monotonic = lambda now=now: now
+        authenticator.monotonic = lambda now=now: now
         before, loaded = authenticator._public_keys, []
         for number in range(100):
             header = {**header_of(alice.token), "kid": f"k{number}"}

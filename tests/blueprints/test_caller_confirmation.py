@@ -65,7 +65,7 @@ def revoke(world: World, caller: Caller, what: str) -> None:
 
 
 def shift_process_clock(world: World, seconds: float) -> None:
-    world.state.authenticator._monotonic = lambda: time.monotonic() + seconds
+    world.state.authenticator.monotonic = lambda: time.monotonic() + seconds
 
 
 @pytest.mark.parametrize("name", ["publish", "read", "claim"])

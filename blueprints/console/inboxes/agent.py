@@ -73,7 +73,7 @@ TABS = (
 
 
 def render_agent_page(session: Session, inbox: InboxOverview, tab: str, **context: Any) -> Response:
-    """Render a template with the agent's header and tabs. Unused tabs go under "More"."""
+    """Render `agent_<tab>.html` with the agent's header and tabs. Unused tabs go under "More"."""
     usage = {
         "a2a": inbox.agent.a2a,
         "memory": has_memory(session, inbox.agent.id),

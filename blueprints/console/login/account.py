@@ -62,11 +62,7 @@ def revoke_other_sessions(session: Session) -> Response:
 def render_account(
     session: Session, error: FormError | None = None, *, renaming: str | None = None
 ) -> Response:
-    """Render the account page.
-
-    `renaming` is the id of the passkey that `error` is about. `errors` belong to the notification
-    forms, by field.
-    """
+    """Render the account page. `renaming` is the id of the passkey that `error` is about."""
     sessions, party = list_sessions(session, current_user.operator.id), app_state().relying_party
     origin, secret = app_state().settings.public_url, take_secret(session)
     link = secret and origin + url_for("console.sign_in.confirm", secret=secret)

@@ -134,7 +134,7 @@ def _require_provider() -> OidcFlow:
 
 @dataclass(frozen=True, slots=True)
 class FailurePage:
-    """An error page. With `shows_email` it names the email address and offers another account."""
+    """The page that explains why a sign-in failed."""
 
     status: int
     title: str

@@ -277,8 +277,7 @@ def _require_another_admin(
     This locks all active administrators. If two leave at once, the second sees that the first is
     gone.
     """
-    rows = session.execute(_select_admin_ids(admin).with_for_update())
-    if set(rows.scalars()) - {leaving.id}:
+    if set(session.scalars(_select_admin_ids(admin).with_for_update())) - {leaving.id}:
         return
     error = LastAdministrator()
     record_refusal(

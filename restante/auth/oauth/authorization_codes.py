@@ -13,7 +13,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import timedelta
 
-from sqlalchemy import insert, select, update
+from sqlalchemy import select, update
 
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
@@ -60,21 +60,20 @@ def save_code(session: Session, code: str, approval: Approval, *, code_challenge
     """Store the code of an approved login. `code_challenge` is an S256 challenge (RFC 7636)."""
     client, audience = approval.request.client, approval.request.audience
     source = get_document_host(client.client_id) or client.client_id
-    session.execute(
-        insert(authorization_code).values(
-            code_hash=hash_secret(code),
-            client=client.client_id,
-            # The name comes last, so that a long one cannot push the verified part out.
-            description=sanitize_text(f"{audience.name} client {source}: {client.name}", 190),
-            redirect_uri=approval.request.redirect_uri,
-            code_challenge=code_challenge,
-            audience=audience.value,
-            tenant_id=approval.tenant_id,
-            principal_id=approval.principal_id,
-            granted_scopes=" ".join(approval.scopes),
-            approved_by=approval.approved_by,
-            expires_at=database_now(session) + LIFETIME,
-        )
+    session.insert(
+        authorization_code,
+        code_hash=hash_secret(code),
+        client=client.client_id,
+        # The name comes last, so that a long one cannot push the verified part out.
+        description=sanitize_text(f"{audience.name} client {source}: {client.name}", 190),
+        redirect_uri=approval.request.redirect_uri,
+        code_challenge=code_challenge,
+        audience=audience.value,
+        tenant_id=approval.tenant_id,
+        principal_id=approval.principal_id,
+        granted_scopes=" ".join(approval.scopes),
+        approved_by=approval.approved_by,
+        expires_at=database_now(session) + LIFETIME,
     )
 
 

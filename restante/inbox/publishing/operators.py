@@ -40,6 +40,7 @@ def publish_as_operator(
     Args:
         payload: The text of a valid JSON object within the size limit. It is stored byte for byte.
         copy_of: The public id of the event that the operator started from. Both are erased together.
+        fields: The other fields of the event, as `message` takes them.
 
     Raises:
         NotFound: The tenant has no event `copy_of`.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import MISSING, dataclass, field, fields
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -276,3 +276,7 @@ class NewEvent:
     ordering_sequence: int | None = None
     # The event whose data this one copies, if the server built it from another.
     original_id: bytes | None = None
+
+
+SCHEDULED_FIELDS = tuple(f.name for f in fields(NewEvent) if f.default is MISSING)
+"""The required fields of `NewEvent`. Each has a column of the same name in `scheduled_event`."""

@@ -13,14 +13,12 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 
-from sqlalchemy import insert
-
 from restante.inbox import failures, ordering, timers
 from restante.inbox.envelope import read_type_and_sender
 from restante.inbox.publishing import capacity, idempotency, prepare, supersede
 from restante.inbox.publishing.append import LockedInboxRow, append, lock_inboxes
 from restante.inbox.publishing.hops import LOOP_REASON
-from restante.inbox.publishing.publication import NewEvent, Publication, Published
+from restante.inbox.publishing.publication import SCHEDULED_FIELDS, NewEvent, Publication, Published
 from restante.inbox.publishing.recipients import check_recipients
 from restante.lifecycle import State
 from restante.notifications.notify import record_change
@@ -139,27 +137,17 @@ def _schedule(
 ) -> None:
     """Store events that are not due yet. `timers` appends them to their inboxes later."""
     labels = [read_type_and_sender(event.envelope) for event in events]
-    session.execute(
-        insert(scheduled_event),
+    session.insert_many(
+        scheduled_event,
         [
             {
-                "event_id": event.event_id,
-                "recipient_id": event.recipient_id,
+                **{name: getattr(event, name) for name in SCHEDULED_FIELDS},
                 "tenant_id": inboxes[event.recipient_id].tenant_id,
-                "project_id": event.project_id,
                 "type": event_type,
                 "sender": sender,
                 "state": State.SCHEDULED,
-                "rank": event.rank,
                 "payload_bytes": len(event.payload),
-                "max_attempts": event.max_attempts,
-                "key_hash": event.key_hash,
-                "available_at": event.available_at,
-                "expires_at": event.expires_at,
                 "due_at": event.available_at,
-                "envelope": event.envelope,
-                "options": event.options,
-                "payload": event.payload,
             }
             for event, (event_type, sender) in zip(events, labels, strict=True)
         ],

@@ -14,7 +14,7 @@ from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
-from sqlalchemy import bindparam, delete, insert, select
+from sqlalchemy import bindparam, delete, select
 
 from restante.inbox import locks, ordering, rows, transitions
 from restante.inbox.publishing.publication import NewEvent
@@ -56,8 +56,8 @@ def cancel_older(session: Session, newer: Sequence[NewEvent], now: datetime) -> 
     """
     older = _lock_links(session, {_get_key(event) for event in newer if not event.quarantined})
     _supersede(session, older, ordering.key_ids(newer))
-    session.execute(
-        insert(supersede_key),
+    session.insert_many(
+        supersede_key,
         [
             {
                 **_get_key(event)._asdict(),

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from sqlalchemy import insert, select
+from sqlalchemy import select
 
 from restante.session import Session
 from restante.storage.clock import clock_offset, database_now, utc_now
@@ -54,8 +54,8 @@ def write_samples(
     session: Session, slot: datetime, values: Mapping[tuple[str, str], float]
 ) -> None:
     """Write the values of a slot that the caller has reserved."""
-    session.execute(
-        insert(sample),
+    session.insert_many(
+        sample,
         [
             {"sampled_at": slot, "scope": scope, "measure": measure, "amount": amount}
             for (scope, measure), amount in sorted(values.items())

@@ -187,9 +187,7 @@ def test_revoking_a_credential_revokes_its_signing_keys(
 def test_key_that_cannot_be_decrypted_is_unknown(
     world: World, alice: Caller, signer: Signer
 ) -> None:
-    world.state.authenticator._signing_keys = SigningKeys(
-        ["another secret key than that of before"]
-    )
+    world.state.authenticator.signing_keys = SigningKeys(["another secret key than that of before"])
     response = signed(alice, signer, "GET", "A/inbox/stats")
     assert status_and_slug(response) == (401, "signature-unknown-key")
 

@@ -131,7 +131,7 @@ def sqlite_database(tables_on: Callable[[str], tuple[str, Engine]]) -> TestDatab
 def server(database: TestDatabase) -> Iterator[Server]:
     app = make_app(database)
     one = Server(app, database, app.test_client())
-    one.state.authenticator._monotonic = lambda: one.moments[0]
+    one.state.authenticator.monotonic = lambda: one.moments[0]
     yield one
     with app.app_context():
         release_engine(extensions.db.engine)

@@ -102,7 +102,7 @@ def test_reading_stops_at_body_limit() -> None:
 
     line = Endless()
     egress = canned()
-    egress._connect = lambda *_: line
+    egress.connect = lambda *_: line
     assert egress.send("POST", URL, headers={}).truncated
     assert line.pieces <= 8192 // 1000 + 2
 

@@ -51,7 +51,7 @@ def rounds(hooks: Hooks) -> list[int]:
         return [work(parcel) for parcel in parcels]
 
     relay = hooks.relay()
-    relay._map_parallel = side_by_side
+    relay.map_parallel = side_by_side
     hooks.pass_once(relay)
     return seen
 
@@ -260,7 +260,7 @@ def test_busy_database_is_retried_without_counting_a_failure(
         database, [False, *[True, False] * 3]
     )  # the lease, then each step on its second try
     relay = hooks.relay(busy)
-    relay._sleep = lambda _: None
+    relay.sleep = lambda _: None
     assert hooks.pass_once(relay) == 1
     assert busy.tried == 7
     assert hooks.attempts(callback) == [("delivered", 200)]
@@ -278,7 +278,7 @@ def test_stalled_lease_is_abandoned_and_its_events_released(
     def pass_on(seconds: float) -> None:
         hooks.clock.now += 20
 
-    relay._sleep = pass_on
+    relay.sleep = pass_on
     service = WebhookJob(relay)
     assert service.run_once() == {"turns": 1, "sent": 0}
     assert hooks.receiver.requests == []

@@ -279,7 +279,7 @@ def test_nothing_is_sent_after_the_lease_ends(
         hooks.decide(callback, step)
     assert relay.run_lease(turn) == 0
     with pytest.raises(LeaseEnded):
-        hooks.database.run(lambda s: prepare_batch(s, turn, relay._keys, hooks.secrets))
+        hooks.database.run(lambda s: prepare_batch(s, turn, relay.keys, hooks.secrets))
     assert hooks.receiver.requests == []
     assert states(inbox) == [("pending", 0)]
 

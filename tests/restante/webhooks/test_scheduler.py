@@ -49,7 +49,7 @@ def test_relays_share_work_and_take_over_from_a_dead_relay(hooks: Hooks, inbox: 
     first, second = hooks.relay(), hooks.relay()
     (turn,) = first.acquire_leases(Capacity()).leases
     assert second.acquire_leases(Capacity()).leases == []
-    batch = hooks.database.run(lambda s: prepare_batch(s, turn, first._keys, hooks.secrets))
+    batch = hooks.database.run(lambda s: prepare_batch(s, turn, first.keys, hooks.secrets))
     (parcel,) = batch.deliveries
     first.post(turn, parcel)  # the relay dies before it can ack
     pass_time(hooks.database, 61)

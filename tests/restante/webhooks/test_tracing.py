@@ -44,7 +44,7 @@ def relay(hooks: Hooks, exporter: InMemorySpanExporter) -> Relay:
     provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     instance = hooks.relay()
-    instance._tracing = make_delivery_tracing(provider)
+    instance.tracing = make_delivery_tracing(provider)
     return instance
 
 

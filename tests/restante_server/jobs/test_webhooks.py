@@ -45,7 +45,7 @@ def hooks(database: TestDatabase) -> Hooks:
 @pytest.fixture
 def service(hooks: Hooks) -> Iterator[WebhookJob]:
     relay = hooks.relay()
-    relay._map_parallel = deliver_in_parallel
+    relay.map_parallel = deliver_in_parallel
     service = WebhookJob(relay)
     service.pause_seconds = 0.05
     yield service
