@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 import orjson
-from sqlalchemy import insert, update
+from sqlalchemy import update
 
 from restante.accounts.clients import Client, ClientStatus, find_client, lock_live_client
 from restante.accounts.enrollment import EnrolledClient, enroll_client
@@ -79,13 +79,12 @@ def create_agent(
             "a2a": a2a,
         },
     )
-    session.execute(
-        insert(inbox).values(
-            recipient_id=agent.id,
-            tenant_id=tenant_id,
-            epoch=new_id(),
-            changed_at=database_now(session),  # This keeps a poller's first interval short.
-        )
+    session.insert(
+        inbox,
+        recipient_id=agent.id,
+        tenant_id=tenant_id,
+        epoch=new_id(),
+        changed_at=database_now(session),  # This keeps a poller's first interval short.
     )
     return agent
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
-from typing import Any, NamedTuple
+from typing import Any
 
 from sqlalchemy import bindparam, select, update
 
@@ -29,21 +29,10 @@ from restante.permissions.scopes import SLUG, ScopeAction
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, PublicIdProperty, encode_id, new_id
-from restante.storage.loading import RowLoader
+from restante.storage.loading import RowLoader, converted
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import granted_scope, principal, project, tenant
 from restante.storage.transaction import retry_on_duplicate
-
-
-class TenantProjectRow(NamedTuple):
-    """A project of a tenant."""
-
-    project_id: bytes
-    slug: str
-    max_hops: int
-    keep_payload_seconds: int
-    max_attempts: int | None
-    backoff: str | None
 
 
 def create_project(
@@ -63,41 +52,39 @@ def create_project(
             "/slug", f"must be unique, but the project {slug!r} already exists"
         )
     caps.PROJECTS.reserve(session, tenant_id, project)
-    row = TenantProjectRow(
-        project_id=new_id(),
-        slug=slug,
-        max_hops=DEFAULT_MAX_HOPS,
-        keep_payload_seconds=keep_payload_seconds,
-        max_attempts=None,
-        backoff=_dump_backoff(session, backoff),
-    )
-    created, now = _build_project(row), database_now(session)
+    project_id = new_id()
     with retry_on_duplicate():
-        session.insert(project, tenant_id=tenant_id, created_at=now, **row._asdict())
+        session.insert(
+            project,
+            project_id=project_id,
+            tenant_id=tenant_id,
+            slug=slug,
+            max_hops=DEFAULT_MAX_HOPS,
+            keep_payload_seconds=keep_payload_seconds,
+            backoff=_dump_backoff(session, backoff),
+            created_at=database_now(session),
+        )
     mark_projects_changed(session, tenant_id)
-    target = encode_id(Prefix.PROJECT, created.id)
+    target = encode_id(Prefix.PROJECT, project_id)
     record(session, tenant_id, audit, Action.PROJECT_CREATE, target, reason=slug)
-    return created
+    return load_project(session, project_id)
 
 
 def load_projects(session: Session, tenant_id: bytes) -> dict[str, Project]:
     """Return all of the tenant's projects, by slug."""
     rows = session.execute(_SELECT_TENANT_PROJECTS, {"tenant": tenant_id}).all()
-    return {row.slug: _build_project(TenantProjectRow(*row)) for row in rows}
+    return {row.slug: _PROJECTS.build(row) for row in rows}
 
 
 def load_project(session: Session, project_id: bytes) -> Project:
     """Return a project that is known to exist, such as that of an event."""
     (row,) = session.execute(_SELECT_PROJECT, {"project": project_id}).all()
-    return _build_project(TenantProjectRow(*row))
+    return _PROJECTS.build(row)
 
 
-def _build_project(row: TenantProjectRow) -> Project:
-    stored = json.loads(row.backoff) if row.backoff else None
-    backoff = (stored["base_seconds"], stored["max_seconds"]) if stored else None
-    return Project(
-        row.project_id, row.slug, row.max_hops, row.keep_payload_seconds, row.max_attempts, backoff
-    )
+def _parse_backoff(text: str) -> tuple[float, float] | None:
+    stored = json.loads(text)
+    return (stored["base_seconds"], stored["max_seconds"]) if stored else None
 
 
 def load_project_slugs(session: Session, tenant_id: bytes) -> dict[bytes, str]:
@@ -113,9 +100,9 @@ def mark_projects_changed(session: Session, tenant_id: bytes) -> None:
     )
 
 
-_PROJECTS = select(*(project.c[name] for name in TenantProjectRow._fields))
-_SELECT_TENANT_PROJECTS = _PROJECTS.where(project.c.tenant_id == bindparam("tenant"))
-_SELECT_PROJECT = _PROJECTS.where(project.c.project_id == bindparam("project"))
+_PROJECTS = RowLoader(Project, project, backoff=converted(project.c.backoff, _parse_backoff))
+_SELECT_TENANT_PROJECTS = _PROJECTS.select().where(project.c.tenant_id == bindparam("tenant"))
+_SELECT_PROJECT = _PROJECTS.select().where(project.c.project_id == bindparam("project"))
 
 
 def map_receiving_scopes(slugs: Iterable[str]) -> dict[str, str]:

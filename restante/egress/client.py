@@ -18,7 +18,7 @@ import re
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, asdict, dataclass
 from itertools import islice
 
 import h11
@@ -178,7 +178,7 @@ class CheckedRoute:
 
 
 @dataclass(frozen=True, slots=True)
-class EgressResponse:
+class EgressResponse(ParsedResponse):
     """The response to an outbound request. A tenant may see only an excerpt, for an approved webhook.
 
     Attributes:
@@ -189,10 +189,6 @@ class EgressResponse:
         seconds: The duration of the call.
     """
 
-    status: int
-    headers: Mapping[str, str]
-    body: bytes
-    truncated: bool
     address: Address
     certificate: Certificate | None
     seconds: float
@@ -296,10 +292,7 @@ class Egress:
         finally:
             connection.close()
         return EgressResponse(
-            status=response.status,
-            headers=response.headers,
-            body=response.body,
-            truncated=response.truncated,
+            **asdict(response),
             address=address,
             certificate=connection.certificate,
             seconds=self.clock() - started_at,

@@ -114,12 +114,6 @@ class PooledResolver:
             return str(error)
 
 
-class _Stream(Protocol):
-    def send(self, data: bytes) -> None: ...
-
-    def receive(self) -> bytes: ...
-
-
 @dataclass(frozen=True, slots=True)
 class ForwardProxy:
     """The forward proxy from RESTANTE_EGRESS_PROXY, and the resolver for its host name.
@@ -142,13 +136,11 @@ class ForwardProxy:
         if literal is not None:
             yield literal
             return
-        for text in self.resolver(self.host, self.port, deadline.next_timeout(LOOKUP_SECONDS)):
-            address = parse_address(text)
-            if address is not None:
-                yield address
+        resolved = self.resolver(self.host, self.port, deadline.next_timeout(LOOKUP_SECONDS))
+        yield from filter(None, map(parse_address, resolved))
 
 
-def open_tunnel(stream: _Stream, address: Address, port: int) -> None:
+def open_tunnel(stream: Connection, address: Address, port: int) -> None:
     """Ask the proxy for a tunnel to an address, with HTTP CONNECT (RFC 9110 section 9.3.6).
 
     Raises:
@@ -254,31 +246,25 @@ def create_tls_context(ca_file: Path | None) -> ssl.SSLContext:
     return context
 
 
+@dataclass(frozen=True, slots=True)
 class Connector:
     """A callable that opens connections, through the forward proxy if one is set, with TLS for https."""
 
-    def __init__(
-        self,
-        context: ssl.SSLContext,
-        timeouts: ConnectionTimeouts,
-        *,
-        proxy: ForwardProxy | None = None,
-    ) -> None:
-        self._context = context
-        self._timeouts = timeouts
-        self._proxy = proxy
+    context: ssl.SSLContext
+    timeouts: ConnectionTimeouts
+    proxy: ForwardProxy | None = None
 
     def __call__(self, address: Address, target: Target, deadline: Deadline) -> Connection:
         """Connect to an address. After a CallFailed with the cause CONNECT, another address may be tried."""
         # Only an identity provider on loopback may use http, and a proxy must not see that secret.
-        proxy = self._proxy if target.scheme == "https" else None
+        proxy = self.proxy if target.scheme == "https" else None
         tcp = self._open_tcp(address, target.port, deadline, proxy)
         try:
             if proxy is not None:
                 open_tunnel(tcp, address, target.port)
             if target.scheme == "http":
                 return tcp
-            return _TlsConnection(tcp, self._context, target.host)
+            return _TlsConnection(tcp, self.context, target.host)
         except BaseException:
             tcp.close()
             raise
@@ -288,24 +274,21 @@ class Connector:
     ) -> _TcpConnection:
         """Open a TCP connection to the address, or to the first proxy address that accepts one."""
         if proxy is None:
-            connection = _connect(address, port, deadline, self._timeouts)
-            return _TcpConnection(connection, deadline, self._timeouts.step_seconds)
+            return _connect(address, port, deadline, self.timeouts)
         last_error = CallFailed(FailureCause.CONNECT, "the forward proxy's host has no IP address")
         for proxy_address in proxy.resolve(deadline):
             try:
-                connection = _connect(proxy_address, proxy.port, deadline, self._timeouts)
+                return _connect(proxy_address, proxy.port, deadline, self.timeouts)
             except CallFailed as error:
                 if error.cause is not FailureCause.CONNECT:
                     raise
                 last_error = error
-            else:
-                return _TcpConnection(connection, deadline, self._timeouts.step_seconds)
         raise last_error
 
 
 def _connect(
     address: Address, port: int, deadline: Deadline, timeouts: ConnectionTimeouts
-) -> socket.socket:
+) -> _TcpConnection:
     family = socket.AF_INET if address.version == 4 else socket.AF_INET6
     seconds = deadline.next_timeout(timeouts.connect_seconds)
     connection = None
@@ -320,7 +303,7 @@ def _connect(
         raise CallFailed(
             FailureCause.CONNECT, f"could not connect to {address} port {port}: {error}"
         ) from None
-    return connection
+    return _TcpConnection(connection, deadline, timeouts.step_seconds)
 
 
 class _TcpConnection:

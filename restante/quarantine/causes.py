@@ -29,22 +29,31 @@ VARIANT_SCAN_LIMIT = 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FailureCause:
-    """Quarantined events with the same failure signature. `sample_id` is the latest of them.
+class CauseCount:
+    """The number of events with the same failure signature, and one of their messages.
 
-    `has_variants` says that the events have different messages. Only `mark_variants` sets it.
+    `has_variants` says that the events have different messages.
     """
 
     failure_signature: str
     count: int
-    first_at: datetime
-    last_at: datetime
-    sample_id: bytes
-    recipient_id: str
     type: str
     code: str
     message: str
     has_variants: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FailureCause(CauseCount):
+    """Quarantined events with the same failure signature. `sample_id` is the latest of them.
+
+    Only `mark_variants` sets `has_variants`.
+    """
+
+    first_at: datetime
+    last_at: datetime
+    sample_id: bytes
+    recipient_id: str
 
 
 def list_groups(

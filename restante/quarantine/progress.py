@@ -9,6 +9,7 @@ from sqlalchemy import func, select
 
 from restante.accounts.operators import Administrator
 from restante.permissions.roles import Permission
+from restante.quarantine.causes import CauseCount
 from restante.quarantine.jobs import JOBS, QUARANTINE_ACTIONS, TriageJob
 from restante.quarantine.selection import EVENT_TYPE, FailureFilter, was_quarantined_by
 from restante.session import Session
@@ -18,18 +19,6 @@ MAX_JOBS = 20
 """The maximum number of jobs to report."""
 SCAN_LIMIT = 2_000
 """The maximum number of remaining events to scan for each job."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RemainingEvents:
-    """The number of events of one cause that a job has yet to process, with one of their messages."""
-
-    failure_signature: str
-    type: str
-    code: str
-    message: str
-    count: int
-    has_variants: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +31,7 @@ class JobProgress:
     """
 
     job: TriageJob
-    remaining: tuple[RemainingEvents, ...]
+    remaining: tuple[CauseCount, ...]
     truncated: bool
 
     @property
@@ -113,5 +102,5 @@ def _load_progress(
         query = query.where(*target.conditions())
     elif target is not None:
         query = query.where(event_failure.c.event_id.in_([item for item in target if item]))
-    remaining = [RemainingEvents(**row) for row in session.execute(query).mappings()]
+    remaining = [CauseCount(**row) for row in session.execute(query).mappings()]
     return JobProgress(job, tuple(remaining), job.remaining > SCAN_LIMIT)

@@ -25,10 +25,9 @@ def show(session: Session, agent_id: str) -> Response:
     inbox, public_url = load_inbox(session, agent_id), app_state().settings.public_url
     endpoint_url = f"{public_url}/a2a/{inbox.agent.public_id}"
     return render_agent_page(
-        "console/inboxes/agent_a2a.html",
         session,
         inbox,
-        tab="a2a",
+        "a2a",
         urls={
             "Agent card": f"{endpoint_url}/.well-known/agent-card.json",
             "Endpoint": endpoint_url,

@@ -130,13 +130,9 @@ class Component:
         """The key that detects duplicate components. It ignores the order of parameters."""
         return self.name, frozenset(self.parameters.items())
 
-    @property
-    def text(self) -> str:
-        """The component as it appears in the signature base."""
-        return http_sf.ser((self.name, dict(self.parameters)))
-
     def __str__(self) -> str:
-        return self.text
+        """Return the component as it appears in the signature base."""
+        return http_sf.ser((self.name, dict(self.parameters)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,7 +235,7 @@ def signature_base(signature: ParsedSignature, message: RawRequest) -> bytes:
                 "once."
             )
         seen.add(component.identity)
-        lines.append(f"{component.text}: {component_value(component, message)}")
+        lines.append(f"{component}: {component_value(component, message)}")
     lines.append(f'"@signature-params": {signature.text}')
     text = "\n".join(lines)
     if not text.isascii():

@@ -98,13 +98,8 @@ def check_parameters(signature: signature_base.ParsedSignature, now: float) -> S
             raise errors.SignatureParamMissing(
                 f"The signature lacks the parameter `{name}`. Add it to Signature-Input."
             )
-    parameters = SignatureParameters(
-        created=given["created"],
-        expires=given["expires"],
-        keyid=given["keyid"],
-        nonce=given["nonce"],
-        alg=given.get("alg"),
-    )
+    required = {name: given[name] for name in REQUIRED_PARAMETERS}
+    parameters = SignatureParameters(**required, alg=given.get("alg"))
     if len(parameters.nonce) not in NONCE_LENGTHS:
         raise errors.SignatureNonceInvalid(
             f"The signature's `nonce` has {len(parameters.nonce)} characters, but must have "
