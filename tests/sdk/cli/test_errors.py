@@ -37,3 +37,12 @@ def test_script_that_cannot_start_gets_its_remedy(
         check_command(["handle"])
     with pytest.raises(ConfigurationError, match=r"chmod \+x \./handle"):
         check_command(["./handle"])
+
+
+def test_secret_of_another_client_is_named_as_the_cause(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RESTANTE_CLIENT_ID", "agt_demo")
+    connection = Connection(
+        "https://inbox.example", "reviewer", "secret", None, None, as_json=False
+    )
+    advice = connection.suggest_fix(InvalidClient("invalid_client", ""))
+    assert "unset RESTANTE_CLIENT_SECRET" in advice

@@ -47,8 +47,8 @@ T = TypeVar("T")
 def login(connection: Connection, scopes: tuple[str, ...], *, no_keychain: bool) -> None:
     """Log in as an agent on this machine, without a client secret.
 
-    The command prints a code and a URL. A tenant admin opens the URL and enters the code to approve
-    the login. With --json, the code and the URL go to stderr. --agent takes a name or an ID. If no
+    The command prints a code and a URL. A tenant admin opens the URL to approve the login.
+    With --json, the code and the URL go to stderr. --agent takes a name or an ID. If no
     agent has the name, the admin can create it while approving. Without --agent, the admin chooses.
 
     The saved login is shared by all processes that run as the current user. A process uses the
@@ -104,7 +104,10 @@ def login(connection: Connection, scopes: tuple[str, ...], *, no_keychain: bool)
     if store.place() is KeySource.FILE:
         print_text("Anyone who can read the login file and the key file can use this login.")
     if connection.has_secret:
-        print_text("A client secret is set, and takes precedence over this login.")
+        print_text(
+            "A client secret is set, and takes precedence over this login."
+            " Run `unset RESTANTE_CLIENT_SECRET` before the next command."
+        )
 
 
 def _parse_agent(agent: str) -> tuple[str, str | None]:

@@ -119,6 +119,12 @@ class Connection:
         if self.has_secret and isinstance(error, InvalidClient):
             if "suspended" in error.description:  # The server has given the reason and the remedy.
                 return ""
+            owner = os.environ.get("RESTANTE_CLIENT_ID", self.client_id)
+            if not self.secret_file and owner != self.client_id:
+                return (
+                    f"RESTANTE_CLIENT_SECRET is set, but it is not the secret of {self.client_id}. To use"
+                    " a saved login, run `unset RESTANTE_CLIENT_SECRET`. To use the secret, omit --agent."
+                )
             # The server does not reveal whether a client is disabled or its secret is wrong.
             return (
                 "The agent or service may be disabled or removed. If it is active, check that"

@@ -355,6 +355,8 @@ def _build_connection_error(error: httpx2.TransportError, proxy: str) -> Unreach
         remedy = f"If a private CA issued it, set {CA_FILE_VARIABLE} to that CA's PEM file."
         if re.search("mismatch|expired|not yet valid", reason):
             remedy = "Check the URL, this machine's clock and the server's certificate."
+    elif re.search("WRONG_VERSION_NUMBER|record layer failure", cause):
+        remedy = "This port does not use TLS. For a server on this machine, use an http:// URL."
     elif isinstance(error, httpx2.ProxyError):
         if cause.startswith(("401", "407")):  # Tinyproxy answers a wrong password with 401.
             needs_setting = True
