@@ -80,6 +80,8 @@ def run(*argv: str | Path, why: str, on_line: Callable[[str], None] | None = Non
         # pip's progress and its long list of expected hashes would hide the error.
         noise = (*PACKAGE_PREFIXES, "Downloading", "Using cached", "Expected     or")
         shown = [line for line in lines if not line.lstrip().startswith(noise)][-15:]
+        if any("No matching distribution" in line for line in shown):
+            shown.append("Check your network. To use a mirror of PyPI, set PIP_INDEX_URL.")
         sys.exit("\n".join([f"{why} failed (exit code {process.returncode}):", *shown]))
 
 
