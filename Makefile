@@ -25,7 +25,7 @@ serve: venv-runtime ## Start a local server on SQLite with a demo tenant (option
 	@exec $(BIN)/restante serve --demo --port $(PORT)
 
 .PHONY: test
-test: venv ## Run the fast tests, in 2 minutes on two cores of a 2 GHz Xeon (options: PYTEST_ARGS="-k claim")
+test: venv ## Run the fast tests, in 2 to 3 minutes on two cores of a 2 GHz Xeon (options: PYTEST_ARGS="-k claim")
 	@exec $(BIN)/python -m pytest --tier fast -n2 $(PYTEST_ARGS)
 
 .PHONY: test-all
