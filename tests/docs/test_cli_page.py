@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterator
 
 import click
-from cli_reference import PAGE, update_tables
 
+from tests.docs.cli_reference import PAGE, update_tables
 from tests.docs.command_words import PROGRAMS
 from tests.docs.pages import ROOT
 
@@ -36,7 +36,7 @@ def read_rows() -> list[tuple[str, str]]:
 
 def test_cli_page_is_current() -> None:
     page = PAGE.read_text("utf-8")
-    assert page == update_tables(page), "Run `.venv/bin/python scripts/cli_reference.py`."
+    assert page == update_tables(page), "Run `.venv/bin/python -m tests.docs.cli_reference`."
 
 
 def test_listen_page_names_each_variable_of_a_command() -> None:

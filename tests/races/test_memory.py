@@ -87,7 +87,7 @@ def test_concurrent_first_writes_both_succeed(
     inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """There is no row to lock yet. One writer inserts it and the other retries."""
-    with stop_before(monkeypatch, memory, "insert") as stop:
+    with stop_before(monkeypatch, memory, "retry_on_duplicate") as stop:
         late = Player(inbox.database, putting(inbox, "a"))
         stop.wait_until_reached()
         assert put(inbox, "b").version == 1

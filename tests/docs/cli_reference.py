@@ -11,7 +11,7 @@ import click
 from restante_agent.cli import main as agent_cli
 from restante_server.cli import main as server_cli
 
-PAGE = Path(__file__).resolve().parents[1] / "docs/reference/cli.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/reference/cli.md"
 PROGRAMS = {
     "restante": (server_cli.main, server_cli.SECTIONS),
     "restante-agent": (agent_cli.main, agent_cli.SECTIONS),
@@ -30,7 +30,7 @@ SHARED_OPTIONS = {
 }
 """The page describes these once, so a row lists them only if they are required."""
 _BLOCK = re.compile(
-    r"(\[//\]: # \(scripts/cli_reference.py (\S+)\)\n).*?(?=\[//\]: # \(end\))", re.DOTALL
+    r"(\[//\]: # \(tests/docs/cli_reference.py (\S+)\)\n).*?(?=\[//\]: # \(end\))", re.DOTALL
 )
 
 
