@@ -113,7 +113,7 @@ def test_client_error_names_the_remedy(client: Client, guess: Guess, remedy: str
         asyncio.run(guess(AsyncClient(client.session.base_url, AGENT, SECRET)))
 
 
-@pytest.mark.parametrize("kind", [Ack, Release, Reject, Failure, Turn, Outage, AttemptFailed])
+@pytest.mark.parametrize("kind", [Release, Reject, Failure, Outage, AttemptFailed])
 def test_outcome_can_be_returned_or_raised_with_or_without_parentheses(kind: Any) -> None:
     delivery = make_delivery()
     outcome = find_raised_outcome(kind())
@@ -143,8 +143,25 @@ def test_raised_reject_quarantines_at_once(
     assert "Handler failed" not in caplog.text
 
 
-def test_raised_ack_does_not_hide_another_tasks_error() -> None:
-    assert find_raised_outcome(ExceptionGroup("tasks", [Ack(), OSError()])) is None
+@pytest.mark.parametrize("kind", [Ack, Turn])
+def test_success_must_be_returned_because_raising_rolls_back_the_work(
+    server: FakeServer, tmp_path: Path, caplog: pytest.LogCaptureFixture, kind: Any
+) -> None:
+    def handle(_: object) -> None:
+        raise kind
+
+    server.inbox.publish(PAYLOAD)
+    summary = make_agent(server, handle, tmp_path).run(until_empty=True)
+    assert summary.failed
+    assert not summary.acked
+    assert f"Return the {kind.__name__}" in caplog.text
+    with pytest.raises(TypeError, match="Return the"):
+        asgi(AsgiReceiver(receiver(), handle), BODY, fields(URL))
+    assert action_for_result(make_delivery(), kind) == action_for_result(make_delivery(), kind())
+
+
+def test_raised_outcome_does_not_hide_another_tasks_error() -> None:
+    assert find_raised_outcome(ExceptionGroup("tasks", [Release(), OSError()])) is None
 
 
 def test_webhook_handler_follows_the_same_rules() -> None:

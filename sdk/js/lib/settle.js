@@ -462,6 +462,9 @@ export function outcomeOfError(delivery, thrown, log, outageErrors = []) {
 
 function outcomeOfThrownOutcome(delivery, outcome, log) {
   try {
+    if (outcome instanceof Ack || outcome instanceof Turn) {
+      throw new TypeError("Return an Ack or a Turn instead of throwing it, because that rolls back your transactions.");
+    }
     return outcomeOfResult(delivery, outcome, log);
   } catch (error) {
     return outcomeOfError(delivery, error, log);

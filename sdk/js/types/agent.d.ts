@@ -104,7 +104,7 @@ export class Outage extends Error {
 
 /** A plain value acks the event with that result. A result that cannot be stored rejects the event. */
 export type HandlerResult = void | undefined | wire.Result | Ack | Release | Reject | Turn;
-/** Handles one event. It may also throw an outcome. Throwing anything else but an outage fails the attempt. */
+/** Handles one event. Throwing anything but a Release, a Reject or an outage fails the attempt. */
 export type Handler = (delivery: Delivery) => HandlerResult | Promise<HandlerResult>;
 
 /** The number of events that a run claimed, and how each ended. Events that were released unstarted do not count. */

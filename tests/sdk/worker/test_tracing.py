@@ -17,13 +17,13 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from restante_agent import (
-    Ack,
     AsyncAgent,
     AsyncClient,
     AttemptFailed,
     Client,
     Delivery,
     NotFound,
+    Reject,
     tracing,
 )
 from tests.sdk.agents import make_agent
@@ -157,10 +157,10 @@ def test_raised_outcome_is_not_an_error_of_the_span(
     server: FakeServer, tmp_path: Path, spans: InMemorySpanExporter
 ) -> None:
     def handle(_: Delivery) -> None:
-        raise Ack("A private result")
+        raise Reject("A private reason")
 
     server.inbox.publish()
-    assert make_agent(server, handle, tmp_path).run(until_empty=True).acked == 1
+    assert make_agent(server, handle, tmp_path).run(until_empty=True).rejected == 1
     assert [span.status.is_ok for span in spans.get_finished_spans()] == [True]
 
 

@@ -199,12 +199,19 @@ test("an outage is logged once, and so is its end", async () => {
 });
 
 test("an outcome can be returned or thrown, as an instance or as its class", async () => {
-  for (const [Outcome, key] of [[Ack, "acked"], [Reject, "rejected"], [Release, "released"], [AttemptFailed, "failed"]]) {
+  for (const [Outcome, key] of [[Reject, "rejected"], [Release, "released"], [AttemptFailed, "failed"]]) {
     for (const handler of [() => Outcome, () => new Outcome(), throwing(Outcome), throwing(new Outcome())]) {
       const summary = await handleOnce(handler);
       assert.deepEqual([summary[key], summary.failed], [1, Number(key === "failed")], Outcome.name);
     }
   }
+});
+
+test("success must be returned, because throwing rolls back the work", async () => {
+  for (const thrown of [Ack, new Ack(), Turn, new Turn()]) {
+    assertFailedWith(await handleOnce(throwing(thrown)), /Return an Ack or a Turn/);
+  }
+  assert.equal((await handleOnce(() => Ack)).failed, 0);
 });
 
 test("a delivery has the fields of its event", async () => {

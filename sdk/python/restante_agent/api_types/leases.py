@@ -79,7 +79,7 @@ class FailureOutcome(StrEnum):
 
 
 class HandlerOutcome(Exception):
-    """The base class of the outcomes that a handler can either return or raise.
+    """The base class of a handler's outcomes. All but Ack and Turn can also be raised.
 
     They are not frozen, because context managers assign an exception's traceback.
     """

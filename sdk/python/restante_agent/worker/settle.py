@@ -160,9 +160,19 @@ def instantiate_outcome(returned: object) -> object:
 
 
 def find_raised_outcome(error: BaseException) -> HandlerOutcome | None:
-    """Return the outcome that a handler raised, also if it is the only error of a task group."""
+    """Return the outcome that a handler raised, also if it is the only error of a task group.
+
+    Raises:
+        TypeError: The outcome is an Ack or a Turn, whose work may have been rolled back.
+
+    """
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
+    if isinstance(error, Ack | Turn):
+        raise TypeError(
+            f"Return the {type(error).__name__} instead of raising it, because an exception rolls"
+            " back your open transactions."
+        ) from None
     return error if isinstance(error, HandlerOutcome) else None
 
 
