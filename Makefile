@@ -28,12 +28,16 @@ serve: venv-runtime ## Start a local server on SQLite with a demo tenant (option
 test: venv ## Run the fast tests, in 2 to 3 minutes on two cores of a 2 GHz Xeon (options: PYTEST_ARGS="-k claim")
 	@exec $(BIN)/python -m pytest --tier fast -n2 $(PYTEST_ARGS)
 
+.PHONY: test-integration
+test-integration: test-tools ## Run the main tests with MySQL, MariaDB, a browser, both SDKs and the coding agents
+	@exec $(BIN)/python -m pytest --tier integration $(PYTEST_ARGS)
+
 .PHONY: test-all
-test-all: test-tools ## Run the remaining tests: MySQL, MariaDB, browsers, proxies, MCP clients and faults (options: PYTEST_ARGS=--all-databases)
+test-all: test-tools ## Run all other tests: exhaustive checks, proxies, other clients and faults (options: PYTEST_ARGS=--all-databases)
 	@exec $(BIN)/python -m pytest --tier rest $(PYTEST_ARGS)
 
 .PHONY: test-tools
-test-tools: venv ## Download the programs that test-all needs; as root, also install MariaDB and Chromium
+test-tools: venv ## Download the programs that the slower tests need; as root, also install MariaDB and Chromium
 	@$(BIN)/python -m tests.fetch_tools
 
 .PHONY: venv
@@ -63,10 +67,10 @@ format: venv ## Format the code and templates, and apply safe lint fixes
 	$(BIN)/djlint templates --reformat --quiet --warn
 
 .PHONY: ci
-ci: venv ## Run CI's main job: lint, test and test-all
+ci: venv ## Run CI's main job: lint, test and test-integration
 	@$(MAKE) --no-print-directory --jobs 3 $(OUTPUT_SYNC) lint collected test-tools
 	@$(MAKE) --no-print-directory test
-	@$(MAKE) --no-print-directory test-all
+	@$(MAKE) --no-print-directory test-integration
 
 # Compile the tests once, while mypy runs, instead of in each pytest worker.
 .PHONY: collected

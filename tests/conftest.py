@@ -83,9 +83,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
     parser.addoption(
         "--tier",
-        choices=("fast", "rest", "all"),
+        choices=("fast", "integration", "rest", "all"),
         default="all",
-        help="`fast` is `make test` and `rest` is `make test-all` (default: %(default)s)",
+        help="the tests of `make test`, `test-integration` or `test-all` (default: %(default)s)",
     )
     parser.addoption(
         "--full",

@@ -1,4 +1,4 @@
-"""Download the programs that `make test-all` needs, so that no test spends its timeout on a download.
+"""Download the programs that the slower tests need, so that no test spends its timeout on a download.
 
 Run it with `make test-tools`. Downloads go into the test cache (`RESTANTE_TEST_CACHE`, by default
 `~/.cache/restante-tests`). MariaDB, Chromium and jq are instead installed with

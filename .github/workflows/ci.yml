@@ -5,18 +5,23 @@ on:
     branches: [main]
   pull_request:
   workflow_call:
+    inputs:
+      all-tests:
+        description: Also run `make test-all`.
+        type: boolean
+        default: false
 
 permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  group: ci-${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    timeout-minutes: ${{ inputs.all-tests && 150 || 45 }}
     # The tests download MySQL and the proxies from the machine's Debian mirror, and install MariaDB,
     # Chromium and jq with apt. That needs Debian and root, which the Ubuntu runner does not provide.
     container:
@@ -45,6 +50,10 @@ jobs:
 
       - name: Lint and test
         run: make ci
+
+      - name: Run all other tests
+        if: ${{ inputs.all-tests && !cancelled() }}
+        run: make test-all
 
   # This is not part of `make ci`, because it queries the advisory databases of PyPI and npm.
   audit:

@@ -41,6 +41,8 @@ jobs:
     permissions:
       contents: read
     uses: ./.github/workflows/ci.yml # zizmor: ignore[self-repository] actionlint rejects "$/".
+    with:
+      all-tests: true
 
   verify:
     name: Test the packages on Python ${{ matrix.python }}

@@ -1,4 +1,4 @@
-"""The test files that `make test` runs. `make test-all` runs all others.
+"""The test files that `make test` runs.
 
 Each entry is a folder in `tests/` with the files to run, without `test_` and `.py`. A `*` stands for
 all files directly in the folder. Add the main behavior of a new package here, and leave out
@@ -99,7 +99,8 @@ BY_PACKAGE = {
 """Further tests, so that every package has some. `all_pages` requests every console page."""
 
 
-def _list_files(folders: Mapping[str, str]) -> set[Path]:
+def list_files(folders: Mapping[str, str]) -> set[Path]:
+    """Return the paths that entries such as those of `BY_PACKAGE` stand for."""
     files: set[Path] = set()
     for folder, names in folders.items():
         if names == "*":
@@ -109,4 +110,4 @@ def _list_files(folders: Mapping[str, str]) -> set[Path]:
     return files
 
 
-FILES = _list_files(BY_PACKAGE).union(*map(_list_files, BY_GUARANTEE.values()))
+FILES = list_files(BY_PACKAGE).union(*map(list_files, BY_GUARANTEE.values()))

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from testkit import mariadb
-from tests.support import quick_tests, tiers
+from tests.support import integration_tests, quick_tests, tiers
 
 TESTS = Path(__file__).resolve().parents[1]
 SERVERS = ["mariadb", "mysql"]
@@ -22,6 +22,7 @@ def make_test(folder: str, marker: pytest.MarkDecorator | None = None, **params:
     markers = {} if marker is None else {marker.name: marker.mark}
     return SimpleNamespace(
         path=TESTS / folder / "test_example.py",
+        name="test_example",
         config=SimpleNamespace(args_source=pytest.Config.ArgsSource.ARGS),
         get_closest_marker=markers.get,
         callspec=SimpleNamespace(params=params),
@@ -100,8 +101,16 @@ def test_unlisted_file_is_fast_only_if_the_command_line_selects_tests() -> None:
         assert tiers.choose_tier(test, "mariadb") == tier
 
 
-def test_quick_test_files_exist() -> None:
-    assert [path for path in quick_tests.FILES if not path.is_file()] == []
+def test_integration_tier_takes_the_runs_of_its_files_that_are_not_fast() -> None:
+    for kind, tier in (("mariadb", "fast"), ("mysql", "integration")):
+        test = make_test("races", pytest.mark.servers_only, backend=kind)
+        test.path = TESTS / "races/test_claim_claim.py"
+        assert tiers.choose_tier(test, "mariadb") == tier
+
+
+def test_listed_files_exist() -> None:
+    listed = (*quick_tests.FILES, *integration_tests.FILES, *integration_tests.SINGLE_TESTS)
+    assert [path for path in listed if not path.is_file()] == []
 
 
 def test_every_package_has_a_quick_test() -> None:

@@ -1,4 +1,4 @@
-"""Which databases a test runs on, and whether `make test` or `make test-all` runs it.
+"""Which databases a test runs on, and in which of the three tiers.
 
 A database test runs on SQLite and on MySQL, because their SQL differs throughout the engine. There
 are two exceptions, and `--all-databases` turns both off:
@@ -12,7 +12,7 @@ are two exceptions, and `--all-databases` turns both off:
 The fast tier runs each test once: on SQLite, or on one database server if the test is marked
 `servers_only`. It leaves out the tests that are marked `slow` or `one_server`, and `SLOW_FOLDERS`.
 Unless the command line selects tests, it also runs only the files in `quick_tests`.
-The other tier is exactly the remainder.
+The integration tier takes the remaining tests of `integration_tests`, and the last tier all others.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from pathlib import Path
 import pytest
 
 from testkit import mariadb
-from tests.support import quick_tests
+from tests.support import integration_tests, quick_tests
 
 _TESTS = Path(__file__).resolve().parents[1]
 
@@ -31,7 +31,7 @@ SLOW_FOLDERS = ("acceptance", "attacks", "browser", "chaos", "docs", "fuzz", "la
 END_TO_END_FOLDERS = ("acceptance", "attacks")
 ALL_DATABASES_FOLDERS = ("migrations", "query_plans", "races", "restante/inbox", "restante/storage")
 
-LEFT_OUT = "Run `make test-all` for the remaining tests."
+LEFT_OUT = "Run `make test-integration` and `make test-all` for the remaining tests."
 
 
 def choose_databases(test: pytest.Item, available: list[str], *, use_all: bool) -> list[str]:
@@ -76,14 +76,14 @@ def is_left_out(path: Path, config: pytest.Config) -> bool:
 
 
 def choose_tier(test: pytest.Item, fast_server: str | None) -> str:
-    """Return "fast" or "rest" for one run of a test, whose database is among its parameters."""
-    is_slow = test.get_closest_marker("slow") or test.get_closest_marker("one_server")
-    if is_slow or is_left_out(test.path, test.config):
-        return "rest"
+    """Return "fast", "integration" or "rest" for one run of a test on one database."""
     params = test.callspec.params if hasattr(test, "callspec") else {}
     database = params.get("backend") or params.get("application_backend")
     fast_database = fast_server if test.get_closest_marker("servers_only") else "sqlite"
-    return "fast" if database in (None, fast_database) else "rest"
+    is_slow = test.get_closest_marker("slow") or test.get_closest_marker("one_server")
+    if database in (None, fast_database) and not (is_slow or is_left_out(test.path, test.config)):
+        return "fast"
+    return "integration" if integration_tests.is_listed(test.path, test.name) else "rest"
 
 
 def _is_in(path: Path, folders: Sequence[str]) -> bool:
