@@ -51,7 +51,6 @@ from restante.operations.instance_dir import (
     load_or_create_secret,
 )
 from restante.storage.url import check_database_url, parse_database_url
-from restante_server.app_root import APP_ROOT, IS_CHECKOUT
 from restante_server.environment import PREFIX, SettingsError, find_unknown_variables, read_settings
 
 __all__ = ["PREFIX", "SettingsError"]  # Callers import these together with the settings.
@@ -64,12 +63,6 @@ MAX_SESSION_SECONDS = 30 * 86_400
 MAX_SHOWN_CHARACTERS = 40
 GENERATE_SECRET_COMMAND = "python3 -c 'import secrets; print(secrets.token_urlsafe(48))'"
 DEFAULT_PUBLIC_URL = "http://127.0.0.1:8000"
-
-
-def default_instance_folder() -> Path:
-    """Return `instance/` in the working directory. Without data there, a checkout uses its own."""
-    is_set_up = any(os.path.lexists(f"instance/{name}") for name in (DATABASE_FILE, SECRET_FILE))
-    return (APP_ROOT if IS_CHECKOUT and not is_set_up else Path.cwd()) / "instance"
 
 
 _SWITCH_WORDS = dict.fromkeys(("true", "yes", "1"), "on") | dict.fromkeys(
@@ -97,7 +90,7 @@ class Settings(BaseSettings):
     model_config = SettingsConfigDict(frozen=True, extra="ignore", validate_default=False)
     needs_secret_key: ClassVar[bool] = True
 
-    instance: Path = Field(default_factory=default_instance_folder)
+    instance: Path = Field(default_factory=lambda: Path.cwd() / "instance")
     database_url: str = ""
     database_slots: int = Field(default=10, ge=1, le=1000)
     database_job_slots: int = Field(default=8, ge=1, le=1000)

@@ -36,6 +36,7 @@ from restante_server.cli.transactions import (
     command_audit_context,
     open_database,
     open_engine,
+    require_database,
 )
 from restante_server.config import PUBLIC_URL_FILE, BackupSettings, Settings, load_settings
 from restante_server.escaping import escape_unprintable
@@ -73,7 +74,7 @@ def db_backup(file: Path) -> None:
     The server can keep running. The backup does not contain the secret key, which a restore needs.
     """
     settings = _load_sqlite_settings()
-    _require_database(settings)
+    require_database(settings)
     database_file = settings.database_file.resolve()
     is_url_saved = (settings.instance / PUBLIC_URL_FILE).exists()
     url = settings.public_url if is_url_saved else None
@@ -133,7 +134,7 @@ def db_restored() -> None:
     """
     settings = load_settings(BackupSettings)
     if settings.embedded:
-        _require_database(settings)
+        require_database(settings)
     warn_if_default_database(settings)
     _check_secret_key(settings)
     if settings.embedded:
@@ -256,14 +257,6 @@ def _load_sqlite_settings() -> Settings:
             "For MySQL and MariaDB, follow docs/how-to/upgrade-and-back-up.md."
         )
     return settings
-
-
-def _require_database(settings: Settings) -> None:
-    if not settings.database_file.exists():
-        raise click.ClickException(
-            f"There is no database at {settings.database_file}. Change to the server's data "
-            "folder, or set RESTANTE_INSTANCE or RESTANTE_DATABASE_URL as for the server."
-        )
 
 
 def _check_secret_key(settings: Settings) -> None:

@@ -17,7 +17,6 @@ from restante.accounts.operators import Administrator
 from restante.accounts.tenants import find_tenant, load_tenant_page
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.operations import incarnation
-from restante.operations.instance_dir import make_database_file
 from restante.permissions.roles import Role
 from restante.session import Session
 from restante.storage import migrate
@@ -26,7 +25,7 @@ from restante.storage.engine import make_engine
 from restante.storage.transaction import Database
 from restante.storage.url import check_database_url
 from restante_server.app_root import MIGRATIONS
-from restante_server.config import Settings, load_settings
+from restante_server.config import BackupSettings, Settings, load_settings
 from restante_server.engine_context import build_engine_context
 
 COMMAND_READ_TIMEOUT_SECONDS = 3600
@@ -77,7 +76,9 @@ def get_administrator(session: Session, tenant: str) -> Administrator:
 @contextmanager
 def open_database(settings: Settings | None = None) -> Iterator[Database]:
     """Open the configured database, check its schema, and close its connections afterwards."""
-    settings = settings or load_settings()
+    if settings is None:
+        require_database(load_settings(BackupSettings))  # Other settings would create a secret key.
+        settings = load_settings()
     with open_engine(settings) as engine:
         migrate.check(engine, MIGRATIONS)
         database = Database(engine, context=build_engine_context(settings), marks_commits=True)
@@ -85,10 +86,19 @@ def open_database(settings: Settings | None = None) -> Iterator[Database]:
         yield database
 
 
+def require_database(settings: Settings) -> None:
+    """Fail if the SQLite file does not exist, as when a command runs in the wrong folder."""
+    if settings.embedded and not settings.database_file.exists():
+        raise click.ClickException(
+            f"There is no database at {settings.database_file}. Change to the server's data "
+            "folder, or set RESTANTE_INSTANCE or RESTANTE_DATABASE_URL as for the server. For a "
+            "new installation, run `restante init`."
+        )
+
+
 def open_engine(settings: Settings) -> AbstractContextManager[Engine]:
-    """Open an engine on the configured database. For SQLite, create its folder if necessary."""
-    if settings.embedded:
-        make_database_file(settings.database_file)
+    """Open an engine on the configured database, which must exist."""
+    require_database(settings)
     return open_engine_on(settings.database_url)
 
 

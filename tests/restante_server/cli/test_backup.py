@@ -110,10 +110,7 @@ def test_restore_needs_the_key_of_the_backup() -> None:
     assert not KEY.exists()
 
 
-def test_restore_uses_a_folder_that_holds_only_the_key(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("restante_server.config.APP_ROOT", tmp_path / "clone")
+def test_restore_uses_a_folder_that_holds_only_the_key() -> None:
     for file in set(KEY.parent.iterdir()) - {KEY}:
         file.unlink()
     result = run(RESTORE, RESTANTE_INSTANCE="")

@@ -25,7 +25,6 @@ INIT = f"init --email ada@example.com --url {URL}"
 def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in config.Settings.model_fields:
         monkeypatch.delenv(config.PREFIX + name.upper(), raising=False)
-    monkeypatch.setattr(config, "APP_ROOT", tmp_path / "clone")
     monkeypatch.chdir(tmp_path)
 
 
@@ -53,11 +52,18 @@ def test_init_sets_up_the_current_folder(monkeypatch: pytest.MonkeyPatch) -> Non
     assert (project["slug"], project["keep_payload_seconds"]) == ("main", 7 * 86_400)
     (admin,) = succeed("operator list")["operators"]
     assert (admin["email"], admin["role"]) == ("ada@example.com", "tenant_admin")
-    assert not Path("clone").exists()
     assert not [file for file in Path("instance").iterdir() if file.stat().st_mode & 0o077]
     assert load_serve_settings("192.0.2.1", None)[0].public_url == URL
     monkeypatch.setenv("RESTANTE_PUBLIC_URL", "https://other.example.com")
     assert config.load_settings().public_url == "https://other.example.com"
+
+
+@pytest.mark.parametrize("words", ["db backup nightly.db", "tenant list", "audit verify"])
+def test_command_in_the_wrong_folder_fails_and_creates_nothing(words: str, tmp_path: Path) -> None:
+    result = run(words)
+    assert result.exit_code == 1
+    assert f"There is no database at {tmp_path}" in result.output
+    assert list(tmp_path.iterdir()) == []
 
 
 def test_repeated_init_changes_nothing_whatever_its_arguments() -> None:
