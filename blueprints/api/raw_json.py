@@ -12,10 +12,13 @@ from __future__ import annotations
 
 import re
 from collections import Counter
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import orjson
+from pydantic_core import from_json
 
+from restante.errors import PayloadTooLarge
 from restante.inbox.json_text import MAX_DEPTH, STRING, count_values, find_end
 from restante_server.fairness.scheduler import pace
 
@@ -75,12 +78,12 @@ def read_object(
         text: The request body.
         raw: The names of the fields, at any level of the envelope, that become `RawJson` or None.
         largest_raw: For batches only: the size in bytes above which the caller rejects every raw
-            field. Larger ones may then be returned unvalidated, and the `RawJson.value` of an array
-            or object may be emptied of everything but its `type`.
+            field. The `RawJson.value` of an array or object may then have nothing but its `type`.
 
     Raises:
         InvalidJsonObject: The text is not a JSON object, repeats a key or is nested too deeply.
         EnvelopeTooComplex: The envelope has more than `MAX_ENVELOPE_PARTS` fields and items.
+        PayloadTooLarge: A raw field in a dense batch has not ended after `largest_raw` bytes.
     """
     ends: dict[int, int] = {}
     try:
@@ -124,35 +127,59 @@ def _outline(text: bytes, raw: frozenset[str], largest_raw: int, ends: dict[int,
     The text has not been validated yet, so the work must stay linear for any input.
     """
     outline: list[bytes] = []
-    between_strings: list[bytes] = []
-    offset = copied = 0
+    offset = copied = strings = values = 0
     while (quote := text.find(b'"', offset)) >= 0 and (
         string := _STRING_OR_NAME.match(text, quote)
     ):
-        between_strings.append(text[offset:quote])
-        if len(between_strings) > 2 * MAX_ENVELOPE_PARTS:  # A field has at most two strings.
+        strings, values = strings + 1, values + count_values(text[offset:quote])
+        if max(strings, values) > 2 * MAX_ENVELOPE_PARTS:  # A field has at most two strings.
             raise EnvelopeTooComplex
         offset = string.end()
         if string[2] is None or orjson.loads(string[1]) not in raw:
             continue
         pace()
-        end = find_end(text, offset)
+        outline.append(text[copied:offset])
+        end = find_end(text, offset, offset + largest_raw)
         if end is None:
+            _check_size(text[offset : offset + largest_raw + 1], largest_raw, b"".join(outline))
             raise InvalidJsonObject(
                 f"The value of {string[1].decode()} is incomplete or nested deeper than "
                 f"{MAX_DEPTH} levels. Check its brackets, or reduce the nesting."
             )
         ends[offset] = end
-        outline += text[copied:offset], _validate_and_empty(text[offset:end], largest_raw)
+        outline.append(_validate_and_empty(text[offset:end]))
         offset = copied = end
-    if count_values(b"".join([*between_strings, text[offset:]])) > 2 * MAX_ENVELOPE_PARTS:
+    if values + count_values(text[offset:]) > 2 * MAX_ENVELOPE_PARTS:
         raise EnvelopeTooComplex
     return b"".join(outline) + text[copied:]
 
 
-def _validate_and_empty(text: bytes, largest_raw: int) -> bytes:
-    """Validate an array or object unless it is too large, and return it with only its `type`."""
-    value = orjson.loads(text) if len(text) <= largest_raw else None
+def _check_size(start: bytes, limit: int, before: bytes) -> None:
+    """Raise PayloadTooLarge if `start`, which follows `before`, is cut off at the limit."""
+    closed = (start + end_of_string + b"]" * MAX_DEPTH for end_of_string in (b"", b' "'))
+    if len(start) > limit and any(map(find_end, closed)):  # Otherwise it is nested too deeply.
+        raise PayloadTooLarge(
+            f"A value has more than {limit} bytes. Send a smaller one, or store the data elsewhere "
+            "and send its URL.",
+            pointer=_find_pointer(before),
+            limit_bytes=limit,
+        )
+
+
+def _find_pointer(before: bytes) -> str:
+    """Return the JSON Pointer of the value that follows the start of a body."""
+    pointer = ""
+    with suppress(ValueError):
+        value = from_json(before + b"[]", allow_partial=True)
+        while value and type(value) in (dict, list):
+            key = next(reversed(value)) if type(value) is dict else len(value) - 1
+            pointer, value = f"{pointer}/{key!s:.64}", value[key]
+    return pointer
+
+
+def _validate_and_empty(text: bytes) -> bytes:
+    """Validate an array or object, and return it with only its `type`."""
+    value = orjson.loads(text)
     if type(value) is dict and type(value.get("type")) is str:
         return orjson.dumps({"type": value["type"]})
     return b"{}" if text[0] == _OBJECT else b"[]"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
@@ -43,13 +44,13 @@ class Member(NamedTuple):
     text: bytes
 
 
-def find_end(text: bytes, start: int = 0) -> int | None:
+def find_end(text: bytes, start: int = 0, stop: int = sys.maxsize) -> int | None:
     """Return the offset after the array or object at `start`.
 
     Returns:
-        None if the value is incomplete, or is nested deeper than `MAX_DEPTH`.
+        None if the value has not ended at `stop`, or is nested deeper than `MAX_DEPTH`.
     """
-    nested = NESTED.match(text, start)
+    nested = NESTED.match(text, start, stop)
     return None if nested is None else nested.end()
 
 

@@ -178,7 +178,7 @@ def post_measured(caller: Caller, path: str, body: str) -> Any:
         ("A/inbox/settle", '{"unknown":%s}', 422),
         ("A/events", '{"project":"main","type":"t","payload":{"a":%s}}', 413),
         ("A/events", '{"project":"main","type":"t","p\\u0061yload":{"a":%s}}', 413),
-        ("A/events", '{"project":"main","type":"t","payload":{"a":%s', 400),
+        ("A/events", '{"project":"main","type":"t","payload":{"a":%s', 413),
         ("A/inbox/turn", '{"memory":[{"project":"main","key":"k","value":%s}]}', 413),
     ],
 )
@@ -188,15 +188,16 @@ def test_huge_nested_arrays_are_refused_without_being_parsed(
     assert post_measured(alice, path, template % arrays(2_000_000)).status_code == status
 
 
-def test_huge_result_of_nested_arrays_fails_only_its_item(alice: Caller) -> None:
+def test_huge_result_of_nested_arrays_fails_the_batch_and_settles_nothing(alice: Caller) -> None:
     alice.publish(alice)
     alice.publish(alice)
     acks = ",".join(
         f'{{"event_id":"{event["event_id"]}","claim_generation":1,"result":{result}}}'
         for event, result in zip(alice.claim(), (arrays(2_000_000), "[0]"), strict=True)
     )
-    refused, done = post_measured(alice, "A/inbox/settle", f'{{"ack":[{acks}]}}').json["results"]
-    assert (refused["problem"]["status"], done["status"]) == (413, "completed")
+    refused = post_measured(alice, "A/inbox/settle", f'{{"ack":[{acks}]}}')
+    assert (refused.status_code, refused.json["pointer"]) == (413, "/ack/0/result")
+    assert len(alice.get("A/inbox/claims").json["events"]) == 2
 
 
 def test_batch_of_dense_payloads_is_validated_and_published(alice: Caller) -> None:
@@ -209,3 +210,14 @@ def test_batch_of_dense_payloads_is_validated_and_published(alice: Caller) -> No
     page = alice.get("A/inbox")
     assert [event["type"] for event in page.json["events"]] == ["t0", "t1", "t2"]
     assert all(payload in page.text for payload in payloads)
+
+
+@pytest.mark.parametrize("path", ["A/events", "A/inbox/claim", "A/inbox/settle", "A/inbox/turn"])
+@pytest.mark.parametrize(
+    "item", ["[" * 60 + "]" * 60, '"' + "," * 118 + '"'], ids=["arrays", "text"]
+)
+def test_oversized_value_is_refused_before_its_end(alice: Caller, path: str, item: str) -> None:
+    """The value never ends, which a scan of all of it would report with 400."""
+    body = '{"events":[{"payload":{}},{"payload":[' + f"{item}," * 69_000
+    response = alice.post(path, data=body, content_type=JSON)
+    assert (response.status_code, response.json["pointer"]) == (413, "/events/1/payload")
