@@ -21,6 +21,10 @@ MARK = "\0"
 MAX_RULES = 50
 MAX_RULE_LENGTH = 200
 ANY = "*"
+LISTENER_QUESTION_TYPES = ("tool.approval", "result.confirmation")
+"""The events in which a listener quotes its work on another event. Erasure follows them too."""
+_COPIED_PATHS = {"delivery_report": ("/result",), **dict.fromkeys(LISTENER_QUESTION_TYPES, ("/*",))}
+"""Where each type of event holds a copy of another event's data."""
 TOKEN = re.compile(r'"(?>[^"\\]++|\\.)*+"?|\0[^\0]*\0|[\[\]{},:]|[^\s\[\]{},:"\0]+|\0')
 """Matches a JSON token or the placeholder for a redacted value."""
 _SKIPPER = json.JSONDecoder(parse_int=len)  # int() rejects very long numbers.
@@ -46,14 +50,13 @@ def check_rules(rules: Sequence[str], *, pointer: str) -> tuple[str, ...]:
     return tuple(sorted(set(rules)))
 
 
-def _list_hidden_paths(rules: Sequence[str], *, is_report: bool, is_truncated: bool) -> list[str]:
+def _list_hidden_paths(rules: Sequence[str], event_type: str, *, is_truncated: bool) -> list[str]:
     """Return the paths of a payload that an operator may not read.
 
-    Rules cannot describe the result in a delivery report, or the text of a truncated webhook body.
+    Rules cannot describe a copy of another event's data, or the text of a truncated webhook body.
     Any rule therefore hides both.
     """
-    implied = {"/result": is_report, "/head": is_truncated}
-    return [*rules, *(path for path, applies in implied.items() if applies)]
+    return [*rules, *_COPIED_PATHS.get(event_type, ()), *(["/head"] if is_truncated else [])]
 
 
 def split_pointer(pointer: str) -> tuple[str, ...]:
@@ -68,12 +71,12 @@ class RedactedJson:
     Redaction is slow, so read only what is shown, and outside a transaction.
 
     Attributes:
-        is_report: The value is the payload of a delivery report.
+        event_type: The type of the event whose payload this is.
     """
 
     _stored: bytes = field(repr=False)
     rules: tuple[str, ...]
-    is_report: bool = False
+    event_type: str = ""
 
     def __len__(self) -> int:
         """Return the stored size in bytes."""
@@ -88,7 +91,7 @@ class RedactedJson:
             return self._stored
         try:
             rules = _list_hidden_paths(
-                self.rules, is_report=self.is_report, is_truncated=_is_truncated(self._stored)
+                self.rules, self.event_type, is_truncated=_is_truncated(self._stored)
             )
             matcher = _Matcher([(rule, split_pointer(rule)) for rule in rules])
             return _redact(self._stored.decode(), matcher, max_bytes).encode()

@@ -11,6 +11,7 @@ import orjson
 from sqlalchemy import Column, select
 
 from restante.a2a.tasks import lock_events
+from restante.accounts.redaction import LISTENER_QUESTION_TYPES
 from restante.errors import NotFound
 from restante.inbox import ordering, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
@@ -29,8 +30,6 @@ from restante.storage.tables.inbox import (
     scheduled_event,
 )
 from restante.storage.transaction import RetryTransaction
-
-_QUESTION_TYPES = ("tool.approval", "result.confirmation")
 
 
 @dataclass(slots=True)
@@ -141,7 +140,7 @@ def _find_questions(
     return {
         row.event_id
         for row in (rows.iter_envelopes(session, correlated_ids) if correlated_ids else ())
-        if (envelope := orjson.loads(row.envelope))["type"] in _QUESTION_TYPES
+        if (envelope := orjson.loads(row.envelope))["type"] in LISTENER_QUESTION_TYPES
         and (asker := askers.get(envelope["correlation_id"]))
         and envelope["producer"]["id"] == encode_id(Prefix.AGENT, asker)
     }

@@ -17,7 +17,7 @@ from restante.accounts.operators import Administrator
 from restante.accounts.redaction import RedactedJson
 from restante.accounts.tenants import load_redacted_paths
 from restante.audit.entries import Action
-from restante.inbox import failures, reports, retention, rows, timeline
+from restante.inbox import failures, retention, rows, timeline
 from restante.inbox.answers import AnsweredBy, load_answered_by
 from restante.inbox.kept_payloads import load_kept_payload
 from restante.inbox.publishing.follow_ups import find_conversation_id
@@ -216,8 +216,7 @@ def _load_trace(session: Session, found: rows.LocatedEvent) -> str | None:
 
 def redact_payload(payload: bytes, envelope: bytes, rules: tuple[str, ...]) -> RedactedJson:
     """Return an event's payload as a reader with these rules may see it."""
-    is_report = orjson.loads(envelope)["type"] == reports.EVENT_TYPE
-    return RedactedJson(payload, rules, is_report=is_report)
+    return RedactedJson(payload, rules, orjson.loads(envelope)["type"])
 
 
 def _audit_read(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from restante.permissions.roles import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import Browser, actions, add_colleague, signed_in
@@ -59,6 +61,18 @@ def test_redaction_hides_the_result_in_a_delivery_report(
     (report,) = bob.claim()
     browser = open_payload(signed_in(world), report["event_id"])
     assert '"status":"completed"' in browser.page.one("pre").raw
+    assert IBAN not in browser.answer.text
+
+
+@pytest.mark.parametrize("event_type", ["tool.approval", "result.confirmation"])
+def test_redaction_hides_what_a_listener_quotes_in_a_question(
+    world: World, alice: Caller, bob: Caller, event_type: str
+) -> None:
+    set_redacted_paths(world, "/iban")
+    payload = {"text": f"Pay {IBAN}?", "proposal": {IBAN: "pay"}, "change": [IBAN]}
+    (event,) = bob.publish(alice, type=event_type, payload=payload)
+    browser = open_payload(signed_in(world), event["event_id"])
+    assert "proposal" in browser.page.one("pre").raw
     assert IBAN not in browser.answer.text
 
 
