@@ -3,7 +3,7 @@
 The tailer reads the notifications that other processes have committed, with the same queries for any
 number of streams. Auto-increment ids are assigned before the commit, so a lower id can appear
 after a higher one. The tailer therefore continues from the highest id that it has seen, and keeps
-querying the gaps for longer than a statement can wait for a lock.
+querying each gap until its transaction has ended. An application's can last for any time.
 
 The sweep (`sweep_inboxes`) checks the inboxes themselves, in case a notification was lost.
 """
@@ -16,17 +16,19 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import cache
 
-from sqlalchemy import TextClause, bindparam, delete, func, select, text
+from sqlalchemy import ColumnElement, TextClause, bindparam, delete, func, select, text
+from sqlalchemy.exc import DBAPIError
 
 from restante.lifecycle import State
 from restante.notifications.notify import Notification, notify
 from restante.session import Session
 from restante.storage.clock import database_now
+from restante.storage.failures import Refusal, classify
 from restante.storage.tables.notifications import notification
 from restante.storage.types import Id, Instant
 
 GAP_TIMEOUT_SECONDS = 10.0
-"""How long a gap in the ids is queried again: twice the lock wait timeout."""
+"""How long a gap in the ids is queried before the tailer checks whether it can still be filled."""
 MAX_GAPS = 500
 MAX_ROWS = 2_000
 
@@ -57,7 +59,7 @@ class Tailer:
         elif self.is_stale and highest > self._last_id:
             self._skip_to(session, highest, after=self._last_id)
         self.is_stale = False
-        self._expire_gaps()
+        self._expire_gaps(session)
         if highest == self._last_id and not self._gaps:
             return {}
         statement = _NEWER_OR_IN_GAPS if self._gaps else _NEWER
@@ -91,10 +93,25 @@ class Tailer:
         now = self._clock()
         return {i: now for i in range(max(after, 0) + 1, before) if i not in present}
 
-    def _expire_gaps(self) -> None:
-        oldest = self._clock() - GAP_TIMEOUT_SECONDS
-        for notification_id in [i for i, since in self._gaps.items() if since < oldest]:
+    def _expire_gaps(self, session: Session) -> None:
+        now = self._clock()
+        old = [i for i, since in self._gaps.items() if since < now - GAP_TIMEOUT_SECONDS]
+        if old and _count_rows(session, notification.c.notification_id.in_(old)) != 0:
+            self._gaps |= dict.fromkeys(old, now)
+            return
+        for notification_id in old:
             del self._gaps[notification_id]
+
+
+def _count_rows(session: Session, condition: ColumnElement[bool]) -> int | None:
+    """Count the matching rows. Return None if one is locked, which is how an uncommitted row shows."""
+    query = select(func.count()).select_from(notification).where(condition)
+    try:
+        return session.scalar(query.with_for_update(read=True, nowait=True))
+    except DBAPIError as error:
+        if classify(error) is not Refusal.CONFLICT:
+            raise
+        return None
 
 
 def find_last_id(session: Session) -> int:
@@ -141,11 +158,11 @@ class NotificationPruner:
         while self._checkpoints and self._checkpoints[0][0] + RETENTION_SECONDS <= now:
             self._expired_id = self._checkpoints.popleft()[1]
         until = min(self._expired_id, lowest + PRUNE_BATCH_SIZE - 1, highest - 1)
-        if until < lowest:
+        is_old = notification.c.notification_id <= until
+        # The DELETE would wait for an uncommitted row, and then take it before any tailer.
+        if until < lowest or not _count_rows(session, is_old):
             return 0
-        return session.execute(
-            delete(notification).where(notification.c.notification_id <= until)
-        ).rowcount
+        return session.execute(delete(notification).where(is_old)).rowcount
 
 
 _ID_RANGE = select(

@@ -97,6 +97,30 @@ def test_rolled_back_ids_are_eventually_dropped(database: TestDatabase, clock: C
     assert not tailer._gaps
 
 
+@pytest.mark.servers_only
+def test_row_of_a_long_transaction_is_found_at_its_commit(
+    database: TestDatabase, clock: Clock
+) -> None:
+    tailer, pruner = Tailer(clock=clock), NotificationPruner(clock=clock)
+    put(database, 1)
+    read(database, tailer)
+    with database.engine.begin() as application:
+        row = {"notification_id": 2, "recipient_id": ME, "project_id": P, "head": 2}
+        application.execute(insert(notification), row)
+        put(database, 4, 5)
+        assert read(database, tailer) == [4, 5]
+        for _ in range(2):
+            clock.now += 3600
+            assert read(database, tailer) == []
+            assert database.run(pruner.run) == 0
+    clock.now += GAP_TIMEOUT_SECONDS + 1
+    assert read(database, tailer) == [2]
+    assert database.run(pruner.run) == 3
+    clock.now += GAP_TIMEOUT_SECONDS + 1
+    read(database, tailer)
+    assert not tailer._gaps
+
+
 def test_tracked_gaps_are_bounded(database: TestDatabase) -> None:
     tailer = Tailer()
     put(database, 1)
