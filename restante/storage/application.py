@@ -13,7 +13,7 @@ from typing import Any
 
 from pymysql.constants import ER, SERVER_STATUS
 from sqlalchemy import Connection, orm
-from sqlalchemy.exc import DBAPIError, UnboundExecutionError
+from sqlalchemy.exc import DBAPIError, InvalidRequestError, UnboundExecutionError
 
 from restante.context import EngineContext, context
 from restante.errors import UnsupportedSession
@@ -79,6 +79,7 @@ def write_in_transaction(session: AnySession) -> Iterator[Session]:
     if isinstance(session, Session):
         yield session
         return
+    _flush(_check_session(session))
     joined = join_transaction(session)
     connection = joined.connection()
     driver: Any = connection.connection.dbapi_connection
@@ -101,6 +102,16 @@ def write_in_transaction(session: AnySession) -> Iterator[Session]:
         _undo_writes(connection)
         raise
     connection.exec_driver_sql("RELEASE SAVEPOINT restante_write")
+
+
+def _flush(session: orm.Session) -> None:
+    """Write the application's changes now. At the commit, they would lock rows after the inbox."""
+    try:
+        session.flush()
+    except InvalidRequestError as error:
+        # The application may publish from a flush hook. SQLAlchemy has no public test for that.
+        if "already flushing" not in str(error):
+            raise
 
 
 def _undo_writes(connection: Connection) -> None:

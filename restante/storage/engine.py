@@ -115,6 +115,7 @@ def _discard_unusable_connection(context: Any) -> None:
 def _configure_sqlite(engine: Engine) -> Engine:
     @event.listens_for(engine, "connect")
     def _on_connect(connection: sqlite3.Connection, record: Any) -> None:
+        record.info[sqlite_statements.IS_OWN] = True
         connection.isolation_level = None
         register_clock_functions(connection)
         # The built-in function only knows ASCII, unlike that of MySQL.

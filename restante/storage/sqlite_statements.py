@@ -12,6 +12,9 @@ from sqlalchemy import CompoundSelect, Connection, Select, UpdateBase
 from sqlalchemy.dialects import sqlite
 from sqlalchemy.exc import DBAPIError
 
+IS_OWN = "restante_is_own"
+"""The key in `Connection.info` that tells the server's connections from an application's."""
+
 _DIALECT = sqlite.dialect()
 _LIST_PARAMETER = re.compile(r"__\[POSTCOMPILE_\w+\]")
 
@@ -50,22 +53,28 @@ class SqliteStatement:
 def execute(connection: Connection, sql: str, value_sets: Sequence[Iterable[Any]]) -> list[Any]:
     """Execute SQL once for each set of values. A SELECT takes one set, and returns its rows.
 
-    The engine's `before_cursor_execute` listeners see the statement, but cannot change it.
+    To save time, this bypasses SQLAlchemy on the server's own connections, unless they are observed.
 
     Raises:
         DBAPIError: The statement failed. The error does not contain the values.
     """
     # SQLite compares times as text, so they need exactly the format that SQLAlchemy writes.
     stored = [
-        [v.isoformat(" ", "microseconds") if type(v) is datetime else v for v in values]
+        tuple([v.isoformat(" ", "microseconds") if type(v) is datetime else v for v in values])
         for values in value_sets
     ]
     many = len(stored) != 1
     parameters = stored if many else stored[0]
-    cursor: Any = connection.connection.cursor()
+    pooled = connection.connection
+    if IS_OWN not in pooled.info or connection.dispatch.before_cursor_execute:
+        try:
+            result = connection.exec_driver_sql(sql, parameters)
+        except DBAPIError as error:
+            error.params = None
+            raise
+        return list(result) if result.returns_rows else []
+    cursor: Any = pooled.cursor()
     try:
-        for listener in connection.dispatch.before_cursor_execute:
-            listener(connection, cursor, sql, parameters, None, many)
         return list((cursor.executemany if many else cursor.execute)(sql, parameters))
     except sqlite3.Error as error:
         raise DBAPIError.instance(sql, None, error, sqlite3.Error) from error

@@ -17,6 +17,7 @@ import sys
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable
+from contextlib import nullcontext
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -24,11 +25,13 @@ from types import FrameType
 from typing import Any, TypeVar
 
 import time_machine
+from sqlalchemy.engine.default import DefaultDialect
 from werkzeug.test import create_environ
 
 from app import create_app
 from restante.notifications.hub import Deduplicator
 from restante.operations import incarnation
+from restante.storage import sqlite_statements
 from restante.storage.mysql.rewind import RewindDetector
 from restante_server.config import Settings
 from restante_server.jobs.base import JobGroup
@@ -53,6 +56,12 @@ _UNCOUNTED_PACKAGES = {*sys.stdlib_module_names, "gevent", "time_machine", "test
 """Test code, and code whose calls depend on the Python version or on when a socket is ready."""
 _UNCOUNTED_FUNCTIONS = ("<listcomp>", "<dictcomp>", "<setcomp>")
 """Python 3.12 inlines comprehensions."""
+_SQL_ARGUMENTS = {
+    sqlite_statements.execute.__code__: "sql",
+    DefaultDialect.do_execute.__code__: "statement",
+    DefaultDialect.do_executemany.__code__: "statement",
+}
+"""The calls that send SQL to SQLite. With a listener, the server would take a slower path."""
 
 
 def measure_costs(database_url: str, folder: Path) -> dict[str, Work]:
@@ -187,14 +196,17 @@ class _Server:
         def note(frame: FrameType, kind: str, _argument: object) -> None:
             if kind == "call":
                 calls[frame.f_globals.get("__name__", ""), frame.f_code.co_qualname] += 1
+                if is_sqlite and (name := _SQL_ARGUMENTS.get(frame.f_code)):
+                    statements.append(frame.f_locals[name])
 
         if (work := self._work) is None:
             return action()
-        with collect_statements(self._database.engine) as statements:
+        is_sqlite = (engine := self._database.engine).dialect.name == "sqlite"
+        with nullcontext([]) if is_sqlite else collect_statements(engine) as statements:
             sys.setprofile(note)
             result = action()
             sys.setprofile(None)
-        work["statements"].update(map(_name_statement, statements))
+        work["statements"].update(_name_statement(s) for s in statements if "BEGIN" not in s)
         for (module, function), count in calls.items():
             if function == "Database.new_session":
                 work["transactions"][function] += count

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import json
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
 from flask import Flask
 from flask_sqlalchemy import SQLAlchemy
+from flask_sqlalchemy.record_queries import get_recorded_queries
 from sqlalchemy import Engine, create_engine, create_mock_engine, event, func, select, text
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import (
@@ -290,3 +294,49 @@ def test_unsupported_session_error_names_a_remedy(shop: Shop) -> None:
                 shop.publish(given)
             with pytest.raises(UnsupportedSession, match=expected):
                 producer_of(given, "svc_" + "0" * 32)
+
+
+def test_pending_changes_are_written_before_the_inbox_is_locked(shop: Shop) -> None:
+    statements: list[str] = []
+    event.listen(shop.engine, "before_cursor_execute", lambda *args: statements.append(args[2]))
+    with Session(shop.engine, autoflush=False) as session, session.begin():
+        session.add(Order())
+        shop.publish(session)
+    assert statements[0].startswith("INSERT INTO application_order")
+
+
+def test_application_that_records_its_queries_publishes(shop: Shop) -> None:
+    app = Flask(__name__)
+    app.config.update(SQLALCHEMY_DATABASE_URI=shop.engine.url, SQLALCHEMY_RECORD_QUERIES=True)
+    db = SQLAlchemy(app)
+    with app.app_context():
+        shop.order(db.session)
+        db.session.commit()
+        assert any("INTO restante_agent_inbox" in q.statement for q in get_recorded_queries())
+        db.engine.dispose()
+    assert shop.stored() == (1, 1)
+
+
+SENTRY_APPLICATION = """
+import json, sys
+import sentry_sdk
+from sqlalchemy import create_engine
+from sqlalchemy.orm import Session
+from restante.inbox import message, producer_of, publish
+
+url, service, agent = sys.argv[1:]
+sentry_sdk.init("http://key@127.0.0.1:1/1", before_send=lambda event, _: print(json.dumps(event)))
+with Session(create_engine(url)) as session, session.begin():
+    event = message([agent], project="p", type="order", payload={})
+    publish(session, producer_of(session, service), [event])
+sentry_sdk.capture_message("published")
+"""
+
+
+def test_application_with_sentry_publishes(shop: Shop) -> None:
+    """Sentry listens to all engines of a process, so the application has its own."""
+    url = shop.engine.url.render_as_string(hide_password=False)
+    clients = shop.inbox.tenant.service.public_id, shop.inbox.agent.public_id
+    output = subprocess.check_output([sys.executable, "-c", SENTRY_APPLICATION, url, *clients])
+    assert "INTO restante_agent_inbox" in str(json.loads(output)["breadcrumbs"])
+    assert shop.stored() == (0, 1)
