@@ -5,7 +5,7 @@ Each helper call runs in its own transaction. Tests advance time with `pass_time
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, TypeVar
@@ -19,7 +19,7 @@ from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.inbox import cancel, retention, timers
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult, claim
-from restante.inbox.leasing.resume import resume_claim
+from restante.inbox.leasing.resume import ClaimRuns, resume_claim
 from restante.inbox.leasing.settle import (
     Ack,
     Reject,
@@ -232,12 +232,23 @@ class AgentInbox:
         (event,) = self.take(*slugs, limit=1, **fields)
         return event
 
-    def resume(self, claim_id: str, *held: Event, **fields: Any) -> list[Event]:
+    def resume(
+        self,
+        claim_id: str,
+        *held: Event,
+        running: Sequence[Event] = (),
+        failed: Sequence[Event] = (),
+        **fields: Any,
+    ) -> list[Event]:
         """Resume a claim of which the worker still holds these events, and return its leases."""
         projects = self.agent.require_any(ScopeAction.CLAIM)
         request = ClaimOptions(projects=tuple(projects), claim_id=claim_id, **fields)
-        generations = {event.id: event.generation for event in held}
-        result = self.run(lambda session: resume_claim(session, self.agent, request, generations))
+        runs = ClaimRuns(
+            {event.id: event.generation for event in held},
+            [event.id for event in running],
+            {event.id: Failure("late", "it broke") for event in failed},
+        )
+        result = self.run(lambda session: resume_claim(session, self.agent, request, runs))
         return [Event.of(text) for text in result.events]
 
     def settle(self, *settlements: Settlement) -> list[Any]:

@@ -17,7 +17,7 @@ from orjson import Fragment
 from pydantic import Field
 
 from blueprints.agents.blueprint import agents, resolve_projects
-from blueprints.agents.settle import SettleRequest, SettleResult, settle_then_claim
+from blueprints.agents.settle import AttemptError, SettleRequest, SettleResult, settle_then_claim
 from blueprints.api import fields, schemas
 from blueprints.api.auth import own_agent
 from blueprints.api.body_limits import BodyLimit
@@ -28,7 +28,7 @@ from blueprints.api.responses import NextPageToken, ResponseModel, UtcTimestamp
 from restante.errors import CursorGone
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.claim_id import list_live_claims
-from restante.inbox.leasing.resume import resume_claim
+from restante.inbox.leasing.resume import ClaimRuns, resume_claim
 from restante.inbox.leasing.settle import release_consumer
 from restante.inbox.summary import COUNT_CAP
 from restante.permissions.scopes import ScopeAction
@@ -53,6 +53,13 @@ class HeldEvent(fields.RequestModel):
     claim_generation: fields.Generation
 
 
+class FailedRun(fields.RequestModel):
+    """A run that failed, and whose lease could not be resumed."""
+
+    event_id: fields.IdText = Field(description="The ID of the event.")
+    error: AttemptError = Field(description="The error, as in a release.")
+
+
 class Resumption(fields.RequestModel):
     """An earlier claim whose leases may have expired while its worker was asleep or offline."""
 
@@ -62,6 +69,17 @@ class Resumption(fields.RequestModel):
         max_length=_MAX_EVENTS,
         description="All events of that claim that the worker still holds. The claim's other "
         "expired leases get their attempt back, and their events become claimable.",
+    )
+    running: list[fields.IdText] = Field(
+        default=[],
+        max_length=_MAX_EVENTS,
+        description="The IDs of the events whose handlers may still fail. If one gets no new lease, "
+        "its attempt stays used. Resume the claim again when its handler has ended.",
+    )
+    failed: list[FailedRun] = Field(
+        default=[],
+        max_length=_MAX_EVENTS,
+        description="The runs that have failed. Each uses its attempt, and gets no new lease.",
     )
 
 
@@ -284,12 +302,16 @@ def claim_events(call: ApiRequest, body: ClaimRequest) -> ApiResponse[ClaimRespo
 
 def _resume(call: ApiRequest, resumption: Resumption, options: ClaimOptions) -> ClaimResult:
     """Resume a claim in a transaction of its own, because it waits for locks."""
-    held = {
-        event_id: item.claim_generation
-        for item in resumption.events
-        if (event_id := decode_id(Prefix.EVENT, item.event_id))
-    }
-    call_resume = partial(resume_claim, agent=call.principal, request=options, held=held)
+
+    def decode(text: str) -> bytes:
+        return decode_id(Prefix.EVENT, text) or b""  # A malformed ID matches no event.
+
+    runs = ClaimRuns(
+        {decode(item.event_id): item.claim_generation for item in resumption.events},
+        set(map(decode, resumption.running)),
+        {decode(item.event_id): item.error.to_failure() for item in resumption.failed},
+    )
+    call_resume = partial(resume_claim, agent=call.principal, request=options, runs=runs)
     return app_state().database.run(call_resume)
 
 

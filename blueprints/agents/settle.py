@@ -127,6 +127,11 @@ class AttemptError(api_fields.RequestModel):
         "if the work ran and failed, or `unknown`.",
     )
 
+    def to_failure(self) -> Failure:
+        """Parse the error. This can take milliseconds, so call it before the transaction."""
+        pace()
+        return Failure(self.code, self.message, FailureOutcome(self.outcome), self.trace)
+
 
 class ReportedOutage(api_fields.RequestModel):
     """A problem that keeps the agent from handling any event, such as a provider that is down."""
@@ -219,13 +224,7 @@ class ReleaseRequest(LeaseRequest):
 
     def to_settlement(self, event_id: bytes) -> Release:
         """Convert the body to a release of the given event."""
-        pace()
-        error = self.error
-        failure = (
-            None
-            if error is None
-            else Failure(error.code, error.message, FailureOutcome(error.outcome), error.trace)
-        )
+        failure = None if self.error is None else self.error.to_failure()
         outage = None if self.outage is None else self.outage.reason
         return Release(
             event_id, self.claim_generation, self.delay_seconds, failure, outage, self.dump_run()

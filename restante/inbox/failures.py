@@ -17,7 +17,7 @@ from restante.inbox.error_text import clean_error, parse_error, shorten_error
 from restante.inbox.publishing.publication import NewEvent
 from restante.inbox.timeline import TimelineEntry, TimelineKind, add_entries
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
-from restante.lifecycle import RELEASE_LOOP, LockedEvent
+from restante.lifecycle import FINAL_STATES, RELEASE_LOOP, LockedEvent, State
 from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix, encode_id
@@ -139,13 +139,8 @@ def save_failures(session: Session, failed: Sequence[FailedEvent], now: datetime
             "tenant_id": tenant_ids[event.recipient_id],
             "recipient_id": event.recipient_id,
             "project_id": event.project_id,
-            "code": failure.code[:MAX_CODE_LENGTH],
-            "message": failure.short_message,
-            "outcome": failure.outcome,
-            "trace": failure.trace or None,
-            "failed_at": now,
+            **_build_columns(event, failure, now),
             "attempt": attempt,
-            "failure_signature": compute_signature(orjson.loads(event.envelope)["type"], failure),
             "quarantined_at": now if quarantine_reason else None,
             "quarantine_reason": quarantine_reason,
         }
@@ -159,6 +154,31 @@ def save_failures(session: Session, failed: Sequence[FailedEvent], now: datetime
     session.insert_many(event_failure, inserted)
     if updated:
         session.execute(_UPDATE_FAILURE, updated)
+
+
+def save_late_failure(
+    session: Session, event: LockedEvent, failure: Failure, now: datetime
+) -> None:
+    """Save the failure of a run that had lost its lease. In quarantine, it replaces only a lapse."""
+    if event.state == State.QUARANTINED:
+        lapse = update(event_failure).filter_by(event_id=event.event_id, code=LEASE_EXPIRED.code)
+        session.execute(lapse.values(_build_columns(event, failure, now)))
+    elif event.state not in FINAL_STATES:
+        attempt = event.attempts - (event.state == State.CLAIMED)
+        save_failures(session, [FailedEvent(event, failure, attempt, None)], now)
+
+
+def _build_columns(
+    event: LockedEvent | NewEvent, failure: Failure, now: datetime
+) -> dict[str, Any]:
+    return {
+        "code": failure.code[:MAX_CODE_LENGTH],
+        "message": failure.short_message,
+        "outcome": failure.outcome,
+        "trace": failure.trace or None,
+        "failed_at": now,
+        "failure_signature": compute_signature(orjson.loads(event.envelope)["type"], failure),
+    }
 
 
 def record_quarantined(

@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from sqlalchemy import delete, select, update
+from sqlalchemy import delete, func, select, update
 
 from restante.context import MAX_CLAIM_SECONDS
 from restante.inbox.timeline import TimelineKind
@@ -28,6 +28,11 @@ from restante.storage.types import not_null
 
 REPORT_DELAY = timedelta(days=1)
 BATCH_SIZE = 200
+MAX_RETURNED_ATTEMPTS = 1_000
+"""How often an event's run may start over at no cost.
+
+Two closed laptops that each wake every half hour take an event from each other 672 times a week.
+"""
 
 
 class Lapse(NamedTuple):
@@ -40,6 +45,7 @@ class Lapse(NamedTuple):
     expired_at: datetime
     recorded_at: datetime
     report_at: datetime | None
+    returned: bool = False
 
 
 def can_resume(row: LockedEvent) -> bool:
@@ -70,14 +76,19 @@ def add_lapses(session: Session, events: Iterable[tuple[LockedEvent, bool]], now
 def list_lapses(session: Session, recipient_id: bytes, claim_ref: bytes) -> list[Lapse]:
     """Return the lapses of one claim whose attempts have not been returned."""
     query = select(lease_lapse).filter_by(recipient_id=recipient_id, claim_ref=claim_ref)
-    return sorted(Lapse(*row) for row in session.execute(query))
+    return sorted(Lapse(*row) for row in session.execute(query.filter_by(returned=False)))
 
 
-def delete_lapse(session: Session, lapse: Lapse) -> None:
-    """Delete one lapse, whose attempt has been returned."""
-    session.execute(
-        delete(lease_lapse).filter_by(event_id=lapse.event_id, generation=lapse.generation)
-    )
+def count_returned(session: Session, event_id: bytes) -> int:
+    """Return how many attempts an event has got back without a new lease since its last redrive."""
+    query = select(func.count()).select_from(lease_lapse)
+    return session.scalar(query.filter_by(event_id=event_id, returned=True)) or 0
+
+
+def close_lapse(session: Session, lapse: Lapse, *, is_counted: bool = False) -> None:
+    """Delete a lapse whose holder has come back, or keep it for `count_returned`."""
+    statement = update(lease_lapse).values(returned=True) if is_counted else delete(lease_lapse)
+    session.execute(statement.filter_by(event_id=lapse.event_id, generation=lapse.generation))
 
 
 def delete_lapses(session: Session, event_ids: Collection[bytes]) -> None:

@@ -203,11 +203,10 @@ def release_keys(session: Session, events: Iterable[Any], keys: ordering.LockedK
     return len(acked)
 
 
-def return_attempt(session: Session, row: LockedEvent) -> LockedEvent:
-    """Give a locked event one attempt back, in any state, and return the changed row."""
+def return_attempt(session: Session, row: LockedEvent) -> None:
+    """Give a locked event one attempt back, in any state."""
     statement = rows.update_by_pk().where(*rows.WHERE_PK).values(attempts=row.attempts - 1)
     session.execute(statement, rows.primary_key(row))
-    return row._replace(attempts=row.attempts - 1)
 
 
 def report_quarantines(session: Session, event_ids: Sequence[bytes]) -> None:

@@ -51,6 +51,7 @@ class Comparison:
 
     def check_all(self) -> None:
         self.check_events()
+        self.check_runs()
         self.check_receipts()
         self.check_ordering_keys()
         self.check_quarantine()
@@ -84,6 +85,12 @@ class Comparison:
                 {name: getattr(row, column) for name, row in self.appended.items()},
                 {name: getattr(e, attribute) for name, e in events.items() if e.sequence},
             )
+
+    def check_runs(self) -> None:
+        """Check that every run that has failed, or still may, holds one of the event's attempts."""
+        for name, row in self.appended.items():
+            runs = self.model.events[name].runs
+            assert runs <= row.attempts <= row.max_attempts, f"{name} has run {runs} times."
 
     def check_receipts(self) -> None:
         """Compare the status that a sender sees, for the events that have a timer."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from typing import Any
+from unittest.mock import patch
 
 import orjson
 from sqlalchemy import select
@@ -26,7 +27,7 @@ from restante.inbox.failures import Failure
 from restante.inbox.leasing.claim import ClaimOptions
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.exchange import ExchangeRequest, settle_and_claim
-from restante.inbox.leasing.resume import report_overdue_quarantines, resume_claim
+from restante.inbox.leasing.resume import ClaimRuns, report_overdue_quarantines, resume_claim
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlement, release_consumer
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish
@@ -50,6 +51,7 @@ from tests.model.messages import (
     AGENTS,
     MAX_ATTEMPTS,
     MAX_RELEASES,
+    MAX_RETURNED_ATTEMPTS,
     PROJECTS,
     TICK,
     Claim,
@@ -173,7 +175,10 @@ class Driver:
 
     def resume(self, agent: str, request: Resume) -> list[Claimed]:
         held = {self.ids[name]: generation for name, generation in request.held.items()}
-        result = self._run(resume_claim, self.agents[agent], self._build_options(request), held)
+        failed = {self.ids[name]: Failure("failed", REASON) for name in request.failed}
+        runs = ClaimRuns(held, [self.ids[name] for name in request.running], failed)
+        with patch("restante.inbox.lapses.MAX_RETURNED_ATTEMPTS", MAX_RETURNED_ATTEMPTS):
+            result = self._run(resume_claim, self.agents[agent], self._build_options(request), runs)
         return [self._receive(agent, orjson.loads(event)) for event in result.events]
 
     def _build_options(self, request: Claim | Resume, **options: Any) -> ClaimOptions:

@@ -13,6 +13,7 @@ AGENTS = ("ann", "bob", "cy")
 PROJECTS = ("p", "q")
 MAX_ATTEMPTS = 2
 MAX_RELEASES = 2
+MAX_RETURNED_ATTEMPTS = 2
 DAY = 86_400
 TICK = 1000
 """Time passes in multiples of this many seconds. Timers fall halfway, so real time has no effect."""
@@ -88,6 +89,8 @@ class Resume(Request):
     held: dict[str, int]
     lease: int = 500
     projects: tuple[str, ...] = PROJECTS
+    running: tuple[str, ...] = ()
+    failed: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, repr=False)

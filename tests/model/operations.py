@@ -142,7 +142,11 @@ def resume(choose: Chooser) -> Call:
         for name, first, *_ in model.claims[agent, claim_id]
         if choose.random.random() < 0.85
     }
-    return "resume", agent, Resume(claim_id, held, options.lease, options.projects)
+    running, failed = (
+        tuple(name for name, *_ in model.claims[agent, claim_id] if choose.random.random() < share)
+        for share in (0.3, 0.2)
+    )
+    return "resume", agent, Resume(claim_id, held, options.lease, options.projects, running, failed)
 
 
 def stay_away(choose: Chooser) -> Call:

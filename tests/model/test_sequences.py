@@ -34,6 +34,28 @@ ONE_ATTEMPT = ("publish", "cy", Message("e1", max_attempts=1, report=("quarantin
 ONE_CANDIDATE = ("assign", "cy", Work("a1", ("ann",), report=("unroutable", "completed")))
 
 SEQUENCES = {
+    "failures_after_takeovers_use_all_attempts": [
+        ("publish", "cy", Message("e1", report=("quarantined",))),
+        *RESUMABLE_LAPSE,
+        ("claim", "ann", Claim(id="d", resumable=True)),
+        ("resume", "ann", Resume("c", {"e1@ann": 1}, running=("e1@ann",))),
+        *SLEEP,
+        ("claim", "ann", Claim()),
+        *[("resume", "ann", Resume(claim_id, {}, failed=("e1@ann",))) for claim_id in "cd"],
+        ("claim", "ann", Claim()),
+    ],
+    "returned_attempts_have_a_limit": [
+        ONE_ATTEMPT,
+        *[
+            call
+            for name in "cde"
+            for call in (
+                ("claim", "ann", Claim(id=name)),
+                *SLEEP,
+                ("resume", "ann", Resume(name, {})),
+            )
+        ],
+    ],
     "assignment_waits_for_its_only_candidate": [
         ONE_CANDIDATE,
         *LAST_ATTEMPT_LAPSES,

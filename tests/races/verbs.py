@@ -14,7 +14,7 @@ from restante.inbox.deliver_now import deliver_now
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult, claim
 from restante.inbox.leasing.operator_release import release_leases
-from restante.inbox.leasing.resume import resume_claim
+from restante.inbox.leasing.resume import ClaimRuns, resume_claim
 from restante.inbox.leasing.settle import Ack, Release, Renew, settle_one
 from restante.inbox.publishing.publish import publish
 from restante.inbox.read import ReadRequest, read_page
@@ -39,7 +39,8 @@ def claiming(inbox: AgentInbox, *slugs: str, **members: Any) -> Callable[[Sessio
 def resuming(inbox: AgentInbox, claim_id: str, event: Event, **fields: Any) -> Work:
     projects = inbox.agent.require_any(ScopeAction.CLAIM)
     request = ClaimOptions(projects=projects, claim_id=claim_id, **fields)
-    return lambda session: resume_claim(session, inbox.agent, request, {event.id: event.generation})
+    runs = ClaimRuns({event.id: event.generation})
+    return lambda session: resume_claim(session, inbox.agent, request, runs)
 
 
 def acking(inbox: AgentInbox, event: Event) -> Work:

@@ -232,8 +232,14 @@ class FakeInbox:
         )
         leases = self.claims.get(claim_id, [])
         for event_id, generation in self.lapses.intersection(leases):
-            self.lapses.remove((event_id, generation))
             row = self.rows[event_id]
+            if any(run["event_id"] == event_id for run in body["resume"].get("failed", ())):
+                self.lapses.remove((event_id, generation))
+                continue
+            is_resumed = row.generation == generation and event_id in held
+            if event_id in body["resume"].get("running", ()) and not is_resumed:
+                continue
+            self.lapses.remove((event_id, generation))
             row.event["attempts"] -= 1
             if row.generation == generation and row.status in ("pending", "quarantined"):
                 row.status = "pending"

@@ -6,7 +6,8 @@ any other claim. It keeps its claim ID, so the request is safe to repeat at any 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 import orjson
@@ -23,16 +24,38 @@ from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.summary import SummaryQuery, refresh_summaries
 from restante.inbox.timeline import TimelineEntry, TimelineKind, add_entries
 from restante.inbox.transitions import Change, NewLease
-from restante.lifecycle import LockedEvent, State, Trigger, has_passed
+from restante.lifecycle import ATTEMPTS_EXHAUSTED, LockedEvent, State, Trigger, has_passed
 from restante.permissions.principal import AnsweredByPeople, Principal
 from restante.session import Session
 from restante.storage.clock import database_now, format_timestamp
 from restante.storage.tables.inbox import agent_inbox, event_copy, lease_entry
 from restante.storage.types import not_null
 
+_INTERRUPTED = failures.Failure(
+    "interrupted",
+    f"The event's run has lost its lease more than {lapses.MAX_RETURNED_ATTEMPTS} times. Keep one "
+    "worker awake, and check that the handler does not block its renewals.",
+)
+
+
+@dataclass(frozen=True, slots=True)
+class ClaimRuns:
+    """What a worker says about the runs of one claim, by event id.
+
+    Attributes:
+        held: The last generation that the worker knows of each event that it wants to go on with.
+        running: The runs that may still fail. Without a new lease, their attempts stay used until a
+            later request, because another worker could use a returned attempt at once.
+        failed: The errors of runs that have failed. Their attempts stay used.
+    """
+
+    held: Mapping[bytes, int]
+    running: Collection[bytes] = ()
+    failed: Mapping[bytes, failures.Failure] = field(default_factory=dict)
+
 
 def resume_claim(
-    session: Session, agent: Principal, request: ClaimOptions, held: Mapping[bytes, int]
+    session: Session, agent: Principal, request: ClaimOptions, runs: ClaimRuns
 ) -> ClaimResult:
     """Return the attempts of a claim's lapsed leases, and lease again what nobody else has claimed.
 
@@ -42,8 +65,7 @@ def resume_claim(
         session: The open transaction.
         agent: The owner of the inbox.
         request: The `claim_id` and `consumer` of the earlier claim, and the new `lease_seconds`.
-        held: The last generation that the worker knows of each event that it holds, by event id.
-            The claim's other lapsed events become claimable.
+        runs: The state of the worker's runs. The claim's other lapsed events become claimable.
 
     Returns:
         The claim's live leases, including those that had not lapsed.
@@ -64,9 +86,7 @@ def resume_claim(
     summary = refresh_summaries(session, [query])[agent.id]
     free = summary.max_in_flight - not_null(summary.in_flight)
     for lapse in _list_in_claim_order(session, claim, locked):
-        # The worker's generation is lower if the response to a resumption was lost.
-        is_held = 0 < held.get(lapse.event_id, 0) <= lapse.generation
-        free -= _undo_lapse(session, claim, lapse, locked.now, may_lease=is_held and free > 0)
+        free -= _resolve_lapse(session, claim, lapse, runs, locked.now, has_room=free > 0)
     if estimates := context(session).in_flight:
         estimates.record(agent.id, summary.max_in_flight - free, summary.max_in_flight)
     events = load_live_events(
@@ -117,44 +137,86 @@ def _list_in_claim_order(session: Session, claim: Claim, locked: LockedEvents) -
     return sorted(found, key=lambda lapse: order[lapse.event_id])
 
 
-def _undo_lapse(
-    session: Session, claim: Claim, lapse: Lapse, now: datetime, *, may_lease: bool
+def _resolve_lapse(
+    session: Session, claim: Claim, lapse: Lapse, runs: ClaimRuns, now: datetime, *, has_room: bool
 ) -> bool:
-    """Return one lapse's attempt and resume its event. Return whether the event has a new lease."""
+    """Decide whether a lapse uses its attempt. Return whether the event has a new lease."""
     # Read the event again, because ending a lease or undoing another lapse may have changed it.
     locked = locks.lock_events(session, locks.locate_events(session, [lapse.event_id]))
-    row = locked.rows[lapse.event_id]
-    row = transitions.return_attempt(session, row)
-    change = None
-    if _is_untouched(session, row, lapse, locked.keys):
-        change = transitions.decide(row, Trigger.RESUME, now)
-    elif lapse.report_at is not None:
+    row, failure = locked.rows[lapse.event_id], runs.failed.get(lapse.event_id)
+    can_go_on = not failure and _can_go_on(session, row, lapse, locked.keys)
+    refunded = row._replace(attempts=row.attempts - 1)
+    change = transitions.decide(refunded, Trigger.RESUME, now) if can_go_on else None
+    if change and change.state is State.CLAIMED:
+        # The worker's generation is lower if the response to a resumption was lost.
+        is_held = 0 < runs.held.get(row.event_id, 0) <= lapse.generation == row.claim_generation
+        if is_held and has_room:
+            _undo_lapse(session, claim, lapse, locked, _add_lease(change, claim, lapse, now), now)
+            return True
+        change = change._replace(state=State.CLAIMABLE)
+    if row.event_id in runs.running and not failure:
+        return False
+    if failure or lapses.count_returned(session, row.event_id) >= lapses.MAX_RETURNED_ATTEMPTS:
+        _charge_lapse(session, claim, lapse, row, failure or _INTERRUPTED, now)
+    else:
+        _undo_lapse(session, claim, lapse, locked, change, now)
+    return False
+
+
+def _charge_lapse(
+    session: Session,
+    claim: Claim,
+    lapse: Lapse,
+    row: LockedEvent,
+    failure: failures.Failure,
+    now: datetime,
+) -> None:
+    """Record a lapse as a failed attempt. The event's state and any newer lease do not change."""
+    failures.save_late_failure(session, row, failure, now)
+    if lapse.report_at is not None:
         transitions.report_quarantines(session, [row.event_id])
-    lapses.delete_lapse(session, lapse)
+    lapses.close_lapse(session, lapse)
+    entry = TimelineEntry(
+        row.event_id, TimelineKind.RELEASED, lapse.generation, claim.request.consumer, failure.code
+    )
+    add_entries(session, [entry], now)
+
+
+def _undo_lapse(
+    session: Session,
+    claim: Claim,
+    lapse: Lapse,
+    locked: LockedEvents,
+    change: Change | None,
+    now: datetime,
+) -> None:
+    """Return a lapse's attempt, and make the change that lets its event go on, if there is one."""
+    row = locked.rows[lapse.event_id]
+    transitions.return_attempt(session, row)
     if change is not None:
-        if change.state is State.CLAIMED:
-            unleased = change._replace(state=State.CLAIMABLE)
-            change = _add_lease(change, claim, lapse, now) if may_lease else unleased
+        was_reported = row.state == State.QUARANTINED and not lapses.mark_reported(
+            session, row.event_id
+        )
         # An assignment that has ended stays so until an ack, and would send no second report.
-        if row.state == State.QUARANTINED and lapse.report_at is None and not row.claim_only:
+        if was_reported and not row.claim_only:
             _withdraw_reports(session, lapse)
         transitions.change_states(session, [change], locked.keys, now)
+    elif lapse.report_at is not None:
+        transitions.report_quarantines(session, [row.event_id])
+    lapses.close_lapse(session, lapse, is_counted=not (change and change.lease))
     failures.delete_lapse_failure(session, row.event_id, lapse.recorded_at)
     _write_timeline(session, claim, lapse, change, now)
-    return change is not None and change.lease is not None
 
 
-def _is_untouched(
-    session: Session, row: LockedEvent, lapse: Lapse, keys: ordering.LockedKeys
-) -> bool:
-    """Return whether nobody has taken over the event's work or its ordering key since the lapse."""
-    if row.claim_generation != lapse.generation:
-        return False
+def _can_go_on(session: Session, row: LockedEvent, lapse: Lapse, keys: ordering.LockedKeys) -> bool:
+    """Return whether only the lapse holds an event back, by its retry delay or its used attempt."""
     if row.state != State.QUARANTINED:
-        return True
-    has_failed_task = row.has_task and lapse.report_at is None
-    if has_failed_task or failures.get_superseded_by(session, row.event_id):
+        return row.claim_generation == lapse.generation
+    last = failures.load_last_failure(session, row.event_id)
+    if not_null(last.error)["quarantine_reason"] != ATTEMPTS_EXHAUSTED or last.superseded_by:
         return False
+    if row.has_task and not lapses.is_unreported(session, row.event_id):
+        return False  # Its task has failed.
     if row.key_hash is None:
         return True
     # Every claim of an event with this key raises the key's latest fence.

@@ -401,6 +401,8 @@ lease_lapse = types.define_table(
     Column("recorded_at", types.Instant, nullable=False),
     # Set while the lapse keeps its event in a quarantine that has not been reported.
     Column("report_at", types.Instant, nullable=True),
+    # Set once the attempt was returned without a new lease. The row then only counts for the limit.
+    Column("returned", Boolean, nullable=False, server_default="0"),
     # Finds the lapses of a claim.
     Index(None, "recipient_id", "claim_ref"),
     # Finds the quarantines to report.

@@ -399,6 +399,7 @@ export class Worker {
       result = outcome === null ? "stopped" : await this.settler.settle(delivery, outcome);
     } finally {
       this.leases.remove(delivery);
+      if (delivery.stopReason === "lease_lost") this.fetcher.addLostRun(delivery, leaseOutcome(outcome));
       onSettled(result);
       this.notify();
     }
@@ -515,6 +516,8 @@ function describeCursorGone({ reason, lost }) {
 class Fetcher {
   /** The IDs of claims that may have attempts to get back, and no handler. */
   lapsedClaims = new Set();
+  /** Maps each Delivery that failed without a lease to its unreported error. */
+  lateFailures = new Map();
   #worker;
   #client;
   #position = null;
@@ -541,7 +544,7 @@ class Fetcher {
 
   /** Whether the server may hold leases for this consumer that no handler is working on. */
   get mayHoldLeases() {
-    return this.#pendingClaimId !== null || this.lapsedClaims.size > 0;
+    return this.#pendingClaimId !== null || this.lapsedClaims.size > 0 || this.lateFailures.size > 0;
   }
 
   /**
@@ -683,14 +686,32 @@ class Fetcher {
     this.#hasSettledAbandoned = true;
   }
 
-  /** Get back the attempts of leases that ran out without a handler, as after a lost response. */
+  /** Remember how a run without a lease has ended: with an Ack, a Release, a Reject or null. */
+  addLostRun(delivery, ending) {
+    const error = ending?.reason ? { code: "rejected", message: ending.reason, outcome: "failed" } : ending?.error;
+    if (error) this.lateFailures.set(delivery, error);
+    else this.lapsedClaims.add(delivery.claimId);
+  }
+
+  /** Report the failed runs that had lost their leases, and get the other attempts back. */
   async recoverAttempts(client) {
-    const { clock, consumer, options } = this.#worker;
+    const { clock, consumer, leases, log, options } = this.#worker;
     const isOverdue = this.#pendingClaimId !== null && clock.now() >= this.#pendingSince + options.leaseSeconds;
     if (isOverdue) this.lapsedClaims.add(this.#pendingClaimId);
+    const resume = (claimId, failed) => client.resume(claimId, {}, { consumer, failed, running: leases.listRunning(claimId) });
+    for (const [delivery, failure] of this.lateFailures) {
+      await resume(delivery.claimId, { [delivery.event.event_id]: failure }).catch((error) => {
+        if (!errors.isContentError(error)) throw error;
+        log.warn(`The server rejected the handler's error: ${error.message}`); // The attempt stays used.
+      });
+      this.lateFailures.delete(delivery);
+    }
     for (const claimId of this.lapsedClaims) {
-      await client.resume(claimId, {}, { consumer });
-      this.lapsedClaims.delete(claimId);
+      this.lapsedClaims.delete(claimId); // A run that ends meanwhile adds it again.
+      await resume(claimId).catch((error) => {
+        this.lapsedClaims.add(claimId);
+        throw error;
+      });
     }
   }
 

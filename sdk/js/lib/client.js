@@ -103,9 +103,10 @@ export class Client {
     return { ...claim, sent_at: Math.min(response.receivedAt, response.sentAt + waitSeconds) };
   }
 
-  async resume(claimId, held = {}, { consumer, lease_seconds } = {}) {
+  async resume(claimId, held = {}, { running, failed, consumer, lease_seconds } = {}) {
     const events = Object.entries(held).map(([event_id, claim_generation]) => ({ event_id, claim_generation }));
-    return this.claim({ claim_id: claimId, resume: { claim_id: claimId, events }, consumer, lease_seconds });
+    const runs = { running, failed: failed && Object.entries(failed).map(([event_id, error]) => ({ event_id, error })) };
+    return this.claim({ claim_id: claimId, resume: { claim_id: claimId, events, ...runs }, consumer, lease_seconds });
   }
 
   async claims({ consumer } = {}) {

@@ -61,7 +61,7 @@ export class Stopped extends errors.RestanteError {
 export class Delivery {
   stopReason = null;
   skipped = false;
-  // The next six fields are for the worker only.
+  // The next seven fields are for the worker only.
   /** Never save this, or an event that kills its worker could resume. */
   claimId = null;
   /** Called with 1 when the handler starts to wait for another agent, and with -1 afterwards. */
@@ -70,6 +70,7 @@ export class Delivery {
   sentRun = null;
   handlerSawStop = false;
   leaseDeadline = 0;
+  earlierReleases;
   #controller = new AbortController();
   #clock;
   #run = null;
@@ -78,6 +79,7 @@ export class Delivery {
   constructor(event, clock) {
     this.event = event;
     this.#firstGeneration = event.claim_generation;
+    this.earlierReleases = Math.max(0, event.claim_generation - event.attempts);
     this.progress = event.progress ?? null;
     this.traceparent = isTraceparent(event.traceparent) ? event.traceparent : null;
     // A redelivery can come hours later, so it should link to the publisher's trace instead of continuing it.
@@ -204,6 +206,12 @@ export class LeaseRenewer {
     this.#leases.delete(delivery);
   }
 
+  /** Return the IDs of a claim's events whose runs may fail, or have an unreported failure. */
+  listRunning(claimId) {
+    const deliveries = [...this.#leases.keys(), ...this.#worker.fetcher.lateFailures.keys()];
+    return deliveries.filter((delivery) => delivery.claimId === claimId).map(({ event }) => event.event_id);
+  }
+
   /** Treat a lease as run out, because the server has refused its generation. */
   planResumption(delivery) {
     this.#failingSince = null;
@@ -300,13 +308,13 @@ export class LeaseRenewer {
   /** Get back the leases of one claim, and stop the handlers that get none. */
   async #resume(claimId) {
     const worker = this.#worker;
-    const listHeld = () => [...this.#leases.keys()].filter((delivery) => delivery.claimId === claimId);
+    const listHeld = () => this.#activeLeases().flatMap(({ delivery }) => (delivery.claimId === claimId ? [delivery] : []));
     const generations = Object.fromEntries(listHeld().map(({ event, generation }) => [event.event_id, generation]));
     const options = { consumer: worker.consumer, lease_seconds: worker.options.leaseSeconds };
     const sentAt = worker.clock.now();
     let claim;
     try {
-      claim = await this.#client.resume(claimId, generations, options);
+      claim = await this.#client.resume(claimId, generations, { ...options, running: this.listRunning(claimId) });
     } catch (error) {
       return this.#onFailure(error, listHeld(), sentAt);
     }

@@ -20,6 +20,7 @@ const MAX_QUEUE_SECONDS = 0.07;
  */
 const MAX_BATCH_BYTES = 56 * 1024;
 const MAX_RETRY_SECONDS = 5;
+const MAX_RELEASE_SECONDS = 300;
 const MAX_REASON_LENGTH = 2_000;
 const MAX_OUTAGE_LENGTH = 500;
 const MIN_OUTAGE_SECONDS = 1;
@@ -431,6 +432,9 @@ export function outcomeOfResult(delivery, returned, log) {
   }
   if (result instanceof Release) {
     const { delay_seconds, error } = result;
+    if (delay_seconds === null && !error && delivery.stopReason === null) {
+      return new Release({ delay_seconds: Math.min(2 ** delivery.earlierReleases, MAX_RELEASE_SECONDS) });
+    }
     const failure = error && buildFailure(error.code, error.message, error.outcome);
     return new Release({ delay_seconds, error: failure && withTrace(failure, error.trace) });
   }

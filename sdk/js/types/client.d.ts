@@ -220,8 +220,10 @@ export class Client {
   /**
    * Get back the attempts and the leases of a claim whose leases have expired. `held` maps the ID of each event that you
    * still work on to its generation. Returns the claim's live leases. Stop working on any other event.
+   * An event in `running` may still fail, so without a lease its attempt stays used until a later call. `failed` maps the
+   * ID of each event whose run has failed to its error.
    */
-  resume(claimId: string, held?: Record<string, number>, options?: { consumer?: string; lease_seconds?: number }): Promise<wire.Claim>;
+  resume(claimId: string, held?: Record<string, number>, options?: { running?: string[]; failed?: Record<string, wire.Failure>; consumer?: string; lease_seconds?: number }): Promise<wire.Claim>;
   /** Return all active leases with their events, or only those of `consumer`. Follows all pages. */
   claims(options?: { consumer?: string }): Promise<{ events: wire.ClaimedEvent[]; sent_at: number }>;
   /** Release every event that `consumer` holds. The attempts do not count. */

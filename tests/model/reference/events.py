@@ -23,8 +23,11 @@ class Event:
         reason: Why the event was cancelled or quarantined, or the action that completed it.
         rerouted: The event is quarantined, and another candidate has its assignment.
         subject: For a delivery report, the event that it is about.
-        lapses: The lapses whose attempts can be returned, by claim ID.
-        last_lapse: The lapse that ended the latest lease, if one did.
+        lapses: The generations of the lapses whose attempts can be returned, by claim ID.
+        returned: The attempts that were returned without a new lease.
+        runs: The runs since the last redrive, without those that were released or stopped.
+        is_overtaken: Another event of its ordering key was claimed after its own last claim.
+        report: The report of its quarantine.
         report_at: When the sender will learn of a quarantine that is being held back.
     """
 
@@ -55,22 +58,12 @@ class Event:
     subject: Event | None = None
     claim_id: str | None = None
     resumable: bool = False
-    lapses: dict[str | None, Lapse] = field(default_factory=dict)
-    last_lapse: Lapse | None = None
-    report_at: int | None = None
-
-
-@dataclass(eq=False)
-class Lapse:
-    """A lease that ran out.
-
-    Attributes:
-        is_overtaken: Another worker may have had the event's ordering key or the event since.
-        report: The report of the quarantine that it caused.
-    """
-
+    lapses: dict[str | None, int] = field(default_factory=dict)
+    returned: int = 0
+    runs: int = 0
     is_overtaken: bool = False
     report: Event | None = None
+    report_at: int | None = None
 
 
 @dataclass(eq=False)
@@ -184,12 +177,13 @@ class Events:
             label = label_report(event.name, status, reason)
             report = self.create(Message(label, project=event.message.project), to)
             report.subject = event
-            if status == "quarantined" and event.last_lapse:
-                event.last_lapse.report = report
+            if status == "quarantined":
+                event.report = report
 
     def end_lease(self, event: Event, action: str, delay: int = 0) -> None:
         """End a lease without an ack. `action` is `release`, `fail`, `reject` or `timeout`."""
         event.was_released = action != "timeout"
+        event.runs -= action == "release"
         event.releases = event.releases + 1 if action == "release" and not delay else 0
         if event.cancel_requested:
             self.end(event, "cancelled")
@@ -238,7 +232,7 @@ class Events:
     def end_due_leases(self, claimed: Iterable[Event]) -> None:
         for event in claimed:
             if self.has_passed(event.until):
-                event.last_lapse = event.lapses[event.claim_id] = Lapse()
+                event.lapses[event.claim_id] = event.generation
                 self.end_lease(event, "timeout")
         self.follow_changes()
 

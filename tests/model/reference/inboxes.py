@@ -156,16 +156,17 @@ class Inboxes(Events):
             if self.has_passed(agent.hour_ends):
                 agent.claims_in_hour, agent.hour_ends = 0, self.now + HOUR
             agent.claims_in_hour += 1
+        event.runs += 1
         self.grant_lease(event, claim.id, claim.lease, resumable=claim.resumable)
         return _describe_lease(event)
 
     def grant_lease(
         self, event: Event, claim_id: str | None, seconds: int, *, resumable: bool
     ) -> None:
-        event.claim_id, event.resumable, event.last_lapse = claim_id, resumable, None
+        event.claim_id, event.resumable, event.report = claim_id, resumable, None
         for other in self.events.values():
-            if other.last_lapse and event.key and other.key is event.key:
-                other.last_lapse.is_overtaken = True
+            if event.key and other.key is event.key:
+                other.is_overtaken = other is not event
         event.status, event.until, event.was_claimed = "claimed", self.now + seconds, True
         event.generation += 1
         event.attempts += 1

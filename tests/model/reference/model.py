@@ -29,7 +29,7 @@ class Model(Coordination):
             return
         event.status, event.reason, event.redriven = "pending", None, True
         event.attempts, event.releases, event.superseded = 0, 0, False
-        event.lapses, event.last_lapse, event.report_at = {}, None, None
+        event.lapses, event.returned, event.runs, event.report_at = {}, 0, 0, None
         self.changed.append(event)
         if self.has_passed(event.expires):
             event.expires = None
@@ -126,8 +126,6 @@ class Model(Coordination):
                 event.generation += RESTORE_SKIP
             if event.status == "claimed":
                 event.until, event.claim_id, event.resumable = self.now, None, False
-            if event.last_lapse:
-                event.last_lapse.is_overtaken = True
         self.pass_time(TICK)
 
     # Settings and measurements

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.model.messages import Claimed, Resume
-from tests.model.reference.events import Event, Lapse
+from tests.model.messages import MAX_RETURNED_ATTEMPTS, Claimed, Resume
+from tests.model.reference.events import Event
 from tests.model.reference.inboxes import UNLIMITED, Inboxes, in_claim_order
 
 
@@ -17,26 +17,40 @@ class Resuming(Inboxes):
         limit = self.agents[agent].max_in_flight or UNLIMITED
         lapsed = [e for e in self.events.values() if e.agent == agent and request.id in e.lapses]
         for event in in_claim_order(lapsed, request.projects):
-            lapse = event.lapses.pop(request.id)
-            event.attempts -= 1
-            if not self._undo(event, lapse):
-                continue
-            is_listed = 1 <= request.held.get(event.name, 0) <= event.generation
-            if is_listed and len(self.find("claimed", agent=agent)) < limit:
-                self.grant_lease(event, request.id, request.lease, resumable=True)
+            self._resolve(event, request, has_room=len(self.find("claimed", agent=agent)) < limit)
         return self.list_leases(agent, request.id, request.projects)
 
-    def _undo(self, event: Event, lapse: Lapse) -> bool:
-        """Undo what a lapse did to its event. Return whether the event can be claimed now."""
-        if lapse is not event.last_lapse or event.status not in ("pending", "quarantined"):
-            return False
-        has_failed_task = event.task and event.status == "quarantined" and not event.report_at
-        if lapse.is_overtaken or event.rerouted or has_failed_task:
+    def _resolve(self, event: Event, request: Resume, *, has_room: bool) -> None:
+        is_last = event.lapses[request.id] == event.generation
+        has_failed = event.name in request.failed
+        can_go_on = is_last if event.status == "pending" else self._lacks_only_attempts(event)
+        is_wanted = not (has_failed or event.superseded or self.has_passed(event.expires))
+        is_listed = 1 <= request.held.get(event.name, 0) <= event.generation
+        is_resumed = can_go_on and is_wanted and is_last and is_listed and has_room
+        if event.name in request.running and not (is_resumed or has_failed):
+            return
+        is_stopped = not (is_resumed or has_failed) and event.returned < MAX_RETURNED_ATTEMPTS
+        del event.lapses[request.id]
+        event.attempts -= is_resumed or is_stopped
+        event.returned += is_stopped
+        event.runs -= is_stopped
+        if can_go_on and (is_resumed or is_stopped):
+            self._go_on(event)
+        elif event.claim_id == request.id:
             self.report_quarantine(event)
-            return False
+        if is_resumed:
+            self.grant_lease(event, request.id, request.lease, resumable=True)
+
+    def _lacks_only_attempts(self, event: Event) -> bool:
+        has_failed_task = event.task and not event.report_at
+        has_moved_on = event.is_overtaken or event.rerouted or has_failed_task
+        return event.reason == "attempts_exhausted" and not has_moved_on
+
+    def _go_on(self, event: Event) -> None:
+        """End an event's retry delay or quarantine."""
         event.report_at = None
-        if lapse.report and self.get_status(lapse.report) == "pending":
-            self.end(lapse.report, "cancelled")
+        if event.report and self.get_status(event.report) == "pending":
+            self.end(event.report, "cancelled")
         if self.has_passed(event.expires):
             self.end(event, "expired")
         elif event.superseded:
@@ -46,7 +60,6 @@ class Resuming(Inboxes):
             if event.key:
                 event.key.head = event
             self.changed.append(event)
-        return event.status == "pending"
 
     def restart_worker(self, agent: str) -> int:
         """Release the worker's leases, and return how many. It has forgotten its claim IDs."""

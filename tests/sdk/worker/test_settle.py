@@ -374,3 +374,13 @@ def test_turn_is_normalised_or_fails_the_attempt() -> None:
         assert isinstance(released, Release)
         assert released.error is not None
         assert released.error.code == "handler_result"
+
+
+@pytest.mark.parametrize(("generation", "seconds"), [(1, 1), (2, 2), (9, 256), (10**9, 300)])
+def test_release_without_a_delay_waits_longer_on_each_repeat(generation: int, seconds: int) -> None:
+    delivery = Delivery(replace(make_delivery().event, claim_generation=generation, attempts=1))
+    assert action_for_result(delivery, Release()) == Release(seconds)
+    assert action_for_result(delivery, Turn(release=Release())).release == Release(seconds)
+    assert action_for_result(delivery, Release(0)) == Release(0)
+    delivery.stop(StopReason.SHUTDOWN)
+    assert action_for_result(delivery, Release()) == Release()

@@ -221,3 +221,15 @@ test("a delivery has the fields of its event", async () => {
   const summary = await new Agent(client, handle, { stream: false }).run({ untilEmpty: true, handleSignals: false });
   assert.equal(summary.acked, 1);
 });
+
+test("a Release without a delay waits longer on each repeat, and a delay of 0 is immediate", async () => {
+  for (const [repeats, seconds] of [[0, 1], [1, 2], [8, 256], [9, 300]]) {
+    const { client, inbox } = createFixture();
+    inbox.publish();
+    const outcomes = [...Array(repeats).fill(new Release({ delay_seconds: 0 })), new Release()];
+    const agent = new Agent(client, () => outcomes.shift(), { stream: false, log: recordingLog() });
+    await agent.run({ untilEmpty: true, handleSignals: false });
+    const delays = settlements(inbox, "release").map(({ delay_seconds }) => delay_seconds);
+    assert.deepEqual(delays, [...Array(repeats).fill(0), seconds]);
+  }
+});

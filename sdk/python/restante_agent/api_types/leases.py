@@ -112,6 +112,7 @@ class Ack(HandlerOutcome):
 class Release(HandlerOutcome):
     """Return the event to the inbox (nack). The attempt counts only if `error` is set.
 
+    A handler's ``Release()`` waits a second, and twice as long on each repeat, up to five minutes.
     `outage` is the reason why the agent cannot handle any event. It excludes `error`.
     """
 

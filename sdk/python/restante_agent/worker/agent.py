@@ -28,7 +28,7 @@ from restante_agent.checks import (
     check_outage_errors,
 )
 from restante_agent.client import AsyncApi, AsyncClient, BlockingAdapter, Client, run_blocking
-from restante_agent.clock import Clock, SystemClock
+from restante_agent.clock import Clock, SystemClock, count_steps
 from restante_agent.errors import ConfigurationError
 from restante_agent.process_state import identify_process
 from restante_agent.storage import Journal, consumer_name, state_directory
@@ -439,17 +439,19 @@ def _call_in_new_context(handler: Callable[[Delivery], object], delivery: Delive
     """Give a handler its own context variables, without the cost of a task for each event."""
     context = copy_context()
     returned = context.run(handler, delivery)
-    return _await_in_context(returned, context) if inspect.isawaitable(returned) else returned
+    is_async = inspect.isawaitable(returned)
+    return _await_in_context(returned, context, delivery) if is_async else returned
 
 
 @types.coroutine
 def _await_in_context(
-    awaitable: Awaitable[object], context: Context
+    awaitable: Any, context: Context, delivery: Delivery
 ) -> Generator[Any, Any, object]:
     steps = awaitable.__await__()
     resume: Callable[[Any], Any] = steps.send
     value: Any = None
     while True:
+        had_lease, suspends = delivery.lease_remaining_ms, count_steps()
         try:
             request = context.run(resume, value)
         except StopIteration as stop:
@@ -459,6 +461,8 @@ def _await_in_context(
                 raise
             # Nobody cancelled the handler itself, so this must not end the worker.
             raise RuntimeError("The handler awaited a task that was cancelled.") from error
+        if had_lease and not delivery.lease_remaining_ms and suspends == count_steps():
+            delivery.has_blocked = True
         try:
             resume, value = steps.send, (yield request)
         except BaseException as error:  # noqa: BLE001 - the handler receives it

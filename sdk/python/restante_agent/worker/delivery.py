@@ -115,6 +115,8 @@ class Delivery:
         self.sent_run: RunReport | None = None
         self.stop_reason: StopReason | None = None
         self.stop_seen = self.skipped = False
+        self.has_blocked = False  # The lease ran out while the handler blocked the event loop.
+        self.earlier_releases = max(0, event.claim_generation - event.attempts)
         self.needs_drain = True  # False while a stop would lose no work.
         self.completed: CompletedEvent | None = None  # The journal entry from an earlier delivery.
         self._monotonic = monotonic

@@ -74,6 +74,10 @@ class LeaseTable:
             lease.renew_at = now + max(MIN_RETRY_SECONDS, delay)
         return [lease.delivery for lease in due]
 
+    def find_held(self, claim_id: str) -> list[Delivery]:
+        """Return the deliveries of a claim whose leases are not lost."""
+        return [item.delivery for item in self._get_active() if item.delivery.claim_id == claim_id]
+
     def find_expired(self, now: float) -> list[Delivery]:
         """Return the deliveries whose lease has run out and may still be resumed."""
         return [lease.delivery for lease in self._get_active() if lease.expires_at <= now]

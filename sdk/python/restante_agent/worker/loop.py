@@ -38,6 +38,7 @@ from restante_agent.checks import (
 from restante_agent.client import AsyncApi
 from restante_agent.errors import (
     ACCESS_ERRORS,
+    CONTENT_ERRORS,
     TRANSIENT_ERRORS,
     ConfigurationError,
     CursorGone,
@@ -571,7 +572,8 @@ class Fetcher:
     @property
     def may_hold_leases(self) -> bool:
         """Whether the server may have leases for this consumer that no handler is working on."""
-        return self._pending_claim_id is not None or bool(self._state.lapsed_claims)
+        state = self._state
+        return bool(self._pending_claim_id or state.lapsed_claims or state.late_failures)
 
     async def fetch(self, limit: int, prefetch: int = 0, *, probe: bool = False) -> Claim | None:
         """Claim events. After a recoverable error, schedule a retry and return None."""
@@ -693,13 +695,25 @@ class Fetcher:
         await self._client.release_all(consumer=self._consumer)
 
     async def recover_attempts(self, client: AsyncApi) -> None:
-        """Get back the attempts of leases that ran out without a handler, as after a lost response."""
-        claim_ids, now = self._state.lapsed_claims, self._state.clock.monotonic()
+        """Report the failed runs that had lost their leases, and get the other attempts back."""
+        state, now = self._state, self._state.clock.monotonic()
         if self._pending_claim_id and now >= self._pending_since + self._config.lease_seconds:
-            claim_ids.add(self._pending_claim_id)
-        for claim_id in list(claim_ids):
-            await client.resume(claim_id, consumer=self._consumer)
-            claim_ids.remove(claim_id)
+            state.lapsed_claims.add(self._pending_claim_id)
+        resume = partial(client.resume, consumer=self._consumer)
+        for delivery, failure in list(state.late_failures.items()):
+            claim_id, failed = delivery.claim_id, {delivery.event.event_id: failure}
+            try:
+                await resume(claim_id, running=state.list_running(claim_id), failed=failed)
+            except CONTENT_ERRORS as error:  # The attempt stays used.
+                log.warning("The server rejected the handler's error: %s", error)
+            del state.late_failures[delivery]
+        while state.lapsed_claims:
+            claim_id = state.lapsed_claims.pop()  # A run that ends meanwhile adds it again.
+            try:
+                await resume(claim_id, running=state.list_running(claim_id))
+            except BaseException:
+                state.lapsed_claims.add(claim_id)
+                raise
 
     async def _recover_position(self, error: CursorGone) -> None:
         """Fetch the state, call the recovery hook, and continue from the server's position."""

@@ -169,11 +169,12 @@ class LeaseRenewer:
         state = self._state
         with state.changed:
             sent_at = self._read_clock()
-            held = [item for item in state.leases.deliveries() if item.claim_id == claim_id]
+            held = state.leases.find_held(claim_id)
         try:
             claim = await self.client.resume(
                 claim_id,
                 {delivery.event.event_id: delivery.generation for delivery in held},
+                running=state.list_running(claim_id),
                 consumer=self._consumer,
                 lease_seconds=self._lease_seconds,
             )

@@ -55,6 +55,7 @@ Action = Ack | Release | Reject | Turn
 
 MAX_CODE_LENGTH, MAX_MESSAGE_LENGTH, MAX_REASON_LENGTH = 100, 2_000, 2_000
 MAX_OUTAGE_LENGTH = 500
+MAX_RELEASE_SECONDS = 300
 RETRIED_ERRORS = (*TRANSIENT_ERRORS, *ACCESS_ERRORS, IdempotencyInFlight)
 
 
@@ -88,6 +89,14 @@ def get_outcome(action: Action) -> Outcome:
     if isinstance(ending, Release):
         return Outcome.FAILED if ending.error else Outcome.RELEASED
     return Outcome.ACKED if isinstance(ending, Ack) else Outcome.REJECTED
+
+
+def find_failure(action: Action) -> Failure | None:
+    """Return the error of an action that uses an attempt without completing its event."""
+    ending = get_ending(action)
+    if isinstance(ending, Reject):
+        return Failure("rejected", ending.reason)
+    return ending.error if isinstance(ending, Release) else None
 
 
 async def send_action(client: AsyncApi, delivery: Delivery, action: Action) -> Any:
@@ -192,6 +201,8 @@ def action_for_result(delivery: Delivery, result: object) -> Action | None:
     if isinstance(result, Release):
         if result.outage is not None and result.error is None:
             return _make_outage_release(result.outage, result.delay_seconds)
+        if result.delay_seconds is None and result.error is None and not delivery.stop_reason:
+            return Release(min(2 ** min(delivery.earlier_releases, 10), MAX_RELEASE_SECONDS))
         return _make_release(result.delay_seconds, result.error)
     return _make_ack(delivery.event.event_id, result.result if isinstance(result, Ack) else result)
 
@@ -268,6 +279,9 @@ def action_for_stop(delivery: Delivery) -> Action | None:
     """Return the action for a handler that stopped when told: release the event if it is held."""
     if delivery.stop_reason in (StopReason.LEASE_EXPIRED, StopReason.ACCESS_DENIED):
         return Release(RELEASE_DELAY_SECONDS)  # Many sleeps in a row are not a release loop.
+    if delivery.stop_reason is StopReason.LEASE_LOST and delivery.has_blocked:
+        message = "The handler blocked the event loop for a whole lease. Use asyncio.to_thread."
+        return Release(error=make_failure("handler_blocked", message, FailureOutcome.UNKNOWN))
     is_held = delivery.stop_reason in (StopReason.CANCEL_REQUESTED, StopReason.SHUTDOWN)
     return Release() if is_held else None
 

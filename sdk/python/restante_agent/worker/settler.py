@@ -39,6 +39,7 @@ from restante_agent.worker.renewer import LeaseRenewer
 from restante_agent.worker.settle import (
     RETRIED_ERRORS,
     Action,
+    find_failure,
     get_outcome,
     log_quarantine,
     settle_once,
@@ -296,7 +297,8 @@ class Settler:
 
     def _finish(self, item: Finished, outcome: Outcome) -> None:
         is_known = item.known and outcome is Outcome.ACKED
-        self._state.finish(item.delivery, Outcome.KNOWN if is_known else outcome)
+        failure = find_failure(item.action)
+        self._state.finish(item.delivery, Outcome.KNOWN if is_known else outcome, failure)
 
     def _on_stale(self, item: Finished, error: ApiError) -> None:
         """Send a refused settlement again after a resumption, or finish it if that has failed."""

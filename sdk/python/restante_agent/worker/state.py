@@ -14,12 +14,12 @@ from threading import Condition
 
 import anyio
 
-from restante_agent.api_types.leases import Claim, ClaimedEvent
+from restante_agent.api_types.leases import Claim, ClaimedEvent, Failure
 from restante_agent.clock import SLICE_SECONDS, Clock
 from restante_agent.errors import ACCESS_ERRORS, InsufficientScope, RestanteError
 from restante_agent.storage import Position
 from restante_agent.worker.backoff import DowntimeLog, PollSchedule
-from restante_agent.worker.delivery import Delivery
+from restante_agent.worker.delivery import Delivery, StopReason
 from restante_agent.worker.leases import LeaseTable
 from restante_agent.worker.outage import OutageWait
 
@@ -106,6 +106,7 @@ class WorkerState:
         self.outage = OutageWait(clock.monotonic)
         self.leases = LeaseTable(random=random)
         self.lapsed_claims: set[str] = set()  # They may have attempts to get back, and no handler.
+        self.late_failures: dict[Delivery, Failure] = {}  # Unreported, and without a lease.
         self.is_claiming = False
         self.counts: Counter[str] = Counter()
         self.head: Position | None = None  # The latest known head of the inbox.
@@ -136,16 +137,27 @@ class WorkerState:
         generation, seconds = event.claim_generation, event.lease_remaining_ms / 1000
         if generation != delivery.generation:
             log.info("Resumed event_id=%s generation=%d", event.event_id, generation)
-        delivery.claim_id, delivery.sent_run = claim.claim_id, None
+        delivery.claim_id, delivery.sent_run, delivery.has_blocked = claim.claim_id, None, False
         delivery.event = replace(delivery.event, claim_generation=generation, fence=event.fence)
         self.leases.extend(delivery, since=claim.sent_at, remaining_seconds=seconds)
 
-    def finish(self, delivery: Delivery, outcome: Outcome) -> None:
+    def list_running(self, claim_id: str) -> list[str]:
+        """Return the IDs of a claim's events whose runs may fail, or have an unreported failure."""
+        with self.changed:
+            deliveries = [*self.leases.deliveries(), *self.late_failures]
+        return [item.event.event_id for item in deliveries if item.claim_id == claim_id]
+
+    def finish(self, delivery: Delivery, outcome: Outcome, failure: Failure | None = None) -> None:
         """Stop tracking an event and count its outcome. The caller holds `changed` and notifies."""
         self._log_event("Finished event_id=%s outcome=%s", delivery.event.event_id, outcome)
         self.leases.remove(delivery)
         self.counts[outcome] += 1
-        if delivery.event.ordering_key is not None or outcome is Outcome.RELEASED:
+        is_lost = delivery.stop_reason is StopReason.LEASE_LOST
+        if is_lost and failure:
+            self.late_failures[delivery] = failure
+        elif is_lost:
+            self.lapsed_claims.add(delivery.claim_id)
+        if is_lost or delivery.event.ordering_key is not None or outcome is Outcome.RELEASED:
             self.schedule.wake()  # The event, or the next one of its key, may be claimable now.
 
     def _log_event(self, message: str, *values: object) -> None:

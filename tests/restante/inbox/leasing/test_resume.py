@@ -9,6 +9,7 @@ from sqlalchemy import select
 
 from restante.erasure.events import erase_event
 from restante.errors import StaleClaim
+from restante.inbox import lapses
 from restante.inbox.failures import get_superseded_by, mark_superseded
 from restante.inbox.leasing.settle import release_consumer
 from restante.inbox.publishing.receipts import get_receipt, watch_receipt
@@ -106,6 +107,62 @@ def test_failed_attempt_is_not_returned_and_keeps_its_error(inbox: AgentInbox) -
     inbox.resume(SECOND, claim_and_sleep(inbox, SECOND))
     event = inbox.read(failed.id)
     assert (event["attempts"], event["last_error"]["code"]) == (2, "boom")
+
+
+def test_run_that_fails_after_a_takeover_uses_its_attempt(inbox: AgentInbox) -> None:
+    inbox.publish()
+    first, second = claim_and_sleep(inbox), inbox.take_one()
+    with unchanged(inbox.database):
+        assert inbox.resume(FIRST, first, running=[first]) == []
+    inbox.resume(FIRST, failed=[first])
+    with unchanged(inbox.database):
+        inbox.resume(FIRST, failed=[first])
+        inbox.resume(FIRST)
+    event = inbox.read(first.id)
+    assert (event["attempts"], event["last_error"]["code"]) == (2, "late")
+    inbox.ack(second)
+
+
+def test_late_failure_becomes_the_cause_of_its_quarantine(inbox: AgentInbox) -> None:
+    sender = publish_with_reports(inbox)
+    event = claim_and_sleep(inbox)
+    assert inbox.resume(FIRST, event, failed=[event]) == []
+    error = inbox.read(event.id)["last_error"]
+    assert (error["code"], error["quarantine_reason"]) == ("late", "attempts_exhausted")
+    assert take_reports(sender) == ["quarantined"]
+
+
+def test_endless_takeovers_end_in_quarantine(
+    inbox: AgentInbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lapses, "MAX_RETURNED_ATTEMPTS", 4)
+    inbox.publish(max_attempts=3)
+    event = claim_and_sleep(inbox, "claim-0")
+    for _ in range(5):  # A run that goes on does not count.
+        (event,) = inbox.resume("claim-0", event)
+        stay_away(inbox)
+    for number in range(1, 4 + 3):
+        taken = claim_and_sleep(inbox, f"claim-{number}")
+        assert inbox.resume(f"claim-{number - 1}", event) == []
+        event = taken
+    found = inbox.read(event.id)
+    assert (found["status"], found["last_error"]["code"]) == ("quarantined", "interrupted")
+
+
+@pytest.mark.parametrize("ending", ["fail", "sleep", "reject"])
+def test_returned_attempt_ends_a_quarantine_for_lack_of_attempts(
+    inbox: AgentInbox, ending: str
+) -> None:
+    sender = inbox.tenant.agent()
+    inbox.publish(producer=sender.agent, max_attempts=2, ordering_key="k", report=("quarantined",))
+    first, second = claim_and_sleep(inbox), inbox.take_one(resumable=True)
+    if ending != "sleep":
+        getattr(inbox, ending)(second)
+    stay_away(inbox)
+    assert inbox.state(first.id) is State.QUARANTINED
+    assert inbox.resume(FIRST, first) == []
+    found = [event.told["attempts"] for event in inbox.take()], take_reports(sender)
+    assert found == (([], ["quarantined"]) if ending == "reject" else ([2], []))
 
 
 def test_event_that_the_worker_never_received_becomes_claimable(inbox: AgentInbox) -> None:

@@ -210,6 +210,11 @@ class LeaseKeeper:
         claim = await self._background.resume(
             claim_id,
             {event_id: lease.generation for event_id, lease in held.items()},
+            failed={
+                event_id: lease.release.error
+                for event_id, lease in held.items()
+                if lease.release and lease.release.error
+            },
             consumer=self._consumer,
             lease_seconds=self._lease_seconds,
         )

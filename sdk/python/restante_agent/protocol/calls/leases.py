@@ -129,6 +129,8 @@ class LeaseCalls(CallBuilder):
         claim_id: str,
         held: Mapping[str, int] | None = None,
         *,
+        running: Sequence[str] = (),
+        failed: Mapping[str, Failure] | None = None,
         consumer: str | None = None,
         lease_seconds: int | None = None,
     ) -> Call[Claim]:
@@ -139,6 +141,9 @@ class LeaseCalls(CallBuilder):
         Args:
             claim_id: The ID of the earlier claim.
             held: The generation of each event that you still work on, by event ID.
+            running: The IDs of the events whose handlers may still fail. If one gets no lease, call
+                this again when its handler has ended. Until then, its attempt stays used.
+            failed: The error of each run that has failed, by event ID. It uses its attempt.
             consumer: The consumer of the earlier claim.
             lease_seconds: The length of the new leases.
 
@@ -147,9 +152,11 @@ class LeaseCalls(CallBuilder):
 
         """
         events = [{"event_id": id_, "claim_generation": n} for id_, n in (held or {}).items()]
+        errors = [{"event_id": id_, "error": _encode_error(e)} for id_, e in (failed or {}).items()]
+        runs = build_body(running=list(running) or None, failed=errors or None)
         request = build_post(
             self._path("inbox/claim"),
-            resume={"claim_id": claim_id, "events": events},
+            resume={"claim_id": claim_id, "events": events, **runs},
             consumer=consumer,
             lease_seconds=lease_seconds,
         )
@@ -343,10 +350,8 @@ def _encode_action(
             fields = build_body(delay_seconds=action.delay_seconds)
             if action.outage is not None:
                 fields["outage"] = {"reason": action.outage}
-            if error := action.error:
-                outcome = str(error.outcome)
-                fields["error"] = {"code": error.code, "message": error.message, "outcome": outcome}
-                fields["error"] |= build_body(trace=error.trace)
+            if action.error:
+                fields["error"] = _encode_error(action.error)
         case Reject():
             fields = build_body(reason=action.reason)
         case Renew():
@@ -354,6 +359,12 @@ def _encode_action(
     if run is not None:
         fields["run"] = run.as_json()
     return {"claim_generation": generation, **fields}
+
+
+def _encode_error(error: Failure) -> dict[str, Any]:
+    return build_body(
+        code=error.code, message=error.message, outcome=str(error.outcome), trace=error.trace
+    )
 
 
 def _group_by_operation(settlements: Sequence[object]) -> dict[str, Any]:
