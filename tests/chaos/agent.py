@@ -61,6 +61,7 @@ class Consumer:
         self._path = f"/api/v1/agents/{agent_id}/inbox"
         self._old: list[tuple[str, int]] = []
         self._claim_id, self._lease_end = "", 0.0
+        self._poison: list[str] = []  # The events of the claim whose handlers will fail.
 
     def work(self) -> None:
         """Run until killed."""
@@ -72,7 +73,10 @@ class Consumer:
                 self._ack_batch(events)
                 continue
             while events := self._wait(events):
-                self._one(events.pop(0))
+                if _is_poison(event := events.pop(0)):
+                    events = self._fail(event, events)
+                else:
+                    self._one(event)
 
     def _wait(self, events: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Sometimes sleep until about the end of a lease. Return the events to go on with."""
@@ -82,9 +86,16 @@ class Consumer:
             return self._resume([event for event in events if self._draw.random() < 0.9])
         return events
 
-    def _resume(self, events: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    def _resume(self, events: Sequence[dict[str, Any]], **runs: Any) -> list[dict[str, Any]]:
         held, listed = _list_leases(events)
-        body = {"resume": {"claim_id": self._claim_id, "events": listed}}
+        body = {
+            "resume": {
+                "claim_id": self._claim_id,
+                "events": listed,
+                "running": self._poison,
+                **runs,
+            }
+        }
         if self._draw.random() < 0.3:  # The machine falls asleep before the response arrives.
             self._lease("resume", {"held": held, "is_discarded": True}, body)
             time.sleep(self._draw.choice((0, LEASE_SECONDS)))
@@ -101,6 +112,7 @@ class Consumer:
         if acking:
             asked["ack"], body["ack"] = _list_leases(acking)
         response = self._lease("claim", asked, body)
+        self._poison = [e["event_id"] for e in response.get("events", ()) if _is_poison(e)]
         if response.get("spent"):  # An earlier response was lost, and its leases have lapsed.
             return self._resume([])
         if not response.get("events"):
@@ -120,11 +132,16 @@ class Consumer:
             self._caller.pause((status, response))
         return {}
 
+    def _fail(self, event: dict[str, Any], others: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        """Run a handler that fails, often after its lease. Return the events to go on with."""
+        if is_late := self._draw.random() < 3 * self._slow_share:
+            time.sleep(MOST_HELD_SECONDS * LEASE_SECONDS)
+        self._settle("release", (event["event_id"], event["claim_generation"]), error=FAILED)
+        failed = [{"event_id": event["event_id"], "error": FAILED}]
+        return self._resume(others, failed=failed) if is_late else others
+
     def _one(self, event: dict[str, Any]) -> None:
         named = event["event_id"], event["claim_generation"]
-        if _is_poison(event):
-            self._settle("release", named, error=FAILED)
-            return
         if self._draw.random() < 0.1:  # Try an earlier and an unissued generation during the lease.
             for generation in filter(None, (named[1] - 1, named[1] + 1000)):
                 self._settle("ack", (named[0], generation), tries=1)

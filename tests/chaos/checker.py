@@ -473,6 +473,20 @@ def within_attempts(run: Run) -> Iterator[str]:
             )
 
 
+def failed_runs_counted(run: Run) -> Iterator[str]:
+    """A handler fails at most `max_attempts` times for each redrive, with or without its lease."""
+    failed_claims: dict[str, set[str]] = defaultdict(set)
+    for call in run.of("release"):
+        claim = run.claims.get((call.asked["event_id"], call.asked["generation"]))
+        if claim and "error" in call.asked:
+            failed_claims[claim.event_id].add(claim.claim_id)
+    redrives = Counter(one for call in run.possible("redrive") for one in call.asked["event_ids"])
+    for row in run.state.rows:
+        limit = row.max_attempts * (1 + redrives[row.event_id])
+        if (runs := len(failed_claims[row.event_id])) > limit:
+            yield f"The handler of {row.event_id} failed {runs} times, but the limit is {limit}."
+
+
 def webhooks_delivered(run: Run) -> Iterator[str]:
     """A claim is delivered once, with its event's ID as `webhook-id`. No outage quarantines it."""
     seen = set()
@@ -542,6 +556,7 @@ RULES: dict[str, Callable[[Run], Iterator[str]]] = {
     "reported_once": reported_once,
     "turns_atomic": turns_atomic,
     "within_attempts": within_attempts,
+    "failed_runs_counted": failed_runs_counted,
     "webhooks_delivered": webhooks_delivered,
     "ended_webhooks_silent": ended_webhooks_silent,
     "no_server_errors": no_server_errors,

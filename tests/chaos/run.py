@@ -1,7 +1,7 @@
 """Inject faults under load, let the clients finish, and check the guarantees.
 
-Run `python -m tests.chaos.run mariadb --seconds 60 --seed 7`. It exits with 1 after a violation,
-and with 3 if the run or one of its faults could not finish.
+Run `python -m tests.chaos.run mariadb --seconds 60 --seed 7`. It exits with 1 after a violation
+or if too few events completed, and with 3 if the run or one of its faults could not finish.
 """
 
 from __future__ import annotations
@@ -14,12 +14,14 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
+from sqlalchemy.exc import DBAPIError
+
 from testkit.unavailable import Unavailable
-from testkit.waiting import wait_until
+from testkit.waiting import WaitTimeout, wait_until
 from tests.acceptance.seeds import drawn_seed, say
 from tests.chaos import clocks
 from tests.chaos.aborted_runs import ABORTED, folder_of_run
@@ -34,10 +36,20 @@ from tests.chaos.system import SystemUnderTest, Workload, system
 
 QUIET_SECONDS = 40.0
 LONGEST_PAUSE_SECONDS = 1.5
+MIN_COMPLETED = 25
+"""How many events the consumers must complete after a fault for the system to count as recovered."""
+RECOVERY_SECONDS = 180.0
+RECOVERY_SHARE = 0.7
+"""The share of faults after which the system may recover. The others run into the next fault."""
 SHOWN = 10
 REPLICATED_BACKENDS = ("mariadb", "mysql")
 SECONDS_PER_FAILOVER_ROUND = 600
 REWOUND = "SELECT COUNT(rewound_at) FROM restante_incarnation"
+# The events of webhooks have 100 attempts. They must not hide consumers that make no progress.
+COMPLETED = "SELECT " + " + ".join(
+    f"(SELECT COUNT(*) FROM {table} WHERE state = 6 AND attempts > 0 AND max_attempts < 100)"
+    for table in ("restante_agent_inbox", "restante_archived_event")
+)
 UNSETTLED = (
     "SELECT (SELECT COUNT(*) FROM restante_agent_inbox WHERE state < 5)"
     " + (SELECT COUNT(*) FROM restante_scheduled_event WHERE state = 0)"
@@ -51,6 +63,8 @@ class InjectedFault:
     name: str
     began_at: int
     ended_at: int
+    completed: int = 0
+    """The events that completed from its start until the system had recovered, if it was let."""
 
 
 @dataclass
@@ -84,13 +98,14 @@ class Report:
         ]
 
     def _outages(self) -> Iterator[str]:
-        """Yield the downtime for each kind of fault."""
+        """Yield the completed events and the downtime for each kind of fault."""
         served = served_at(self.calls)
         seconds: dict[str, list[float]] = defaultdict(list)
         for fault in self.faults:
             seconds[fault.name].append(seconds_without(served, fault.began_at, fault.ended_at))
         for name, found in sorted(seconds.items()):
-            yield f"  Downtime in seconds ({name}): {format_downtime(found)}"
+            completed = sum(fault.completed for fault in self.faults if fault.name == name)
+            yield f"  {name}: {completed} completed, seconds of downtime: {format_downtime(found)}"
 
 
 def _format_counts(numbers: Counter[str]) -> str:
@@ -106,14 +121,24 @@ def run_faults(
 ) -> Report:
     """Inject the faults in turn and check the run. `pace` scales durations and pauses.
 
+    The system must recover from each kind of fault at least once. A kind that only ever ran into
+    the next fault is injected again at the end.
+
     With `keep_going`, a fault that fails, such as by a timeout on a busy machine, is repaired and
     reported instead of aborting the run.
     """
     draw = random.Random(deployment.seed)
-    done, unfinished = [], []
-    for name in names:
+    done: list[InjectedFault] = []
+    unfinished, stalls = [], []
+
+    def repeat_unproven() -> Iterator[tuple[str, float]]:
+        proven = {fault.name for fault in done if fault.completed}
+        yield from ((name, 1.0) for name in sorted({fault.name for fault in done} - proven))
+
+    _wait_for_progress(deployment)  # A fault proves nothing before the clients are working.
+    for name, share in chain(((name, RECOVERY_SHARE) for name in names), repeat_unproven()):
         time.sleep(draw.uniform(0, LONGEST_PAUSE_SECONDS) * pace)
-        began_at = time.monotonic_ns()
+        before, began_at = _count_completed(deployment), time.monotonic_ns()
         try:
             inject(deployment, name, draw, pace=pace)
         except Exception as error:
@@ -124,7 +149,36 @@ def run_faults(
             repair(deployment)
         done.append(InjectedFault(name, began_at, time.monotonic_ns()))
         deployment.assert_clients_running()
-    return replace(check_run(deployment, faults=done), unfinished=unfinished)
+        if draw.random() < share:
+            try:
+                done[-1] = replace(done[-1], completed=_wait_for_progress(deployment) - before)
+            except WaitTimeout as error:
+                stalls.append(Violation("enough_work", f"After the fault {name!r}: {error}"))
+                break
+    report = check_run(deployment, faults=done)
+    return replace(report, found=stalls + report.found, unfinished=unfinished)
+
+
+def _count_completed(deployment: SystemUnderTest) -> int:
+    """Return how many events the consumers have completed, as soon as the database responds."""
+
+    def count() -> list[int]:
+        with suppress(DBAPIError):
+            return [deployment.number(COMPLETED)]
+        return []
+
+    return wait_until(count, "the database to respond", timeout_seconds=RECOVERY_SECONDS)[0]
+
+
+def _wait_for_progress(deployment: SystemUnderTest) -> int:
+    """Wait for `MIN_COMPLETED` more events to complete, and return the total. Raises WaitTimeout."""
+    goal = _count_completed(deployment) + MIN_COMPLETED
+    wait_until(
+        lambda: _count_completed(deployment) >= goal,
+        f"{MIN_COMPLETED} more events to complete",
+        timeout_seconds=RECOVERY_SECONDS,
+    )
+    return _count_completed(deployment)
 
 
 def check_run(deployment: SystemUnderTest, *, faults: list[InjectedFault]) -> Report:
@@ -132,6 +186,8 @@ def check_run(deployment: SystemUnderTest, *, faults: list[InjectedFault]) -> Re
     unsettled = _drain(deployment)
     calls, (state, *others) = deployment.calls(), deployment.read_states()
     found = [*violations(calls, state), *unsettled]
+    if (completed := _count_completed(deployment)) < MIN_COMPLETED:
+        found.append(Violation("enough_work", f"Only {completed} events completed."))
     if deployment.number(REWOUND):
         found.append(Violation("no_false_alarm", "The servers reported lost commits."))
     if any(set(other.rows) != set(state.rows) or other.heads != state.heads for other in others):
@@ -142,12 +198,12 @@ def check_run(deployment: SystemUnderTest, *, faults: list[InjectedFault]) -> Re
 
 
 def for_seconds(names: Sequence[str], seconds: float, seed: int) -> Iterator[str]:
-    """Yield fault names for `seconds`, using each once before any repeats."""
-    end = time.monotonic() + seconds
-    for name in _shuffle_forever(names, seed):
-        if time.monotonic() >= end:
+    """Yield each fault name once, and then more until `seconds` have passed since the start."""
+    start = time.monotonic()
+    for number, name in enumerate(_shuffle_forever(names, seed)):
+        if (elapsed := time.monotonic() - start) >= seconds and number >= len(names):
             return
-        say(f"{end - time.monotonic():5.0f} s left: {name}")
+        say(f"{elapsed:5.0f} s: {name}")
         yield name
 
 
@@ -194,7 +250,9 @@ def arguments(argv: Sequence[str] | None = None) -> argparse.Namespace:
     """Parse the command line."""
     parser = argparse.ArgumentParser(prog="python -m tests.chaos.run", description=__doc__)
     parser.add_argument("backend", choices=sorted(FAULTS_BY_BACKEND), help="database to test on")
-    parser.add_argument("--seconds", type=float, default=60, help="length of the run (default: 60)")
+    parser.add_argument(
+        "--seconds", type=float, default=60, help="shortest length of the run (default: 60)"
+    )
     parser.add_argument("--seed", type=int, help="random seed, to repeat an earlier run")
     parser.add_argument(
         "--broken",
@@ -268,7 +326,7 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 def _run_fault_phase(args: argparse.Namespace, seed: int) -> Report:
     more = choose_machine_options(args.backend, seed)
-    length = f"{args.times} faults" if args.times else f"{args.seconds:.0f} s"
+    length = f"{args.times} faults" if args.times else f"at least {args.seconds:.0f} s"
     say(f"Running the chaos test on {args.backend} for {length} (seed {seed}).")
     with (
         folder_of_run(args.keep) as folder,

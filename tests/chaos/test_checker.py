@@ -66,6 +66,12 @@ def ack(at: float, number: int, generation: int = 1, *, status: int = 200) -> Ca
     return call("ack", at, status, {"event_id": f"e{number}", "generation": generation}, {})
 
 
+def fail(at: float, number: int, generation: int) -> Call:
+    """Report an error after the lease has ended."""
+    asked = {"event_id": f"e{number}", "generation": generation, "error": {}}
+    return call("release", at, 409, asked, {})
+
+
 def turn(at: float, number: int, *, status: int, revision: int = 1) -> Call:
     """Acknowledge event `e<number>` and publish the reply `n<number + 2>`."""
     reply = publish(at, number + 2)
@@ -197,6 +203,10 @@ WRONG: dict[str, Callable[[], set[str]]] = {
     "turns_atomic": lambda: broken({"a2": turn(3.5, 2, status=0)}, {}),
     "requests_valid": lambda: broken({"p3": publish(6, 3, status=422)}, {}),
     "within_attempts": lambda: broken({}, {2: row(2, status="pending", attempts=2)}),
+    "failed_runs_counted": lambda: broken(
+        {"a2": None, "c2 again": claim(6, 2, 2, fence=3), "f1": fail(7, 2, 1), "f2": fail(9, 2, 2)},
+        {2: row(2, status="quarantined", generation=2, max_attempts=1)},
+    ),
     "no_server_errors": lambda: broken({"r": call("read", 5, 500, {"after": 0}, {})}, {}),
 }
 

@@ -5,11 +5,14 @@ A three-node cluster takes a minute to start, so only `make chaos BACKEND=cluste
 
 from __future__ import annotations
 
+import signal
 from pathlib import Path
 
 import pytest
 
+from testkit.waiting import wait_until
 from tests.acceptance.seeds import say
+from tests.chaos import run
 from tests.chaos.faults import CRASHES
 from tests.chaos.history import Outcome
 from tests.chaos.run import run_faults
@@ -29,5 +32,22 @@ def test_guarantees_hold_under_faults(backend: str, tmp_path: Path) -> None:
         report = run_faults(deployment, FAULTS, pace=PACE)
     say("\n".join(report.lines()))
     assert report.found == []
-    assert [fault.name for fault in report.faults] == list(FAULTS)
+    assert {f.name for f in report.faults if f.completed >= run.MIN_COMPLETED} == set(FAULTS)
     assert {"ack", "delivery"} <= {call.verb for call in report.calls if call.outcome is Outcome.OK}
+
+
+def test_run_fails_if_the_system_does_not_recover(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def stop_producers(*_: object, **__: object) -> None:
+        deployment.clients["producer-0"].signal(signal.SIGSTOP)
+        wait_until(
+            lambda: not deployment.number(run.UNSETTLED), "empty inboxes", timeout_seconds=120
+        )
+        monkeypatch.setattr(run, "RECOVERY_SECONDS", 1)
+        monkeypatch.setattr(run, "QUIET_SECONDS", 1)
+
+    monkeypatch.setattr(run, "inject", stop_producers)
+    workload = Workload(producers=1, slow_share=0, readers=0, webhooks=0)
+    with system("sqlite", tmp_path, seed=SEED, workload=workload) as deployment:
+        assert run_faults(deployment, ["client stopped"]).found[0].rule == "enough_work"

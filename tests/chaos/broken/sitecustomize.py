@@ -119,13 +119,20 @@ def resume_after_takeover(resume: Any) -> None:
     """Resume an event although another consumer has claimed it since, or still holds it."""
     from restante.lifecycle import TRANSITIONS, State, Trigger  # noqa: PLC0415 - as above
 
-    is_untouched, allowed = resume._is_untouched, TRANSITIONS[Trigger.RESUME]
+    resolve, allowed = resume._resolve_lapse, TRANSITIONS[Trigger.RESUME]
 
-    def ignore_later_claims(session: Any, row: Any, lapse: Any, keys: Any) -> Any:
+    def ignore_later_claims(session: Any, claim: Any, lapse: Any, *more: Any, **named: Any) -> Any:
         TRANSITIONS[Trigger.RESUME] = allowed._replace(sources=(*allowed.sources, State.CLAIMED))
-        return is_untouched(session, row, lapse._replace(generation=row.claim_generation), keys)
+        newest = resume.rows.find_event(session, lapse.event_id).row.claim_generation
+        return resolve(session, claim, lapse._replace(generation=newest), *more, **named)
 
-    resume._is_untouched = ignore_later_claims
+    resume._resolve_lapse = ignore_later_claims
+
+
+def refund_failed_runs(resume: Any) -> None:
+    """Return the attempt of every lapse, although the worker says that its handler has failed."""
+    describe = resume.ClaimRuns
+    resume.ClaimRuns = lambda held, *_: describe(held)
 
 
 def no_rewind_check(rewind: Any) -> None:
@@ -136,6 +143,7 @@ def no_rewind_check(rewind: Any) -> None:
 BROKEN = {
     "no_rewind_check": ("restante.storage.mysql.rewind", no_rewind_check),
     "stale_ordering_keys": ("restante.inbox.publishing.requests", stale_ordering_keys),
+    "refund_failed_runs": ("restante.inbox.leasing.resume", refund_failed_runs),
     "resume_after_takeover": ("restante.inbox.leasing.resume", resume_after_takeover),
     "no_fence": ("restante.lifecycle", no_fence),
     "commit_before_event": ("restante.inbox.publishing.requests", commit_before_event),
