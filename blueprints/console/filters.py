@@ -83,18 +83,19 @@ def highlight(text: str, wanted: str) -> Markup:
     return Markup("<bdi>{}<mark>{}</mark>{}</bdi>").format(*map(escape_invisible, parts))
 
 
-def untrusted_block(text: str, *, exact: bool = False) -> Markup:
+def untrusted_block(text: str, *, exact: bool = False, keep_gaps: bool = False) -> Markup:
     """Escape multi-line text as `untrusted` does, keeping line breaks, tabs and its full length.
 
     Each long gap becomes a note, so that a sender cannot push text out of sight. With `exact`,
     which is for text that a person approves, characters that only look blank are escaped too.
+    `keep_gaps` is for a diff, in which the note would hide whether a gap has a line break.
     """
 
     def fold(gap: re.Match[str]) -> str:
         is_long = gap[0].count("\n") > _MAX_GAP_LINES or len(gap[0].expandtabs()) > _MAX_GAP_WIDTH
         return f"\n[{len(gap[0]):,} blank characters]\n" if is_long else gap[0]
 
-    text = _GAP.sub(fold, text)
+    text = text if keep_gaps else _GAP.sub(fold, text)
     if exact:
         text = _UNUSUAL_BLANK.sub(lambda blank: ascii(blank[0])[1:-1], text)
     return escape(escape_invisible(text.replace("\r\n", "\n"), keep="\n\t"))

@@ -6,7 +6,7 @@ import json
 import math
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Any
 
@@ -107,6 +107,8 @@ def parse_question(payload: bytes, envelope: Mapping[str, Any] | None = None) ->
         return whole
     if call := _parse_call(envelope, proposal, members):
         del members["tool"], members["folder"]
+        if "diff" in members and isinstance(members["diff"].value, str):
+            call = replace(call, diff=members.pop("diff").value)
     return QuestionContent(
         text.value,
         None if proposal is None else proposal.text,

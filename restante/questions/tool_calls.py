@@ -39,6 +39,8 @@ class ToolCall:
     tool: str
     folder: str
     arguments: Mapping[str, Any]
+    diff: str | None = None
+    """The change to the real file, which the listener computed."""
 
     @property
     def sentence(self) -> CallSentence:

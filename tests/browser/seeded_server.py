@@ -274,6 +274,10 @@ def ask_about_review(agent: Caller, inbox: Caller, project: str) -> list[str]:
         "new_string": f"{head}    if not prices:\n        return None\n{tail}",
         "replace_all": False,
     }
+    diff = (
+        f"@@ Line 12\n {head}-    return sum(prices) / (len(prices) - 1)\n"
+        f"+    if not prices:\n+        return None\n+{tail}\n \n \n def total(prices):\n"
+    )
     command = {
         "command": "pip install -e .\npytest tests/test_prices.py::test_average_of_no_prices_is_none",
         "description": "Run the new test",
@@ -284,7 +288,7 @@ def ask_about_review(agent: Caller, inbox: Caller, project: str) -> list[str]:
         "<!-- reviewed: 3577726 -->"
     )
     return [
-        ask_about_call(agent, inbox, "Edit", edit, **fields),
+        ask_about_call(agent, inbox, "Edit", edit, diff=diff, **fields),
         ask_about_call(agent, inbox, "Bash", command, **fields),
         ask(agent, inbox, {"text": "Post this review?", "proposal": review}, **fields),
     ]

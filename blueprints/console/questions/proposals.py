@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterator
-from itertools import islice, pairwise
+from collections.abc import Collection
+from itertools import groupby, islice, pairwise
 from typing import NamedTuple
 
-from blueprints.console.quarantine.line_diff import find_changes
 from restante.accounts.redaction import iter_token_paths
 from restante.questions.tool_calls import ToolCall
 
 MAX_VALUES = 500
 MAX_LABEL_LENGTH = 200
+MAX_BLOCKS = 5_000
+_LINE_KINDS = {" ": "unchanged", "-": "removed", "+": "added"}
+_FIELDS_IN_DIFF = ("content", "old_string", "new_string", "replace_all", "new_source")
 _WORDS = {"true": "Yes", "false": "No", "null": "Not set"}
 _WORDS |= {'""': "Empty text", "[": "Empty list", "{": "No fields"}
 
@@ -46,22 +48,15 @@ def lay_out_call(call: ToolCall) -> tuple[list[tuple[str, str]], list[str]]:
     match call.tool, call.arguments:
         case "Bash", {"command": str(command)} if command:
             return [("command", command)], ["command"]
-        case "Write", {"content": str(content)} if content:
-            return [("added", content.removesuffix("\n"))], [*shown, "content"]
-        case "Edit", {"old_string": str(old), "new_string": str(new)}:
-            if call.arguments.get("replace_all") is False:
-                shown.append("replace_all")
-            blocks = [(kind, "\n".join(lines)) for kind, lines in _compare(old, new) if lines]
-            return blocks, [*shown, "old_string", "new_string"]
-    return [], shown
-
-
-def _compare(before: str, after: str) -> Iterator[tuple[str, list[str]]]:
-    old, new = (text.split("\n") if text else [] for text in (before, after))
-    position = 0
-    for removed, added in find_changes(old, new) or [(range(len(old)), range(len(new)))]:
-        yield "unchanged", new[position : added.start]
-        yield "removed", old[removed.start : removed.stop]
-        yield "added", new[added.start : added.stop]
-        position = added.stop
-    yield "unchanged", new[position:]
+    if call.diff is None:
+        return [], shown
+    lines = call.diff.removesuffix("\n").split("\n") if call.diff else []
+    groups = groupby(lines, lambda line: _LINE_KINDS.get(line[:1], "note"))
+    blocks = [
+        (
+            kind,
+            "\n".join(line.removeprefix("@@ ") if kind == "note" else line[1:] for line in group),
+        )
+        for kind, group in islice(groups, MAX_BLOCKS)
+    ]
+    return [("note", call.diff)] if next(groups, None) else blocks, [*shown, *_FIELDS_IN_DIFF]

@@ -68,7 +68,7 @@ class Questions:
         return self.station.listen("claude", "--folder=work", "--tools=Bash", approvals, *options)
 
     def list_ids(self) -> set[str]:
-        page = self.station.client.receipts(recipient=self.inbox.agent_id)
+        page = self.station.client.receipts(recipient=self.inbox.agent_id, limit=100)
         return {receipt.event_id for receipt in page.events}
 
     def wait_for_next(self) -> EventDetail:
@@ -333,7 +333,7 @@ def test_edit_reads_as_a_sentence_with_a_diff(station: Workstation, questions: Q
     page = parse(questions.person.http.get(f"/questions/{question.event_id}").text)
     assert page.one("h1").text.endswith(" wants to edit prices.py")
     assert "Event: #2 Raise the prices" in page.text
-    assert "replaces every match in the file (2)" in page.text
+    assert "Line 1 a = 1 b = 1 a = 2 b = 2" in page.text
     questions.answer(question, "accept")
     station.wait(event_id)
     assert path.read_text() == "a = 2\nb = 2\n"

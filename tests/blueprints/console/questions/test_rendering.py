@@ -63,19 +63,21 @@ def test_windows_path_is_relative_to_the_folder() -> None:
     assert (call.leaves_folder, call.sentence.target) == (False, "a.py")
 
 
-def test_diff_leaves_nothing_out(show: ShowCall) -> None:
-    added, path = "b,\n" + "c\n" * 900 + "d" * 900, "long/" * 90 + "a.py"
-    edit = {"old_string": "a\nb\nz", "new_string": "a\nb,\nz", "replace_all": False}
-    panel = show("Edit", edit)
+def test_diff_leaves_nothing_out(alice: Caller, approvals: Caller, person: Browser) -> None:
+    def show_edit(**fields: Any) -> Element:
+        return open_panel(person, ask_about_call(alice, approvals, "Edit", edit, **fields))
+
+    edit = {"old_string": "b", "new_string": "c", "file_path": "long/" * 90 + "a.py"}
+    added = "c\n" * 900 + "#" + " " * 900 + "d"
+    panel = show_edit(diff="@@ Line 7\n a\n-b\n+" + added.replace("\n", "\n+"))
     assert read_blocks(panel) == [
-        *[("unchanged", "a\n"), ("removed", "b\n")],
-        *[("added", "b,\n"), ("unchanged", "z\n")],
+        *[("note", "Line 7\n"), ("unchanged", "a\n")],
+        *[("removed", "b\n"), ("added", f"{added}\n")],
     ]
-    assert not panel.all("dt")
-    panel = show("Edit", edit | {"new_string": added, "replace_all": True, "file_path": path})
-    assert read_blocks(panel) == [("removed", "a\nb\nz\n"), ("added", f"{added}\n")]
-    assert "replace_all Yes" in panel.text
-    assert path in panel.text
+    assert [value.text for value in panel.all("dd")] == [edit["file_path"]]
+    assert show_edit(diff="-a\n+b\n" * 3000 + "+last").text.endswith("+last")
+    panel = show_edit()  # The model's strings alone must not look like the change to the file.
+    assert (read_blocks(panel), len(panel.all("dd"))) == ([], 3)
 
 
 def test_command_shows_its_flags_padding_and_invisible_characters(show: ShowCall) -> None:

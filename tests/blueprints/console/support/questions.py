@@ -28,4 +28,5 @@ def reply(person: Browser, event_id: str, **fields: Any) -> TestResponse:
 def ask_about_call(asker: Caller, inbox: Caller, tool: str, arguments: Any, **fields: Any) -> str:
     """Ask as `listen --approvals --folder /srv/shop` does."""
     payload = {"text": "", "proposal": arguments, "tool": tool, "folder": "/srv/shop"}
+    payload |= {"diff": fields.pop("diff")} if "diff" in fields else {}
     return ask(asker, inbox, payload, **({"type": "tool.approval"} | fields))

@@ -29,7 +29,7 @@ class EventApprovals:
             request.deny(NO_ANSWER)
             return
         payload = {
-            "text": "\n".join(request.effects),
+            **request.effects,
             "proposal": request.input,
             "tool": request.tool,
             "folder": str(self._harness.folder.resolve()),

@@ -120,8 +120,8 @@ class PermissionRequest:
     input: Record
     allow: Callable[[Record], None]
     deny: Callable[[str], None]
-    effects: tuple[str, ...] = ()
-    """Sentences for the question, about what the input does not show."""
+    effects: Record = field(default_factory=lambda: {"text": ""})
+    """The question's `text` and any `diff`, which say what the input does not show."""
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)

@@ -6,64 +6,75 @@ import json
 import os
 import re
 import shlex
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 from restante_agent.cli.harness.base import READING_TOOLS, PermissionRequest
+from restante_agent.cli.harness.file_changes import RANDOM_CELL_ID, predict_change
 from restante_agent.cli.harness.process import Record
 
 _PATH_FIELDS = ("file_path", "notebook_path", "path")
 _CHANGED = "The files changed while this call waited for approval. Check them, and call again."
 
 
-def bind_to_effects(request: PermissionRequest, folder: Path) -> PermissionRequest | None:
-    """Return the request with its effects, or deny it if its path stands for another file.
+def ask_with_effects(
+    request: PermissionRequest, folder: Path, ask: Callable[[PermissionRequest], None]
+) -> None:
+    """Call `ask` with the request and its effects, or deny the request if they cannot be shown.
 
     The new request's `allow` checks again, because hours can pass and all events share the folder.
     """
-    if reason := _check_paths(request.tool, request.input, folder):
-        request.deny(reason)
-        return None
-    effects = _describe_effects(request, folder)
 
     def allow(tool_input: Record) -> None:
-        if reason := _check_paths(request.tool, tool_input, folder):
-            request.deny(reason)
-        elif _describe_effects(request, folder) != effects:
-            request.deny(_CHANGED)
+        is_edited = tool_input != request.input
+        if is_edited and "diff" in shown:  # The person has not seen this change yet.
+            ask_with_effects(replace(request, input=tool_input), folder, ask)
+            return
+        try:
+            _check_paths(request.tool, tool_input, folder)
+            effects, exact_input = _describe_effects(request, folder)
+        except (OSError, ValueError) as error:
+            request.deny(str(error) if is_edited else _CHANGED)
+            return
+        if effects == shown:
+            request.allow(tool_input if is_edited else exact_input)
         else:
-            request.allow(tool_input)
+            request.deny(_CHANGED)
 
-    return replace(request, allow=allow, effects=effects)
+    try:
+        _check_paths(request.tool, request.input, folder)
+        shown, _ = _describe_effects(request, folder)
+    except (OSError, ValueError) as error:
+        request.deny(f"The call cannot be shown to a person: {error}")
+    else:
+        ask(replace(request, allow=allow, effects=shown))
 
 
-def _check_paths(tool: str, tool_input: Record, folder: Path) -> str | None:
-    """Return the reason to deny a call, unless each of its paths is the file's only real name."""
+def _check_paths(tool: str, tool_input: Record, folder: Path) -> None:
+    """Raise ValueError unless each path of a call is the file's only real name."""
     for text in filter(None, map(tool_input.get, _PATH_FIELDS)):
         # Claude Code trims a path and expands `~`.
-        real = _resolve(folder / os.path.expanduser(str(text).strip()))  # noqa: PTH111 - it accepts an unknown user
+        real = _resolve(folder / os.path.expanduser(str(text).strip().strip("\ufeff")))  # noqa: PTH111 - it accepts an unknown user
         if real != folder / str(text):
-            return f"This path leads to {real}. To ask for approval, call again with that path."
+            raise ValueError(f"This path leads to {real}. Call again with that path.")
         with suppress(OSError):
             if tool not in READING_TOOLS and real.is_file() and real.stat().st_nlink > 1:
-                return "This file is a hard link, so the call could also change another file."
-    return None
+                raise ValueError("This file is a hard link, so another file could change too.")
 
 
-def _describe_effects(request: PermissionRequest, folder: Path) -> tuple[str, ...]:
-    """Return sentences about what the call's input does not show."""
-    with suppress(OSError, ValueError):
-        match request.input:
-            case {"file_path": str(name)} if request.tool == "Write":
-                size = (folder / name).stat().st_size
-                return (f"The call replaces an existing file of {size:,} bytes.",)
-            case {"file_path": str(name), "old_string": str(old), "replace_all": True}:
-                count = (folder / name).read_text("utf-8", "replace").count(old)
-                return (f"The call replaces every match in the file ({count:,}).",)
-            case {"command": str(command)}:
-                return _describe_links(command, folder)
-    return ()
+def _describe_effects(request: PermissionRequest, folder: Path) -> tuple[Record, Record]:
+    """Return the question's fields for what the input does not show, and the input to allow."""
+    tool, call = request.tool, request.input
+    name = call.get("notebook_path" if tool == "NotebookEdit" else "file_path")
+    if name is None or tool in READING_TOOLS or tool.startswith("mcp__"):
+        return {"text": "\n".join(_describe_links(str(call.get("command", "")), folder))}, call
+    diff, call = predict_change(tool, call, path := folder / str(name))
+    text = "" if diff else "The file stays as it is."
+    if tool == "NotebookEdit" and RANDOM_CELL_ID in diff:
+        text = f"A new cell gets a random ID in place of {RANDOM_CELL_ID}."
+    return {"text": text if path.exists() else "The call creates this file.", "diff": diff}, call
 
 
 def _describe_links(command: str, folder: Path) -> tuple[str, ...]:

@@ -6,11 +6,12 @@ import logging
 import re
 import time
 from dataclasses import asdict, dataclass
+from functools import partial
 
 from restante_agent.api_types.leases import Ack, ClaimedEvent, FailureOutcome, Reject, RunReport
 from restante_agent.cli.harness.approvals import EventApprovals
 from restante_agent.cli.harness.base import Harness, Run
-from restante_agent.cli.harness.effects import bind_to_effects
+from restante_agent.cli.harness.effects import ask_with_effects
 from restante_agent.cli.harness.process import HarnessProcess
 from restante_agent.cli.questions import ApprovalInbox
 from restante_agent.cli.record_store import hash_json
@@ -206,8 +207,9 @@ class HarnessHandler:
             if request is not None and not is_abandoned():
                 if approvals is None:
                     request.deny("Nobody is available to approve this call.")
-                elif bound := bind_to_effects(request, self.harness.folder):
-                    approvals.decide(bound, is_abandoned)
+                else:
+                    ask = partial(approvals.decide, is_abandoned=is_abandoned)
+                    ask_with_effects(request, self.harness.folder, ask)
                 deadline = process.running_time.read() + remaining
         return True
 
