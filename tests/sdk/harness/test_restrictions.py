@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import sys
 from pathlib import Path
+from types import ModuleType
 from unittest.mock import Mock, patch
 
 import pytest
 from click.testing import CliRunner
 
+from restante_agent.cli.harness import claude_rules, codex_rules
 from restante_agent.cli.harness.base import Usage
 from restante_agent.cli.harness.claude_rules import collect_restrictions, list_unreadable
 from restante_agent.cli.harness.instructions import FolderInstructions
 from restante_agent.cli.main import main
+from restante_agent.storage import state_directory
 from testkit.waiting import wait_until
 from tests.sdk.harness.workstation import PROVIDER_KEY, Workstation
 from tests.support.mcp_clients.launch import PRIVATE_MARKER
@@ -85,6 +89,68 @@ def test_codex_applies_denied_and_read_only_paths(station: Workstation) -> None:
     assert PRIVATE_MARKER not in output
     # In a container without user namespaces, the sandbox runs no command at all.
     assert "PUBLIC" in output or "namespace" in output
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [(), (CODEX_WRITES,)])
+def test_codex_reads_no_secret_in_a_system_folder(
+    station: Workstation, options: tuple[str, ...]
+) -> None:
+    state = state_directory(station.agent.url, station.agent.client_id, Path("state"))
+    names = (
+        "a.env",
+        ".codex/b.env",
+        "cloud",
+        ".claude/a",
+        ".claude.json",
+        ".codex/a",
+        "state/other/a",
+    )
+    for name in (*names, f"{state}/a", "work/own"):
+        station.write(name, f"TOKEN={PRIVATE_MARKER}")
+        (station.home / name).chmod(0o600)
+    rules = '{":workspace_roots" = {"." = "write", own = "deny"}, "~/.codex/a" = "deny"}'
+    profile = f'default_permissions = "own"\npermissions.own.filesystem = {rules}'
+    station.configure(station.model.url, codex=profile)
+    (station.home / "link.env").symlink_to("a.env")
+    for name in ("public", "work/public"):
+        station.write(name, "PUBLIC")
+    command = f"cat *; cd {station.home}; cat public link.env {state}/a {shlex.join(names)}"
+    station.call_tools(("exec_command", {"cmd": command}))
+    as_system = f"--harness-arg=--config=permissions.restante.filesystem.{station.home}=read"
+    station.listen(
+        *("codex", "--tools=shell", "--env-file=link.env", "--env-file=.codex/b.env", as_system),
+        *("--folder=work", *options),
+        GOOGLE_APPLICATION_CREDENTIALS=str(station.home / "cloud"),
+    )
+    (output,) = station.ask().result
+    assert PRIVATE_MARKER not in output
+    assert output.count("PUBLIC") == 2 or "namespace" in output, output
+
+
+@pytest.mark.slow
+def test_running_command_hides_no_rule_from_the_next_event(station: Workstation) -> None:
+    station.write("work/.git/HEAD", "")
+    station.write("work/app/secret", PRIVATE_MARKER)
+    rule = 'permissions.own.filesystem.":workspace_roots" = {"." = "write", secret = "deny"}'
+    station.write("work/.codex/config.toml", f'default_permissions = "own"\n{rule}')
+    station.call_tools(("exec_command", {"cmd": "touch ran; sleep 600", "yield_time_ms": 30_000}))
+    station.listen("codex", "--folder=work/app", "--tools=shell", "--concurrency=2", CODEX_WRITES)
+    first, ran = station.publish(), station.folder / "app/ran"
+    wait_until(lambda: ran.exists() or station.client.receipt(first).result, "the first command")
+    station.call_tools(("exec_command", {"cmd": "cat secret"}))
+    (output,) = station.ask().result
+    assert "Permission denied" in output or "namespace" in output
+
+
+@pytest.mark.parametrize("rules", [claude_rules, codex_rules])
+def test_no_run_changes_which_settings_files_apply(tmp_path: Path, rules: ModuleType) -> None:
+    (tmp_path / ".git").mkdir()
+    (tmp_path / "app/.git").mkdir(parents=True)  # A run of another listener has created it.
+    found = rules.list_settings_files(Path("home"), tmp_path / "app")
+    assert tmp_path in [path.parent.parent for path in found]
+    (tmp_path / ".git").rmdir()
+    assert rules.list_settings_files(Path("home"), tmp_path / "app") == found
 
 
 @pytest.mark.slow
@@ -183,6 +249,15 @@ def read_error(home: Path, options: str = "", **variables: str) -> str:
 )
 def test_option_that_names_a_writable_file_is_refused(home: Path, options: str) -> None:
     assert "which the model may change" in read_error(home, options)
+
+
+def test_secret_that_codex_cannot_hide_is_refused(home: Path) -> None:
+    (home / "a[1].env").touch(0o600)
+    for options in ("--env-file=a[1].env", "--folder=state/work --state-dir=state"):
+        (home / "state/work").mkdir(parents=True, exist_ok=True)
+        assert read_error(home, f"{CODEX} {options}") == ""
+        with patch("restante_agent.cli.harness.codex._SYSTEM_FOLDERS", [str(home)]):
+            assert "cannot hide the credentials" in read_error(home, f"{CODEX} {options}")
 
 
 def test_environment_in_the_folder_is_refused(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,8 +10,9 @@ import shutil
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cache, cached_property
 from pathlib import Path
 from typing import Any, ClassVar, TypeVar
 
@@ -147,6 +148,8 @@ class Harness(ABC):
     store: RecordStore
     can_ask: bool
     writable: WritableFolders
+    secret_paths: Sequence[Path]
+    """The real paths of the files and folders that the model must not read."""
     mcp: McpConfig | None = None
     folder_instructions: bool = False
     max_cost: float | None = None
@@ -297,6 +300,21 @@ class Harness(ABC):
     @abstractmethod
     def read(self, record: Record, run: Run, process: HarnessProcess) -> PermissionRequest | None:
         """Update `run` from a line of output, and return the request that it contains, if any."""
+
+
+@cache
+def find_repositories(folder: Path) -> tuple[Path, ...]:
+    """Return the roots of all repositories around a folder, and the main checkouts of worktrees.
+
+    A run can create or change a `.git`, so the search happens once and does not stop at the first.
+    """
+    roots = []
+    for root in (path for path in (folder, *folder.parents) if (path / ".git").exists()):
+        roots.append(root)
+        with suppress(OSError, ValueError):
+            git = root / (root / ".git").read_text("utf-8").removeprefix("gitdir:").strip()
+            roots.append((git / (git / "commondir").read_text("utf-8").strip()).resolve().parent)
+    return tuple(roots)
 
 
 def read_settings_file(path: Path, parse: Callable[[str], Any]) -> Record:

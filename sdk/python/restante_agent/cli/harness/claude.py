@@ -124,8 +124,9 @@ class ClaudeCode(Harness):
         permissions["ask"] += self._build_ask_rules()
         for source in sorted(self.load_instructions().sources):  # Later events depend on them.
             permissions["deny"].append(f"Edit({to_pattern(source)})")
+        # The file tools stay in the folder anyway, but these rules also apply to commands.
+        permissions["deny"] += [f"Read({to_pattern(p)})" for p in self.secret_paths if p.is_file()]
         if self.mcp:
-            permissions["deny"].append(f"Read({to_pattern(self.mcp.path)})")
             settings |= collect_server_limits(home, self.folder)
         return settings, environ
 

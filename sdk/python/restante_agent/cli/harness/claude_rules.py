@@ -9,10 +9,9 @@ from __future__ import annotations
 import json
 import os
 import re
-from contextlib import suppress
 from pathlib import Path
 
-from restante_agent.cli.harness.base import get_setting, read_settings_file
+from restante_agent.cli.harness.base import find_repositories, get_setting, read_settings_file
 from restante_agent.cli.harness.process import Record
 from restante_agent.errors import ConfigurationError
 
@@ -23,12 +22,7 @@ _SANDBOX_GRANT = re.compile(r"allow|autoAllow|enableWeaker|excluded|ignore|disab
 
 def list_settings_files(home: Path, folder: Path) -> list[Path]:
     """Return the user's file, followed by the folder's. Some of them may not exist."""
-    roots = [folder]
-    if root := next((p for p in (folder, *folder.parents) if (p / ".git").exists()), None):
-        roots.append(root)
-        with suppress(OSError, ValueError):  # A worktree shares its main checkout's local file.
-            git = root / (root / ".git").read_text("utf-8").removeprefix("gitdir:").strip()
-            roots.append((git / (git / "commondir").read_text("utf-8").strip()).resolve().parent)
+    roots = [folder, *find_repositories(folder)]
     local = [root / ".claude/settings.local.json" for root in dict.fromkeys(roots)]
     return [home / "settings.json", folder / ".claude/settings.json", *local]
 

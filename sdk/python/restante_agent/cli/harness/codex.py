@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 import subprocess
@@ -30,6 +31,11 @@ from restante_agent.errors import ConfigurationError
 TOOLS = ("shell", "view_image", "web_search")
 _FLAGS = ("exec", "--json", "--ignore-user-config", "--skip-git-repo-check")
 _FILESYSTEM = "permissions.restante.filesystem"
+_SYSTEM_FOLDERS = (
+    *("/bin", "/etc", "/lib", "/lib64", "/nix/store", "/run/current-system", "/sbin", "/usr"),
+    *("/Applications", "/Library", "/System", "/opt/homebrew", "/var/db"),
+)
+"""The folders that `:minimal` makes readable, on Linux and on macOS."""
 _DISABLED_FEATURES = (
     "apps",
     "browser_use",
@@ -165,12 +171,34 @@ class Codex(Harness):
         settings[_FILESYSTEM] |= codex_rules.collect_path_rules(home, self.folder)
         if "shell" in self.tools or "view_image" in self.tools:
             codex_rules.check_readable(home, self.folder)
-        if "shell" in self.tools and codex_rules.has_command_rules(home, self.folder):
-            settings[_FILESYSTEM][self._rules_folder] = "deny"
+        if self._uses_command_rules():
+            settings[_FILESYSTEM][str((home / "rules").resolve())] = "deny"
+        self._hide_secrets(settings[_FILESYSTEM])
         values = [value for _, value in pair_arguments(self.arguments)]
         if self.writable.folders and not all(v.startswith("mcp_servers.") for v in values):
             self._protect_instructions(settings[_FILESYSTEM])
         return settings, environ | secrets | self._add_servers(settings, home)
+
+    def _hide_secrets(self, rules: Record) -> None:
+        """Deny the secrets, because they can be in a readable system folder such as /etc."""
+        needed = [self.folder, *self._find_installation()]
+        granted = re.findall(r"""[."'](/[^"'=]*)""", " ".join(self.arguments))
+        readable = [Path(name).resolve() for name in (*_SYSTEM_FOLDERS, *granted)]
+        for path in filter(os.path.exists, self.secret_paths):
+            # A denied folder hides all that is in it, and Codex reads some names as patterns.
+            if not (any(p.is_relative_to(path) for p in needed) or re.search(r"[][*?]", str(path))):
+                rules[str(path)] = "deny"
+            elif root := next(filter(path.is_relative_to, readable), None):
+                raise ConfigurationError(
+                    f"Codex can read {root}, and cannot hide the credentials in {path}. Move them"
+                    f" out of {root}. For the listener's state, use --state-dir."
+                )
+        # The sandbox does not start if it must hide a path in a folder that it has hidden.
+        denied = {Path(name) for name in rules if rules[name] == "deny"}
+        outer = {path for path in denied if not any(p.is_relative_to(path) for p in needed)}
+        for path in denied:
+            if outer.intersection(path.parents):
+                del rules[str(path)]
 
     def _protect_instructions(self, rules: Record) -> None:
         """Make the folder's instructions read-only, because later events depend on them."""
@@ -195,12 +223,12 @@ class Codex(Harness):
         settings["mcp_servers"], secrets = self.mcp.convert_for_codex()
         for name, server in settings["mcp_servers"].items():
             server.update(codex_rules.collect_server_limits(home, self.folder, name))
-        settings[_FILESYSTEM][str(self.mcp.path.resolve())] = "deny"  # It may be in /etc.
         return secrets
 
-    @property
-    def _rules_folder(self) -> str:
-        return str((self.find_home(self.environ) / "rules").resolve())
+    def _uses_command_rules(self) -> bool:
+        """Return whether to load the user's rules. Raises ConfigurationError if one is left out."""
+        home = self.find_home(self.environ).absolute()
+        return "shell" in self.tools and codex_rules.has_command_rules(home, self.folder)
 
     def find_needed_variables(self) -> set[str]:
         settings, _ = _select_provider(_read_config(self.environ))
@@ -266,8 +294,8 @@ class Codex(Harness):
         argv = [
             self.program_path,
             *_FLAGS,
-            # A command that a rule allows runs outside the sandbox, unless some path is denied.
-            *([] if self._rules_folder in settings[_FILESYSTEM] else ["--ignore-rules"]),
+            # A command that a rule allows stays in the sandbox, because some path is denied.
+            *([] if self._uses_command_rules() else ["--ignore-rules"]),
             *(f"--config={name}={_to_toml(value)}" for name, value in settings.items()),
             *self.arguments,
             *(["resume", conversation_id] if conversation_id else []),

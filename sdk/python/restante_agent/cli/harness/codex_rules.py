@@ -12,7 +12,7 @@ import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
-from restante_agent.cli.harness.base import get_setting, read_settings_file
+from restante_agent.cli.harness.base import find_repositories, get_setting, read_settings_file
 from restante_agent.cli.harness.process import Record
 from restante_agent.errors import ConfigurationError
 
@@ -24,7 +24,7 @@ _SYSTEM_PATHS = (":root", ":minimal", ":tmpdir", ":slash_tmp")
 def list_settings_files(home: Path, folder: Path) -> list[Path]:
     """Return the user's file, and then those from the repository's root down to the folder."""
     folders = [folder, *folder.parents]
-    depth = next((n for n, path in enumerate(folders) if (path / ".git").exists()), 0)
+    depth = max((n for n, p in enumerate(folders) if p in find_repositories(folder)), default=0)
     return [home / "config.toml", *(path / ".codex/config.toml" for path in folders[depth::-1])]
 
 

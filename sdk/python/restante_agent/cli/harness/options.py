@@ -31,13 +31,20 @@ from restante_agent.client import Client
 from restante_agent.errors import ConfigurationError
 from restante_agent.files import make_private_directory
 from restante_agent.protocol.network import remove_headers
-from restante_agent.storage import check_state_directory, state_directory
+from restante_agent.storage import check_state_directory, state_directory, state_root
 
 log = logging.getLogger("restante_agent")
 
 TIMEOUT_SECONDS = 30 * 60
 _HARNESSES: dict[str, type[Harness]] = {"claude": ClaudeCode, "codex": Codex}
 _FOLDER_FLAGS = ("--add-dir", "--cd", "-C")
+_SECRET_FILE_VARIABLES = (
+    "AWS_SHARED_CREDENTIALS_FILE",
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "CLAUDE_CODE_CLIENT_KEY",
+    "GH_CONFIG_DIR",
+    "GOOGLE_APPLICATION_CREDENTIALS",
+)
 _HARMLESS_ARGUMENT = re.compile(
     r"(-m|--(model|fallback-model|effort|max-[\w-]+|disallowed[\w-]+))=|(-c|--config)=model\w*="
 )
@@ -176,13 +183,11 @@ class HarnessOptions:
         prompt = self._read_prompt()
         base_url = client.session.base_url
         state = state_directory(base_url, client.agent_id, connection.state_dir).resolve()
-        env_files = get_env_files(click.get_current_context())
         environ = remove_headers(environ)
-        homes = [harness.find_home(environ) for harness in _HARNESSES.values()]
         folder = self.folder or state / "workspace"
         added = [folder / value for flag, value in self._list_arguments() if flag in _FOLDER_FLAGS]
         folders = [folder, *(path.resolve() for path in added)]
-        secrets = [path for path in (state, connection.secret_file, *env_files, *homes) if path]
+        secrets = [state, *_list_secrets(connection, environ)]
         _check_secrets(folders, secrets)
         with check_state_directory(state):
             make_private_directory(state)
@@ -191,7 +196,7 @@ class HarnessOptions:
             mcp.check_files(WritableFolders(folders), environ)
         may_write = self._may_write() or (mcp and mcp.local_servers and self.folder)
         writable = WritableFolders(folders if may_write else [])
-        for path in filter(None, (*secrets, connection.state_dir, connection.ca_file)):
+        for path in filter(None, (*secrets, connection.ca_file)):
             writable.check_path("A file with the listener's settings", Path(str(path)))
         self._check_inputs(writable, folder)
         harness = _HARNESSES[self.harness](
@@ -205,6 +210,7 @@ class HarnessOptions:
             store=RecordStore(state / "conversations"),
             can_ask=inbox is not None,
             writable=writable,
+            secret_paths=[path.resolve() for path in (*secrets, self.mcp_config) if path],
         )
         if hide_tokens:
             own = select_harness_variables(self.harness, environ, harness.find_needed_variables())
@@ -285,6 +291,19 @@ def _take_one_file(paths: tuple[Path, ...]) -> Path | None:
     if len(paths) > 1:
         raise click.BadParameter("It can be used only once. Put all servers in one file.")
     return paths[0] if paths else None
+
+
+def _list_secrets(connection: Connection, environ: Mapping[str, str]) -> list[Path]:
+    """Return the files and folders with the credentials of the listener and of its programs."""
+    paths = (
+        state_root(connection.state_dir),
+        connection.secret_file,
+        *get_env_files(click.get_current_context()),
+        *(harness.find_home(environ) for harness in _HARNESSES.values()),
+        Path.home() / ".claude.json",
+        *map(environ.get, _SECRET_FILE_VARIABLES),
+    )
+    return [Path(path) for path in paths if path]
 
 
 def _check_secrets(folders: list[Path], secrets: list[Path]) -> None:
