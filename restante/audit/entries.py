@@ -48,6 +48,7 @@ class Action(StrEnum):
     TOKEN_ISSUE = "token.issue"  # Recorded at login, but not at each refresh.
     TOKEN_REFUSE = "token.refuse"
     TOKEN_REVOKE = "token.revoke"
+    REFRESH_REPEAT = "refresh.repeat"
     REFRESH_REUSE = "refresh.reuse"
     REQUEST_REFUSE = "request.refuse"
     DEVICE_APPROVE = "device.approve"

@@ -22,7 +22,7 @@ from sqlalchemy import delete, select, update
 from restante.accounts.approved_logins import DEVICE
 from restante.accounts.grants import filter_granted
 from restante.accounts.revocation import mark_revoked
-from restante.audit.chain import record_refusal
+from restante.audit.chain import record, record_refusal
 from restante.audit.entries import Action, AuditContext
 from restante.auth.audiences import Audience, check_login_audience
 from restante.auth.denials import record_token_denial
@@ -261,6 +261,9 @@ def rotate_refresh_token(
         return None
     if token.used_at is None and not _replace_token(session, token, child, family=family, now=now):
         return None
+    if token.used_at is not None and now - token.used_at > BROWSER_REUSE_GRACE:
+        reason = "a refresh was repeated late, after a lost response or by a copy of the login"
+        record(session, family.tenant_id, audit, Action.REFRESH_REPEAT, target, reason=reason)
     return LoginGrant(
         family.principal_id, family.tenant_id, family.family_id, scopes, child, audience
     )

@@ -38,8 +38,9 @@ def test_refresh_can_be_repeated_until_its_successor_is_used(login: Login) -> No
     first = login.log_in().refresh_token
     assert refresh(login, first, "short") == "invalid_request"
     second = refresh(login, first, KEY)
+    assert (refresh(login, first, KEY), login.audited("refresh.repeat")) == (second, 0)
     pass_days(login, 89)
-    assert refresh(login, first, KEY) == second
+    assert (refresh(login, first, KEY), login.audited("refresh.repeat")) == (second, 1)
     third = refresh(login, second, OTHER_KEY)
     assert third.startswith("rstr_")
     assert refresh(login, first, KEY) == refresh(login, third, KEY) == "invalid_grant"

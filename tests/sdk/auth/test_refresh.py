@@ -96,6 +96,28 @@ def test_another_process_repeats_a_lost_refresh_a_night_later(shared: SharedLogi
     assert (shared.tokens.refresh_token, shared.tokens.retry_key) == ("rstr_2", "")
 
 
+def refuse_connection(request: httpx2.Request) -> httpx2.Response:
+    raise httpx2.ConnectError("offline", request=request)
+
+
+@pytest.mark.parametrize("fail", [refuse_connection, oauth_error(401, "invalid_client")])
+@pytest.mark.parametrize("was_response_lost", [False, True])
+def test_retry_key_stays_only_if_a_refresh_may_have_happened(
+    shared: SharedLogin,
+    fail: Callable[[httpx2.Request], httpx2.Response],
+    *,
+    was_response_lost: bool,
+) -> None:
+    if was_response_lost:
+        shared.server.next_faults = [reset_connection]
+        with pytest.raises(Unreachable):
+            shared.client(retry=NO_RETRY).perform(ECHO_TOKEN)
+    with pytest.raises((Unreachable, InvalidClient)):
+        shared.client(transport=httpx2.MockTransport(fail)).perform(ECHO_TOKEN)
+    assert bool(shared.tokens.retry_key) == was_response_lost
+    assert shared.client().perform(ECHO_TOKEN)
+
+
 def test_copy_of_a_login_ends_it(shared: SharedLogin) -> None:
     shared.client().perform(ECHO_TOKEN)
     copy = shared.tokens

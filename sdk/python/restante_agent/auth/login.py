@@ -362,13 +362,13 @@ def _try_refresh(
     if not fresh and (token := login.reuse_token(stored, rejected)):
         return token
     # With the saved key, any process can repeat this request after a lost response or a crash.
-    # Creating it any earlier would put it into every copy of the login.
-    stored = replace(stored, retry_key=stored.retry_key or secrets.token_urlsafe())
-    store.write(stored)
+    # So can a copy of the login, so the key stays only while the request may have succeeded.
+    retry_key = stored.retry_key or secrets.token_urlsafe()
+    store.write(replace(stored, retry_key=retry_key))
     fields = {
         "grant_type": "refresh_token",
         "refresh_token": stored.refresh_token,
-        "retry_key": stored.retry_key,
+        "retry_key": retry_key,
         "client_id": stored.client_id,
     }
     url = store.base_url + TOKEN_PATH
@@ -384,6 +384,9 @@ def _try_refresh(
             return None
         store.mark_ended()
         raise LoginExpired("invalid_grant", store.describe_end())
+    is_unsent = isinstance(error, Unreachable) and not error.may_have_happened
+    if is_unsent or isinstance(error, OAuthError):
+        store.write(stored)
     return error
 
 

@@ -41,7 +41,7 @@ _NONCE_BYTES = 12
 class StoredTokens:
     """The tokens of a login. `expires_at` is the access token's expiry, in this machine's Unix time.
 
-    `retry_key` is set from the first attempt to use the refresh token until its successor is stored.
+    `retry_key` is set while the server may have issued a successor that is not stored yet.
     """
 
     refresh_token: str = field(repr=False)
