@@ -126,17 +126,17 @@ def test_poison_row_fails_the_health_check_until_it_is_dismissed(
 
 
 @pytest.mark.slow
-def test_relay_without_the_publish_scope_says_to_grant_it_and_replay(
+def test_relay_without_a_projects_scope_says_to_grant_it_and_replay(
     sqlite_outbox: Outbox, real_server: Server, recipient: Inbox, tmp_path: Path
 ) -> None:
-    sqlite_outbox.add(a=recipient.message("a"))
-    account = real_server.named_agent(f"{recipient.name}-2", "read")
+    sqlite_outbox.add(a=recipient.message("a", project="other"))
+    account = real_server.named_agent(f"{recipient.name}-2", "publish")
 
     code, log = relay_until_empty(account, sqlite_outbox.url, tmp_path, "--timeout", "3600")
 
     *_, refusal, summary = log.splitlines()
     assert code == 0
-    assert "lacks the scope agent:demo:publish" in refusal
+    assert "lacks the scope agent:other:publish" in refusal
     assert "/oauth/token" not in log
     for line in (refusal, summary):
         assert "grant" in line

@@ -180,6 +180,10 @@ OUTAGES = [
     (PUBLISH, httpx2.Response(400, text="[" * 100_000, headers=JSON_HEADERS)),
     (PUBLISH, build_problem(401, "signature-not-yet-valid")),
     (PUBLISH, build_problem(401, "unauthenticated")),
+    (PUBLISH, build_problem(400, "ambiguous-credentials")),
+    (PUBLISH, build_problem(400, "digest-mismatch")),
+    (PUBLISH, build_problem(403, "token-too-old")),
+    (PUBLISH, build_problem(413, "payload-too-large")),
     (PUBLISH, build_problem(404, "not-found")),
     (PUBLISH, build_problem(429, "rate-limited")),
     (PUBLISH, build_problem(429, "inbox-full", recipients=[], tenant_max_pending=5)),
@@ -206,7 +210,25 @@ def test_failures_that_are_not_about_the_row_leave_it_unsent(
     assert recipient.read_labels() == ["a"]
 
 
-def test_every_refusal_of_a_publish_request_poisons_the_row(
+def test_relay_without_the_publish_scope_waits_for_it(
+    sqlite_outbox: Outbox, recipient: Inbox, real_server: Server, make_relay: RelayFactory
+) -> None:
+    sqlite_outbox.add(**{f"row{n}": recipient.message(n) for n in range(20)})
+    sqlite_outbox.add(other=recipient.message("other", project="other"))
+    agent = real_server.agent("read")
+    for account in (real_server.service("tenant:agents:write"), agent):
+        worker = make_relay(sqlite_outbox, account=account)
+        with pytest.raises(RestanteError, match="Grant it"):
+            worker.run_once()
+        assert sqlite_outbox.list_failed() == {}
+
+    real_server.administer("PUT", f"agents/{agent.client_id}/grants", grants=["agent:demo:publish"])
+    drain(worker)
+    assert recipient.read_labels() == list(range(20))
+    assert sqlite_outbox.list_failed() == {"other": 403}
+
+
+def test_refusal_that_only_the_row_gets_poisons_the_row(
     sqlite_outbox: Outbox, recipient: Inbox, network: Network, make_relay: RelayFactory
 ) -> None:
     refusals = {
@@ -218,7 +240,7 @@ def test_every_refusal_of_a_publish_request_poisons_the_row(
     worker = make_relay(sqlite_outbox)
 
     for key, answer in refusals.items():
-        network.hook = lambda request: answer if is_publish(request) else None  # noqa: B023
+        network.hook = lambda request: answer if b"label" in request.content else None  # noqa: B023
         sqlite_outbox.add(**{key: recipient.message(key)})
         drain(worker)
 
@@ -351,24 +373,6 @@ def test_replay_queues_the_latest_of_two_poison_rows_with_one_key(
 
     assert recipient.read_labels() == ["corrected"]
     assert outbox.list_failed() == {}
-
-
-def test_running_relay_uses_a_new_grant(
-    sqlite_outbox: Outbox, real_server: Server, recipient: Inbox, make_relay: RelayFactory
-) -> None:
-    account = real_server.named_agent(f"{recipient.name}-2", "read")
-    worker = make_relay(sqlite_outbox, account=account)
-    sqlite_outbox.add(a=recipient.message("a"))
-    drain(worker)
-    assert sqlite_outbox.list_failed() == {"a": 403}
-
-    real_server.administer(
-        "PUT", f"agents/{account.client_id}/grants", grants=["agent:demo:publish"]
-    )
-    list(poison.replay(sqlite_outbox.database))
-    drain(worker)
-
-    assert recipient.read_labels() == ["a"]
 
 
 def test_only_rows_sent_before_the_retention_are_pruned(

@@ -12,12 +12,14 @@ from restante_agent.auth.tokens import TOKEN_PATH
 from restante_agent.errors import (
     ApiError,
     InboxFull,
+    InsufficientScope,
     IntermediaryError,
     RestanteError,
     ServerError,
     TimedOut,
     UnexpectedResponse,
     Unreachable,
+    ValidationFailed,
 )
 from restante_agent.messages import NO_RETRY, Request, Response, RetryPolicy, parse_json_body
 from restante_agent.outbox.rows import Row
@@ -26,8 +28,6 @@ from restante_agent.protocol.calls.publishing import EVENTS_PATH
 
 READ_SECONDS = 30.0
 _REFUSAL_STATUSES = (400, 403, 413, 422)
-# Damage in transit, or a token that is older than a grant, can cause these refusals.
-_WORTH_ONE_RETRY = ("bad-request", "digest-mismatch", "insufficient-scope")
 _AMBIGUOUS_ERRORS = (UnexpectedResponse, ServerError, Unreachable)
 """Either an outage or a row's content can cause these errors."""
 _EMPTY_PUBLICATION = (
@@ -56,9 +56,18 @@ def send_rows(client: Publisher, rows: Sequence[Row]) -> None:
     try:
         _post(client, content, event_count)
     except ApiError as error:
-        if len(rows) > 1 or error.slug not in _WORTH_ONE_RETRY:
+        if len(rows) > 1 or not is_refusal(error) or isinstance(error, ValidationFailed):
             raise
+        # Damage in transit, or a token that is older than a grant, can cause one refusal. It is
+        # the row's fault only if it happens again, right after an empty probe has passed.
         client.forget_tokens()
+        if isinstance(failure := _probe(client, _EMPTY_PUBLICATION), InsufficientScope):
+            raise RestanteError(
+                "The relay's agent or service may not publish in any project. Grant it the scope"
+                " agent:PROJECT:publish or tenant:events:publish."
+            ) from error
+        if failure:
+            raise RestanteError(f"A request without any row fails too. {failure}") from error
         _post(client, content, event_count)
 
 
@@ -86,11 +95,11 @@ def get_status(error: RestanteError) -> int:
 
 
 def _probe(client: Publisher, publication: bytes) -> RestanteError | None:
-    """Send a publication with an unknown field. Return the error, unless Restante rejected it."""
+    """Send a publication with an unknown field. Return the error, unless it fails validation."""
     try:
         _post(client, publication.rstrip()[:-1] + b',"outbox_probe":true}', event_count=1)
     except RestanteError as error:
-        if not is_refusal(error):
+        if not (is_refusal(error) and isinstance(error, ValidationFailed)):
             return error
     return None
 
