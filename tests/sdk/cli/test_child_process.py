@@ -25,7 +25,7 @@ def test_child_that_ignores_sigterm_is_killed_after_a_graceful_exit() -> None:
     child = ChildProcess(["sh", "-c", script], os.environ, stdin=b"")
     pid = int(wait_until(lambda: child.output_text, "the command to start"))
     child.terminate()
-    assert child.wait(None) is None
+    assert child.wait(600) is None
     wait_until(lambda: not is_running(pid), "the command's child to be killed")
 
 
@@ -39,7 +39,7 @@ def test_child_in_another_process_group_is_paused_and_terminated() -> None:
     delivery.set_paused(is_paused=True)
     wait_until(lambda: process.status() == psutil.STATUS_STOPPED, "the child to be paused")
     delivery.stop(StopReason.CANCEL_REQUESTED)
-    assert child.wait(None) is None
+    assert child.wait(600) is None
     wait_until(lambda: not is_running(process.pid), "the child to end")
 
 
@@ -50,4 +50,4 @@ def test_harness_has_no_records_after_it_was_terminated(tmp_path: Path) -> None:
     wait_until(process.read_record, "the first record")
     process.terminate()
     process.close_input()
-    assert (process.wait(None), process.read_record()) == (None, None)
+    assert (process.wait(600), process.read_record()) == (None, None)

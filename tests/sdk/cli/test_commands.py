@@ -254,6 +254,18 @@ def test_listen_terminates_a_command_after_the_timeout(cli: Cli) -> None:
     assert inbox.rows[event_id].last_error["outcome"] == "unknown"
 
 
+def test_listen_ends_a_hanging_command_by_default(cli: Cli) -> None:
+    rows = [cli.server.inbox.rows[cli.server.inbox.publish(max_attempts=1)] for _ in range(2)]
+    fast_clock = (
+        "import itertools, runpy; from restante_agent.clock import Stopwatch;"
+        "ticks = itertools.count(0, 3600); Stopwatch.read = lambda _: next(ticks);"
+        "runpy.run_module('restante_agent', run_name='__main__')"
+    )
+    argv = [sys.executable, "-c", fast_clock, "listen", "--exec=sleep 100000", "--until-empty"]
+    subprocess.run(argv, env=environment(cli.server, cli.state), timeout=60, check=True)
+    assert all("timed out after 1800 s" in row.last_error["message"] for row in rows)
+
+
 def test_sigterm_lets_the_command_finish(cli: Cli, tmp_path: Path) -> None:
     inbox = cli.server.inbox
     event_id = inbox.publish()

@@ -8,6 +8,7 @@ import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import psutil
 import pytest
 from click.testing import CliRunner
 
@@ -78,6 +79,15 @@ def test_exec_runs_for_each_wake_without_the_secret(real_server: Server, start: 
         with agent.client() as client:
             client.claim()
     assert wake.stop() == 1
+
+
+def test_hanging_command_is_ended(real_server: Server, start: Start) -> None:
+    agent = real_server.agent()
+    wake = start(agent, "--exec=sleep 100000", "--timeout=0.1")
+    publish(agent)
+    wait_until(lambda: "timed out" in wake.tail(), "the timeout")
+    wait_until(lambda: not psutil.Process(wake.pid).children(), "the command to end")
+    assert wake.is_running()
 
 
 def test_wake_exits_when_nothing_reads_its_output(real_server: Server, tmp_path: Path) -> None:

@@ -369,7 +369,7 @@ def test_recipe_posts_a_hostile_result_as_text(
         ["sh", "-c", recipe.text],
         environ,
         0,
-        None,
+        600,
         fenced=False,
         wait_socket=WaitSocket(),
         directory=station.folder,

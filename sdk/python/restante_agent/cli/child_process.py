@@ -29,6 +29,8 @@ from restante_agent.worker.settle import reject_result
 
 log = logging.getLogger("restante_agent")
 
+TIMEOUT_SECONDS = 30 * 60
+"""The time limit of a program that has no other."""
 KILL_AFTER_SECONDS = 5.0
 MAX_STDOUT_BYTES = 256 * 1024 * 1024
 """Protects this process from endless output. The server decides how large a result may be."""
@@ -105,11 +107,19 @@ class ChildProcess:
         delivery.on_pause(self._set_paused)
         delivery.on_stop(lambda _: self.terminate())
 
-    def wait(self, timeout_seconds: float | None) -> int | None:
-        """Return the exit code, or None if the command was terminated, as it is after the timeout."""
+    def wait(self, timeout_seconds: float, is_waiting: Callable[[], object] = bool) -> int | None:
+        """Return the exit code, or None if the command was terminated, as it is after the timeout.
+
+        Time does not count while `is_waiting()` is true.
+        """
         try:
-            if timeout_seconds is not None:
-                self._terminate_at(self.running_time.read() + timeout_seconds)
+            left, read_at = timeout_seconds, self.running_time.read()
+            while not self.has_exited and left > 0:
+                with suppress(subprocess.TimeoutExpired):
+                    self._process.wait(min(left, SLICE_SECONDS))
+                earlier, read_at = read_at, self.running_time.read()
+                left -= 0 if is_waiting() else read_at - earlier
+            self.terminate()
             code = self._process.wait()
         finally:
             self._orphan_guard.close()
@@ -135,12 +145,6 @@ class ChildProcess:
                 send("SIGTERM")
                 send("SIGCONT")
                 self.running_time.is_paused = False
-
-    def _terminate_at(self, deadline: float) -> None:
-        while not self.has_exited and (left := deadline - self.running_time.read()) > 0:
-            with suppress(subprocess.TimeoutExpired):
-                self._process.wait(min(left, SLICE_SECONDS))
-        self.terminate()
 
     def _set_paused(self, is_paused: bool) -> None:  # noqa: FBT001 - a callback
         with self._signal_lock:

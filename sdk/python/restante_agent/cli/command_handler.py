@@ -10,7 +10,7 @@ from restante_agent import jsontext
 from restante_agent.api_types.leases import FailureOutcome, Reject, Release
 from restante_agent.cli.child_process import ChildProcess
 from restante_agent.cli.command_check import check_command
-from restante_agent.cli.wait_socket import WaitSocket
+from restante_agent.cli.wait_socket import WaitSocket, WatchedCommand
 from restante_agent.errors import ConfigurationError
 from restante_agent.handler_context import EVENT_ID_VARIABLE, WAIT_SOCKET_VARIABLE
 from restante_agent.untrusted import encode_word, escape_markup, render_untrusted
@@ -28,7 +28,7 @@ class CommandHandler:
     argv: Sequence[str]
     environ: Mapping[str, str]
     delay_seconds: float
-    timeout_seconds: float | None
+    timeout_seconds: float
     fenced: bool
     wait_socket: WaitSocket
     added_fields: Mapping[str, object] = field(default_factory=dict, kw_only=True)
@@ -36,12 +36,12 @@ class CommandHandler:
 
     def __call__(self, delivery: Delivery) -> Action:
         with self.wait_socket.watching(delivery.event.event_id) as command:
-            action = self._run(delivery)
+            action = self._run(delivery, command)
         if command.loop_reason and isinstance(action, Release) and action.error:
             return Reject(command.loop_reason)  # A retry would ask again.
         return action
 
-    def _run(self, delivery: Delivery) -> Action:
+    def _run(self, delivery: Delivery, command: WatchedCommand) -> Action:
         event = delivery.event
         text = (
             render_untrusted(event)
@@ -56,7 +56,7 @@ class CommandHandler:
         except OSError as error:
             raise Outage(f"Cannot start {self.argv[0]}: {error.strerror}") from error
         child.follow_lease(delivery)
-        code = child.wait(self.timeout_seconds)
+        code = child.wait(self.timeout_seconds, lambda: command.waits)
         if code is None:
             delivery.raise_if_stopped()
             output, trace = split_trace(child.error_text)

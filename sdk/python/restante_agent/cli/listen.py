@@ -13,6 +13,7 @@ from typing import Any
 import click
 
 from restante_agent.api_types.leases import Ack
+from restante_agent.cli.child_process import TIMEOUT_SECONDS
 from restante_agent.cli.command_check import check_command
 from restante_agent.cli.command_handler import CommandHandler
 from restante_agent.cli.env_file import env_file_option
@@ -100,7 +101,7 @@ from restante_agent.worker.settle import Action
     "--timeout",
     "timeout_seconds",
     type=click.FloatRange(0.1),
-    help="Maximum seconds per command. Default: no limit, or 30 minutes with --harness.",
+    help="Maximum seconds per command. Default: 30 minutes for --exec and --harness.",
 )
 @option_with_default(
     "--drain",
@@ -191,12 +192,12 @@ def listen(
     logging.basicConfig(stream=sys.stderr, level=level, format="%(asctime)s %(message)s")
     logging.getLogger("httpx2").setLevel(logging.WARNING)
     handler: Callable[[Delivery], Action] = _print_event
-    wait_socket = WaitSocket()
+    wait_socket, run_seconds = WaitSocket(), timeout_seconds or TIMEOUT_SECONDS
     environ = os.environ if pass_credentials else remove_secrets(os.environ)
     if command is not None:
         argv = parse_command(command)
         check_command(argv)
-        handler = CommandHandler(argv, environ, delay_seconds, timeout_seconds, fenced, wait_socket)
+        handler = CommandHandler(argv, environ, delay_seconds, run_seconds, fenced, wait_socket)
     options |= {"projects": projects or None, "stream": not no_stream, "prefetch": not no_prefetch}
     options["send_traces"] = not no_traces
     if check == "options":
@@ -210,7 +211,7 @@ def listen(
                 connection,
                 client,
                 environ,
-                timeout_seconds,
+                run_seconds,
                 inbox=results.find_tool_inbox(client),
                 hide_tokens=bool(results.on_result),
             )

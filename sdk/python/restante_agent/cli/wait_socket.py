@@ -12,7 +12,7 @@ import secrets
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from threading import Thread
 
 from restante_agent.handler_context import HandlerContext, get_handler_context
@@ -30,6 +30,7 @@ class WatchedCommand:
 
     context: HandlerContext
     loop_reason: str | None = None
+    waits: set[socket.socket] = field(default_factory=set)
 
 
 class WaitSocket:
@@ -90,6 +91,7 @@ class WaitSocket:
 
 
 def _follow(connection: socket.socket, command: WatchedCommand) -> None:
+    command.waits.add(connection)
     with (
         suppress(OSError),
         connection,
@@ -98,3 +100,4 @@ def _follow(connection: socket.socket, command: WatchedCommand) -> None:
     ):
         if reason := stream.read(MAX_REASON_LENGTH):
             command.loop_reason = reason.decode(errors="ignore")
+    command.waits.discard(connection)

@@ -22,8 +22,10 @@ from typing import Any
 
 import anyio
 import click
+import psutil
 
 from restante_agent import clock
+from restante_agent.cli.child_process import TIMEOUT_SECONDS
 from restante_agent.cli.command_check import check_command
 from restante_agent.cli.env_file import env_file_option
 from restante_agent.cli.environment import remove_secrets
@@ -83,6 +85,13 @@ def _avoid(code: int, wake_code: int) -> int:
     help="Run this command for each wake, and keep waiting. Shell syntax is allowed. Its"
     " environment has the sentence in RESTANTE_WAKE_MESSAGE.",
 )
+@option_with_default(
+    "--timeout",
+    "timeout_seconds",
+    type=click.FloatRange(0.1),
+    default=TIMEOUT_SECONDS,
+    help="Maximum seconds per command.",
+)
 @click.option(
     "--pass-credentials",
     is_flag=True,
@@ -132,6 +141,7 @@ def _run(
     *,
     projects: tuple[str, ...],
     command: str | None,
+    timeout_seconds: float,
     pass_credentials: bool,
     hook: str | None,
     renew_seconds: float | None,
@@ -151,11 +161,14 @@ def _run(
         # again after the turn, so this process repeats the wake only in case the turn fails.
         queue = [_find_codex(), "queue", "--thread", str(thread), "--message"]
         action = _Command(
-            lambda message: [*queue, message], remove_headers(environ), MAX_PAUSE_SECONDS
+            lambda message: [*queue, message],
+            remove_headers(environ),
+            timeout_seconds,
+            MAX_PAUSE_SECONDS,
         )
     elif command is not None:
         argv = parse_command(command)
-        action = _Command(lambda _: argv, environ)
+        action = _Command(lambda _: argv, environ, timeout_seconds)
     if action is not None:
         check_command(action.build_argv(""))
     return anyio.run(_watch, connection, projects, action, caller, renew_seconds or math.inf)
@@ -177,6 +190,7 @@ class _Command:
 
     build_argv: Callable[[str], Sequence[str]]
     environ: Mapping[str, str]
+    timeout_seconds: float
     rest_seconds: float = 0.0
 
     async def run(self, message: str) -> None:
@@ -186,9 +200,17 @@ class _Command:
             stdin=subprocess.DEVNULL,
             env={**self.environ, "RESTANTE_WAKE_MESSAGE": message},
         )
-        while process.poll() is None:  # noqa: ASYNC110 - anyio's processes die with the loop
+        running_time = clock.Stopwatch()
+        while process.poll() is None and running_time.read() < self.timeout_seconds:  # noqa: ASYNC110 - anyio's processes die with the loop
             await anyio.sleep(0.05)
-        if process.returncode:
+        if process.returncode is None:
+            leader = psutil.Process(process.pid)  # It is in this process's own group.
+            for member in (leader, *leader.children(recursive=True)):
+                with suppress(psutil.Error):
+                    member.kill()
+            process.wait()
+            print_text("restante-agent: The command timed out. Raise --timeout.", stderr=True)
+        elif process.returncode:
             print_text(
                 f"restante-agent: The command exited with {process.returncode}.", stderr=True
             )

@@ -304,7 +304,7 @@ class Harness(ABC):
 
 @cache
 def find_repositories(folder: Path) -> tuple[Path, ...]:
-    """Return the roots of all repositories around a folder, and the main checkouts of worktrees.
+    """Return the roots of all repositories around a folder, and of their main checkouts.
 
     A run can create or change a `.git`, so the search happens once and does not stop at the first.
     """

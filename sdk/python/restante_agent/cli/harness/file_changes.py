@@ -133,7 +133,7 @@ def _parse_number(text: str) -> float:
 
 
 def _compare(old: list[str], new: list[str]) -> Iterator[str]:
-    """Yield the lines of a diff. difflib gets only short parts, because it can be cubic."""
+    """Yield the lines of a diff. `difflib` gets only short parts, because it can be cubic."""
     x = y = 0
     while x < len(old) or y < len(new):
         if old[x : x + 1] == new[y : y + 1]:

@@ -35,7 +35,6 @@ from restante_agent.storage import check_state_directory, state_directory, state
 
 log = logging.getLogger("restante_agent")
 
-TIMEOUT_SECONDS = 30 * 60
 _HARNESSES: dict[str, type[Harness]] = {"claude": ClaudeCode, "codex": Codex}
 _FOLDER_FLAGS = ("--add-dir", "--cd", "-C")
 _SECRET_FILE_VARIABLES = (
@@ -174,7 +173,7 @@ class HarnessOptions:
         connection: Connection,
         client: Client,
         environ: Mapping[str, str],
-        timeout_seconds: float | None,
+        timeout_seconds: float,
         *,
         inbox: ApprovalInbox | None,
         hide_tokens: bool,
@@ -216,7 +215,7 @@ class HarnessOptions:
             own = select_harness_variables(self.harness, environ, harness.find_needed_variables())
             harness = replace(harness, environ=own)
         harness.check()
-        return HarnessHandler(harness, prompt, timeout_seconds or TIMEOUT_SECONDS, inbox)
+        return HarnessHandler(harness, prompt, timeout_seconds, inbox)
 
     def add_review(
         self, handler: HarnessHandler, environ: Mapping[str, str]

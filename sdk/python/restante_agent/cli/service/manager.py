@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from restante_agent import clock
+from restante_agent.cli.child_process import TIMEOUT_SECONDS
 from restante_agent.cli.service.listener import Listener
 from restante_agent.errors import ConfigurationError
 from restante_agent.files import write_private
@@ -157,8 +158,15 @@ def run_program(*argv: str) -> str:
     """Return the output of one of the manager's programs, or raise ConfigurationError."""
     try:
         process = subprocess.run(  # noqa: S603 - fixed programs and a validated name
-            argv, stdin=subprocess.DEVNULL, capture_output=True, errors="replace", check=False
+            argv,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            errors="replace",
+            timeout=TIMEOUT_SECONDS,
+            check=False,
         )
+    except subprocess.TimeoutExpired as error:
+        raise ConfigurationError(f"`{shlex.join(argv)}` timed out. Run it by hand.") from error
     except OSError as error:
         raise ConfigurationError(f"{argv[0]} cannot be run ({error.strerror}).") from error
     if process.returncode:
