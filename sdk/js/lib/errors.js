@@ -74,13 +74,21 @@ function describeCauses({ errors, recipients, failures } = {}) {
   ];
 }
 
+/** Every server ends the error for an unknown field with the same advice, whatever its version number. */
+function explainUnknownFields(text) {
+  const rest = text.replaceAll(" Check its spelling or remove it.", "");
+  const remedy = "Upgrade the server first, and then its agents.";
+  return rest === text ? text : `${rest} Unless you mistyped that name, the server is older than this SDK. ${remedy}`;
+}
+
 export class ApiError extends RestanteError {
   retried = false;
 
   constructor(problem) {
     const summary = problem.detail || problem.title || `HTTP ${problem.status}`;
     const request = problem.request_id ? `, request ${problem.request_id}` : "";
-    super([summary, ...describeCauses(problem.fields), `[${problem.slug}${request}]`].join(" "));
+    const text = explainUnknownFields([summary, ...describeCauses(problem.fields)].join(" "));
+    super(`${text} [${problem.slug}${request}]`);
     this.problem = problem;
   }
 

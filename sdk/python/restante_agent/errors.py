@@ -229,7 +229,14 @@ class ValidationFailed(ApiError):
 
     def _format_details(self) -> str:
         parts = (f"{item.get('pointer', '')} {item.get('detail', '')}" for item in self.errors)
-        return " ".join(f"{part.strip().rstrip('.')}." for part in parts)
+        text = " ".join(f"{part.strip().rstrip('.')}." for part in parts)
+        # Every server ends the error for an unknown field like this, whatever its version number.
+        if (rest := text.replace(" Check its spelling or remove it.", "")) == text:
+            return text
+        return (
+            f"{rest} Unless you mistyped that name, the server is older than this SDK. Upgrade the"
+            " server first, and then its agents."
+        )
 
 
 class RecipientRefused(ValidationFailed):

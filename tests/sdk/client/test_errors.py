@@ -12,6 +12,9 @@ from restante_agent.errors import (
     TurnConflict,
     ValidationFailed,
 )
+from restante_agent.messages import Request, parse_json_body
+from restante_agent.protocol.calls.base import Call
+from tests.sdk.real_server import Server
 
 
 @pytest.mark.parametrize(
@@ -45,3 +48,15 @@ def test_message_adds_only_causes_that_the_detail_lacks(
     kind: type[ApiError], fields: dict[str, object], message: str
 ) -> None:
     assert str(kind(Problem("slug", 409, detail="No.", fields=fields))) == message
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("query", "body"), [("", {"later": 1}), ("?later=1", {})])
+def test_unknown_field_names_the_order_of_upgrades(
+    real_server: Server, query: str, body: dict[str, int]
+) -> None:
+    request = Request(method="POST", path=f"/api/v1/agents/me/inbox/claim{query}", body=body)
+    with real_server.agent().client() as client, pytest.raises(ValidationFailed) as caught:
+        client.perform(Call(request, parse_json_body))
+    assert "the server is older than this SDK. Upgrade the server first" in str(caught.value)
+    assert "spelling" not in str(caught.value)

@@ -12,6 +12,7 @@ import {
   Overloaded,
   TurnConflict,
   UnexpectedResponse,
+  ValidationFailed,
   VersionConflict,
 } from "restante-agent";
 
@@ -94,4 +95,11 @@ test("a proxy that responds 413 to everything does not make a large result too l
     await client.ack(eventId, 1, { result: "x".repeat(5000) });
     assert.equal(inbox.row(eventId).status, "completed");
   }
+});
+
+test("an unknown field names the order of upgrades", () => {
+  const errors = [{ pointer: "/later", detail: "is not a known field. Check its spelling or remove it." }];
+  const { message } = new ValidationFailed({ status: 422, fields: { errors } });
+  assert.match(message, /\/later .* the server is older than this SDK. Upgrade the server first/);
+  assert.doesNotMatch(message, /spelling/);
 });
