@@ -71,6 +71,7 @@ class RestanteWorker(GeventWorker):
         # A failure here stops the server. After this point, gunicorn would restart workers forever.
         self.runtime = self.app.make_runtime()
         self.connections = self.app.make_connections()
+        self._requests: set[Any] = set()
         self.runtime.start()
 
     def run(self) -> None:
@@ -102,12 +103,16 @@ class RestanteWorker(GeventWorker):
         # HTTP/1.1 requires a Host header (RFC 9112, section 3.2), but gunicorn does not check.
         if req.version == (1, 1) and all(name != "HOST" for name, _ in req.headers):
             raise InvalidHeader("HOST", req=req)
+        # A proxy must stop reusing its connections before they close, because it cannot retry a POST.
+        req.must_close = self._is_draining or req.must_close
+        self._requests.add(req)
         raw_body = req.body
         body = req.body = DeadlineBody(raw_body)
         buffered = BufferedSocket(sock, req.headers)
         try:
             super().handle_request(listener_name, req, buffered, addr)
         finally:
+            self._requests.discard(req)
             buffered.flush()
         sock.has_response = True
         if not body.discard():
@@ -122,11 +127,13 @@ class RestanteWorker(GeventWorker):
         # A signal handler must not block, so use a greenlet, as gunicorn does for SIGQUIT.
         if not self._is_draining:
             self._is_draining = True
-            gevent.spawn(self._drain)
+            gevent.spawn(self._drain).link(lambda _: self._close_idle_connections())
 
     def _drain(self) -> None:
         streams, hub = self.runtime.streams, self.runtime.hub
         hub.drain()
+        for request in self._requests:
+            request.force_close()
         started_at = time.monotonic()
         remaining = streams.all()
         random.shuffle(remaining)
@@ -146,7 +153,13 @@ class RestanteWorker(GeventWorker):
         for stream in streams.all():
             stream.hang_up()
         self.alive = False
-        # Idle keep-alive connections would delay the exit until they time out.
-        for connection in self.connections.all:
-            if connection.has_response or not connection.has_request:
+
+    def _close_idle_connections(self) -> None:
+        """Keep idle connections from delaying the exit. A new one gets time to send its request."""
+        earlier: set[ClientConnection] = set()
+        while True:
+            idle = {c for c in self.connections.all if c.has_response or not c.has_request}
+            for connection in idle & earlier:
                 connection.hang_up(socket.SHUT_RD)
+            earlier = idle
+            gevent.sleep(SLICE_SECONDS)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import socket
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 from testkit.processes import Process
@@ -43,3 +46,22 @@ def test_sigterm_without_streams_exits_cleanly(deploy: SetUp) -> None:
     deployment = deploy()
     deployment.publish()
     assert deployment.served.stop() == 0
+
+
+def test_request_that_outlasts_draining_does_not_keep_its_connection(deploy: SetUp) -> None:
+    """A proxy's idle connection would delay the exit, and so the start of the next server."""
+    served = deploy().served
+    with closing(HTTPConnection("127.0.0.1", served.port, timeout=PATIENCE_SECONDS)) as connection:
+        headers = {"Content-Type": "application/x-www-form-urlencoded", "Content-Length": "3"}
+        connection.request("POST", "/oauth/token", headers=headers)
+        assert served.is_ready()
+        served.process.popen.terminate()
+        wait_until(lambda: not _is_listening(served.port), "the port to close")
+        connection.send(b"a=b")
+        assert connection.getresponse().getheader("Connection") == "close"
+        assert served.process.popen.wait(PATIENCE_SECONDS) == 0
+
+
+def _is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0

@@ -8,11 +8,14 @@ import json
 import ssl
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 from urllib.parse import urlsplit
+from uuid import uuid4
 
+import httpx
 import pytest
 import trustme
 
@@ -71,6 +74,7 @@ class Echo(BaseHTTPRequestHandler):
     """Respond with the request's path and headers."""
 
     protocol_version = "HTTP/1.1"
+    posted: ClassVar[list[bytes]] = []
 
     def do_GET(self) -> None:
         echoed = json.dumps({"path": self.path, "fields": dict(self.headers)}).encode()
@@ -78,6 +82,11 @@ class Echo(BaseHTTPRequestHandler):
         self.send_header("Content-Length", str(len(echoed)))
         self.end_headers()
         self.wfile.write(echoed)
+
+    def do_POST(self) -> None:
+        """Take the request, and end like a server that crashes before its response."""
+        self.posted.append(self.rfile.read(int(self.headers["Content-Length"])))
+        self.close_connection = True
 
     def log_message(self, *args: object) -> None:
         pass
@@ -127,6 +136,15 @@ def test_proxy_preserves_path_and_overwrites_forwarded_headers(
     assert fields["x-forwarded-host"] == f"localhost:{proxy.port}"
     for inside in ("/metrics", "/health/ready"):
         assert get(proxy.url, inside, tls)[0] == 404
+
+
+def test_proxy_never_repeats_a_post_that_was_sent(
+    start_proxy: Callable[..., Proxy], echo: str, tls: ssl.SSLContext
+) -> None:
+    proxy, body = start_proxy(echo), uuid4().bytes
+    wait_until(lambda: get(proxy.url, "/", tls)[0] == 200, "the proxy has found it")
+    response = httpx.post(proxy.url, content=body, verify=tls, trust_env=False, timeout=60)
+    assert (response.status_code, Echo.posted.count(body)) == (502, 1)
 
 
 @pytest.fixture(scope="module")
@@ -205,6 +223,50 @@ def test_inbound_webhook_works_through_proxy(
     signature = hmac.digest(SECRET.encode(), largest, "sha256").hex()
     assert github.deliver("push", largest, f"sha256={signature}") == 200
     assert github.count("accepted") == accepted + 2
+
+
+@pytest.mark.timeout(240, func_only=True)
+def test_deliveries_wait_for_a_server_that_restarts(
+    start_proxy: Callable[..., Proxy],
+    server_and_port: tuple[Deployment, int],
+    tls: ssl.SSLContext,
+    github: GitHub,
+) -> None:
+    def deliver() -> int:
+        body = json.dumps({"zen": uuid4().hex}).encode()
+        signature = hmac.digest(SECRET.encode(), body, "sha256").hex()
+        return github.deliver("ping", body, f"sha256={signature}")
+
+    def wait_for_deliveries(count: int) -> None:
+        total = len(sent) + count
+        wait_until(lambda: len(sent) >= total, "more deliveries")
+
+    def restart() -> None:
+        wait_for_deliveries(2)
+        assert one.served.stop() == 0
+        wait_for_deliveries(2)
+        one.served.restart()
+        wait_for_deliveries(4)
+
+    one, port = server_and_port
+    proxy = start_proxy(urlsplit(one.served.url).netloc, port)
+    wait_until(lambda: get(proxy.url, "/problems", tls)[0] == 200, "the proxy has found it")
+    for agent in [
+        one.add_agent(uuid4().hex) for _ in range(5)
+    ] * 8:  # Draining takes its full time.
+        one.listen(agent=agent).wait_for("ready")
+    accepted, duplicates = github.count("accepted"), github.count("duplicate")
+    sent: list[Future[int]] = []
+    with ThreadPoolExecutor(100) as pool:
+        restarted = pool.submit(restart)
+        while not wait([restarted], 0.5).done:
+            sent.append(pool.submit(deliver))
+    restarted.result()
+    assert [delivery.result() for delivery in sent] == [200] * len(sent)
+    assert (github.count("accepted"), github.count("duplicate")) == (
+        accepted + len(sent),
+        duplicates,
+    )
 
 
 @pytest.mark.parametrize("kind", [Nginx, HAProxy], indirect=True)

@@ -41,7 +41,7 @@ class DrainingWorker:
             )
         self.worker = object.__new__(RestanteWorker)
         self.worker.runtime = SimpleNamespace(streams=self.streams, hub=self.streams.hub)
-        self.worker.connections, self.worker.alive = SimpleNamespace(all=()), True
+        self.worker._requests, self.worker.alive = set(), True
 
     def sleep(self, seconds: float) -> None:
         ending = [stream for stream in self.streams.all() if stream.ending is not None]
