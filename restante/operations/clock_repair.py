@@ -35,16 +35,17 @@ from restante.storage.tables.notifications import node
 from restante.storage.tables.quarantine import event_history, triage_job
 from restante.storage.tables.stats import commit_mark, sample, tenant_history
 from restante.storage.tables.webhooks import callback, callback_challenge
+from restante.webhooks import delivery
 from restante.webhooks.approval import RECHALLENGE_INTERVAL
-from restante.webhooks.delivery import MAX_FAILING_TIME
 
 BATCH_SIZE = 200
 
 MAX_LEAD_SECONDS: dict[Column[Any], Any] = {
     assignment.c.due_at: func.coalesce(assignment.c.unread_ms, 0) / 1000,
     callback.c.challenge_due_at: RECHALLENGE_INTERVAL.total_seconds(),
-    # After a failure, the receiver can ask for a long pause with Retry-After.
-    callback.c.due_at: case((callback.c.failures > 0, MAX_FAILING_TIME.total_seconds()), else_=0),
+    callback.c.due_at: case(
+        (callback.c.failures > 0, delivery.MAX_BACKOFF.total_seconds()), else_=0
+    ),
     callback.c.manual_limit_resets_at: HOUR.total_seconds(),
     callback_challenge.c.sent_at: 0,
     commit_mark.c.marked_at: 0,

@@ -58,12 +58,14 @@ class ChallengeResult:
         endpoint: The endpoint that responded, if the challenge passed.
         note: Details of a network failure, for platform operators only.
         cause: The kind of network failure. It is discarded unless the callback is approved.
+        is_down: Whether the status is one that a proxy returns for an endpoint that is down.
     """
 
     reason: ChallengeFailure | None
     endpoint: VerifiedEndpoint | None = None
     note: str | None = None
     cause: NetworkCause | None = None
+    is_down: bool = False
 
 
 def record_challenge(
@@ -91,7 +93,7 @@ def record_challenge(
     row = (
         _values_after_pass(before, result, now)
         if reason is None
-        else _values_after_failure(session, before, reason, now)
+        else _values_after_failure(session, before, reason, now, is_down=result.is_down)
     )
     cause = result.cause if before.is_approved else None
     update_callback(session, before.id, challenge_ends_at=None, challenge_cause=cause, **row)
@@ -130,19 +132,16 @@ def _values_after_pass(before: Callback, result: ChallengeResult, now: datetime)
 
 
 def _values_after_failure(
-    session: Session, before: Callback, reason: ChallengeFailure, now: datetime
+    session: Session, before: Callback, reason: ChallengeFailure, now: datetime, *, is_down: bool
 ) -> dict[str, Any]:
     status = before.status_after(CallbackTransition.CHALLENGE_FAILED)
     since = before.challenge_failing_since
     is_first = since is None or since <= now - CHALLENGE_FAILURE_WINDOW
     failures = 1 if is_first else before.challenge_failures + 1
-    row: dict[str, Any] = {
-        "status": status.value,
-        "challenge_reason": reason.value,
-        "challenge_failures": failures,
-        "challenge_failing_since": now if is_first else since,
-    }
-    if status is Status.ACTIVE and failures >= MAX_CHALLENGE_FAILURES:
+    row: dict[str, Any] = {"status": status.value, "challenge_reason": reason.value}
+    if is_wrong := not is_down and reason is not ChallengeFailure.UNREACHABLE:
+        row.update(challenge_failures=failures, challenge_failing_since=now if is_first else since)
+    if status is Status.ACTIVE and is_wrong and failures >= MAX_CHALLENGE_FAILURES:
         explanation = f"{failures} challenges failed within an hour (last failure: {reason})"
         row |= prepare_suspension(session, before, explanation, now)
     elif status is Status.ACTIVE:

@@ -38,9 +38,6 @@ from restante.storage.tables.webhooks import callback, callback_attempt
 from restante.webhooks import callbacks
 from restante.webhooks.circuit_breaker import CIRCUIT_TRANSITIONS, Circuit, CircuitEvent
 from restante.webhooks.delivery import (
-    MAX_DELIVERY_FAILURES,
-    MAX_FAILING_TIME,
-    TOLERATED_OUTAGE,
     Delivery,
     DeliveryOutcome,
     DeliveryResult,
@@ -212,40 +209,28 @@ def _apply_result_to_callback(
     duration = {"last_duration_ms": round(result.seconds * 1000)}
     circuit = Circuit(row.circuit)
     if result.outcome is DeliveryOutcome.GONE:
-        return duration | _suspend_and_audit(session, lease, "the endpoint returned 410 Gone", now)
+        hook, reason = lease.callback, "the endpoint returned 410 Gone"
+        record(
+            session, hook.tenant_id, SERVER, Action.CALLBACK_SUSPEND, hook.public_id, reason=reason
+        )
+        return duration | prepare_suspension(session, hook, reason, now)
     if result.outcome in (DeliveryOutcome.FAILED, DeliveryOutcome.BLOCKED):
-        failures, since = row.failures + 1, row.failing_since or now
-        values: dict[str, Any] = {
-            "failures": failures,
-            "failing_since": since,
+        # Wait until the released event is claimable again, so that it is sent first.
+        delay = max(compute_backoff(row.failures + 1, result.retry_after), RELEASE_DELAY)
+        return {
+            "failures": row.failures + 1,
+            "failing_since": row.failing_since or now,
             "circuit": CIRCUIT_TRANSITIONS[circuit, CircuitEvent.FAILED].value,
             "concurrency": 1,
+            "due_at": now + delay,
+            "lease_generation": row.lease_generation + 1,
             **duration,
         }
-        if failures >= MAX_DELIVERY_FAILURES:
-            reason = f"{failures} consecutive deliveries failed"
-            return values | _suspend_and_audit(session, lease, reason, now)
-        if since <= now - MAX_FAILING_TIME:
-            reason = "no delivery has succeeded for 24 hours"
-            return values | _suspend_and_audit(session, lease, reason, now)
-        # Wait until the released event is claimable again, so that it is sent first.
-        delay = max(compute_backoff(failures, result.retry_after), RELEASE_DELAY)
-        if failures == MAX_DELIVERY_FAILURES - 1:
-            delay = max(delay, since + TOLERATED_OUTAGE - now)
-        return values | {"due_at": now + delay, "lease_generation": row.lease_generation + 1}
-    values = {"failures": 0, "failing_since": None, **duration}
+    values: dict[str, Any] = {"failures": 0, "failing_since": None, **duration}
     values["circuit"] = CIRCUIT_TRANSITIONS[circuit, CircuitEvent.ANSWERED].value
     if result.outcome is DeliveryOutcome.REFUSED:
         return values | {"rejections": row.rejections + 1}
     return values | {"rejections": 0, "delivered_at": now}
-
-
-def _suspend_and_audit(
-    session: Session, lease: CallbackLease, reason: str, now: datetime
-) -> dict[str, Any]:
-    hook = lease.callback
-    record(session, hook.tenant_id, SERVER, Action.CALLBACK_SUSPEND, hook.public_id, reason=reason)
-    return prepare_suspension(session, hook, reason, now)
 
 
 @dataclass(frozen=True, slots=True)

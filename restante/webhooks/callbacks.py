@@ -47,7 +47,7 @@ class CallbackTransition(StrEnum):
     CHANGE = "change"
     APPROVE = "approve"
     REJECT = "reject"
-    SUSPEND = "suspend"  # By an administrator, repeated failures or a 410 response.
+    SUSPEND = "suspend"  # By an administrator, wrong challenge responses or a 410 response.
     RESUME = "resume"
     REMOVE = "remove"
 
@@ -62,7 +62,7 @@ STATUS_TRANSITIONS: Mapping[tuple[Status, CallbackTransition], Status] = {
     (Status.PENDING_APPROVAL, CallbackTransition.CHALLENGE_FAILED): Status.CHALLENGE_FAILED,
     (Status.PENDING_APPROVAL, CallbackTransition.APPROVE): Status.ACTIVE,
     (Status.PENDING_APPROVAL, CallbackTransition.REJECT): Status.REJECTED,
-    # One failed challenge leaves a callback active. Three within an hour suspend it.
+    # A failed challenge leaves a callback active. Three wrong answers within an hour suspend it.
     (Status.ACTIVE, CallbackTransition.CHALLENGE_PASSED): Status.ACTIVE,
     (Status.ACTIVE, CallbackTransition.CHALLENGE_FAILED): Status.ACTIVE,
     (Status.ACTIVE, CallbackTransition.SUSPEND): Status.SUSPENDED,

@@ -43,6 +43,7 @@ from restante.webhooks.challenge import (
     ChallengeFailure,
     check_response,
 )
+from restante.webhooks.delivery import DeliveryOutcome, classify_status
 from restante.webhooks.secrets import CallbackSecrets
 
 log = logging.getLogger("restante.webhooks")
@@ -213,7 +214,8 @@ class Challenger:
         endpoint = (
             None if reason is not None else describe_endpoint(self.policy, challenge.url, response)
         )
-        return approval.ChallengeResult(reason, endpoint)
+        is_down = classify_status(response.status) is DeliveryOutcome.FAILED
+        return approval.ChallengeResult(reason, endpoint, is_down=is_down)
 
     def activate(
         self, admin: Administrator, public_id: str, transition: CallbackTransition, *, reason: str

@@ -41,12 +41,9 @@ from restante.webhooks.scheduler import (
 from restante.webhooks.secrets import CallbackSecrets
 from restante.webhooks.signing import WebhookKeys
 
-MAX_BACKOFF = timedelta(minutes=15)
+MAX_BACKOFF = timedelta(minutes=14)
+"""Leaves a minute to deliver within 15 minutes of an endpoint's return."""
 BASE_BACKOFF = timedelta(seconds=2)
-MAX_DELIVERY_FAILURES = 10
-TOLERATED_OUTAGE = timedelta(minutes=10)
-"""An outage this short never suspends a callback, however short its random pauses were."""
-MAX_FAILING_TIME = timedelta(hours=24)
 _EVENT_ERROR_STATUSES = frozenset({400, 409, 413, 422})
 _SECONDS = re.compile(r"[0-9]+")
 
@@ -92,18 +89,18 @@ def compute_backoff(failures: int, requested: timedelta | None) -> timedelta:
 
 
 def parse_retry_after(response: EgressResponse, now: datetime) -> timedelta | None:
-    """Parse Retry-After (RFC 9110, section 10.2.3), capped at one day. Returns None if it is invalid."""
+    """Parse Retry-After (RFC 9110, section 10.2.3), up to `MAX_BACKOFF`. Returns None if invalid."""
     text = response.headers.get("retry-after", "").strip()
     if _SECONDS.fullmatch(text):
         digits = text.lstrip("0")
-        delay = MAX_FAILING_TIME if len(digits) > 9 else timedelta(seconds=int(digits or "0"))
+        delay = MAX_BACKOFF if len(digits) > 9 else timedelta(seconds=int(digits or "0"))
     else:
         try:
             when = parsedate_to_datetime(text)
             delay = when.astimezone(UTC).replace(tzinfo=None) - now
         except (ValueError, TypeError, OverflowError):
             return None
-    return min(max(delay, timedelta(0)), MAX_FAILING_TIME)
+    return min(max(delay, timedelta(0)), MAX_BACKOFF)
 
 
 EVENT_LEASE_SECONDS = 60

@@ -28,7 +28,6 @@ from restante.storage.transaction import Database
 from restante.webhooks import callbacks
 from restante.webhooks.attempts import insert_attempt
 from restante.webhooks.circuit_breaker import Circuit
-from restante.webhooks.delivery import MAX_DELIVERY_FAILURES
 from restante.webhooks.excerpts import store_excerpt
 from restante.webhooks.health import event_ids_of, latest_failures, load_recent_attempts
 from restante.webhooks.secrets import CallbackSecrets
@@ -146,9 +145,7 @@ def retry_now(session: Session, admin: Administrator, public_id: str) -> bool:
         return False
     _count_use(session, hook, now)
     if is_waiting:
-        # An early retry must not be the last failure, which would cut short the tolerated outage.
-        counted = min(hook.failures, MAX_DELIVERY_FAILURES - 2)
-        callbacks.update_callback(session, hook.id, due_at=now, failures=counted)
+        callbacks.update_callback(session, hook.id, due_at=now)
     admin.record(session, Action.CALLBACK_RETRY, hook.public_id)
     return True
 

@@ -136,7 +136,7 @@ def test_listed_columns_are_reset_only_if_they_are_impossible(world: World) -> N
     assert (
         home.agent.post("assignments", work | {"unread_timeout_seconds": 3600}).status_code == 201
     )
-    retry_at = database.run(database_now) + timedelta(hours=20)
+    retry_at = database.run(database_now) + timedelta(minutes=13)
     asked_to_wait = update(callback).filter_by(status="active").values(failures=1, due_at=retry_at)
     database.run(lambda s: s.execute(asked_to_wait))
     assert correct(database) == 0

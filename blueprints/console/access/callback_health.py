@@ -124,7 +124,7 @@ def describe_health(health: Health, now: datetime) -> HealthLine:
             unreachable = f"the request {CAUSES[health.challenge_cause].predicate}"
             text = f"{_CHALLENGE_SUMMARIES.get(callback.challenge_reason or '', unreachable)}."
             if callback.is_approved:
-                text += " Deliveries continue, but repeated failures suspend the webhook."
+                text += " Deliveries continue, but repeated wrong answers suspend the webhook."
         case Condition.SUSPENDED | Condition.REJECTED:
             text = full_stop(callback.status_reason or "no reason was recorded")
         case Condition.HEALTHY:

@@ -38,7 +38,6 @@ from restante.webhooks.callbacks import (
     list_for_review,
     read_callback,
 )
-from restante.webhooks.delivery import MAX_DELIVERY_FAILURES
 from restante.webhooks.diagnostics import read_attempt
 from restante.webhooks.health import load_health
 from restante.webhooks.manual import PreparedTest, prepare_test, retry_now, send_test
@@ -139,7 +138,6 @@ def _render_callback(
         history=history.items,
         more_history=history.next_token is not None,
         names=load_names(session, [entry.actor_id for entry in history.items]),
-        max_failures=MAX_DELIVERY_FAILURES,
         next_pending_id=_next_pending_id(session, callback),
         max_reason_length=MAX_REASON_LENGTH,
         secret=secret,

@@ -13,6 +13,7 @@ from tests.blueprints.support.callbacks import (
     problem,
     register,
     registered,
+    right,
 )
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
 
@@ -141,20 +142,23 @@ def test_changing_the_mode_requires_a_new_approval(
     assert (changed["status"], changed["approved_at"]) == ("pending_approval", None)
 
 
-def test_three_failed_challenges_in_an_hour_suspend_the_callback(
-    world: World, fake_receiver: FakeReceiver, webhook_agent: Caller, admin: Caller
+@pytest.mark.parametrize("status", [200, 204, 410])
+def test_only_three_wrong_answers_to_challenges_suspend_the_callback(
+    fake_receiver: FakeReceiver, webhook_agent: Caller, admin: Caller, status: int
 ) -> None:
     callback_id = registered(webhook_agent)
     decided(admin, callback_id, "approve")
-    fake_receiver.receiver.failing = FailureCause.CONNECT
+    receiver = fake_receiver.receiver
     path = f"A/callbacks/{callback_id}"
     seen = []
-    for _ in range(3):
-        assert webhook_agent.post(f"{path}/challenge").json["reason"] == "unreachable"
+    for code in (None, 404, 502, status, status, status):
+        receiver.failing = None if code else FailureCause.CONNECT
+        receiver.answering = lambda _, code=code: http(b"", status=code)
+        assert webhook_agent.post(f"{path}/challenge").json["reason"]
         seen.append(webhook_agent.get(path).json["status"])
-    assert seen == ["active", "active", "suspended"]
+    assert seen == ["active"] * 5 + ["suspended"]
     assert "3 challenges" in webhook_agent.get(path).json["status_reason"]
-    fake_receiver.receiver.failing = None
+    receiver.answering = right()
     assert webhook_agent.post(f"{path}/challenge").json["status"] == "suspended"
     assert decided(admin, callback_id, "resume").json["status"] == "active"
 

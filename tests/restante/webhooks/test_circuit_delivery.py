@@ -11,7 +11,7 @@ import pytest
 from restante.egress.errors import FailureCause
 from restante.errors import Overloaded
 from restante.session import Session
-from restante.webhooks.callbacks import Callback, CallbackMode, CallbackTransition
+from restante.webhooks.callbacks import CallbackMode, CallbackTransition
 from restante.webhooks.delivery import Delivery
 from restante.webhooks.relay import LeaseProgress
 from restante.webhooks.scheduler import Capacity
@@ -66,20 +66,19 @@ def server_events(inbox: AgentInbox) -> list[dict[str, Any]]:
     return [event for event in events if event["producer"]["kind"] == "server"]
 
 
-def suspend(hooks: Hooks, one: Callback) -> None:
-    hooks.receiver.failing = FailureCause.CONNECT
-    for _ in range(10):
-        pass_time(hooks.database, 2)
-        hooks.make_due(one)
-        assert hooks.pass_once() == 1
-    hooks.receiver.failing = None
+def suspend(hooks: Hooks) -> None:
+    answering = hooks.receiver.answering
+    answers(hooks, 410)
+    assert hooks.pass_once() == 1
+    hooks.receiver.answering = answering
+    hooks.receiver.requests.clear()
 
 
 def test_recovery_delivers_in_order_with_slow_start(hooks: Hooks, inbox: AgentInbox) -> None:
     callback = hooks.active(inbox)
     for _ in range(20):
         inbox.publish()
-    suspend(hooks, callback)
+    suspend(hooks)
     assert hooks.receiver.requests == []
     hooks.decide(callback, CallbackTransition.RESUME)
     assert hooks.row(callback).concurrency == 1
@@ -166,14 +165,14 @@ def test_suspension_event_is_published_in_the_same_transaction(
 ) -> None:
     callback = hooks.active(inbox, projects=["q"])
     inbox.publish(project="q")
-    suspend(hooks, callback)
+    suspend(hooks)
     (event,) = server_events(inbox)
     at = event["payload"].pop("at")
     assert event["payload"] == {
         "type": "callback_suspended",
         "callback_id": callback.public_id,
         "mode": "deliver",
-        "reason": "10 consecutive deliveries failed",
+        "reason": "the endpoint returned 410 Gone",
     }
     assert (event["type"], event["project"], event["status"]) == (
         "callback_suspended",

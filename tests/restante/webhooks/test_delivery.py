@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from itertools import cycle, islice
 
 import orjson
 import pytest
@@ -147,23 +148,35 @@ def test_transport_failure_counts_only_against_the_callback(
     assert hooks.pass_once() == 0 or hooks.row(callback).failures == 2
 
 
-def test_ten_transport_failures_in_a_row_suspend_and_events_wait_for_pull(
-    hooks: Hooks, inbox: AgentInbox
+@pytest.mark.parametrize("mode", CallbackMode)
+@pytest.mark.parametrize("hours", [3, pytest.param(64, marks=pytest.mark.slow)])
+def test_endpoint_gets_its_events_within_15_minutes_after_an_outage(
+    hooks: Hooks, inbox: AgentInbox, mode: CallbackMode, hours: int
 ) -> None:
-    inbox.publish()
-    callback = hooks.active(inbox)
-    hooks.receiver.failing = FailureCause.CONNECT
-    for _ in range(10):
-        pass_time(hooks.database, 2)
-        hooks.make_due(callback)
-        assert hooks.pass_once() == 1
-    there = hooks.now(callback)
-    assert (there.status, there.failures) == ("suspended", 10)
-    assert "10 consecutive deliveries" in (there.status_reason or "")
-    pass_time(hooks.database, 2)
-    assert states(inbox) == [("pending", 0)]
-    assert len(inbox.claim(limit=1).events) == 1
-    assert hooks.pass_once() == 0
+    callback, relay = hooks.active(inbox, mode=mode), hooks.relay()
+    pass_time(hooks.database, days=3)  # The periodic challenge falls into the outage.
+    for key in (None, "k", None, "k"):
+        inbox.publish(ordering_key=key)
+    challenges = 0
+    for fault in islice(cycle([502, 404, *FailureCause]), hours * 4):
+        hooks.receiver.failing = fault if isinstance(fault, FailureCause) else None
+        answers(hooks, 404 if fault == 404 else 502, "Retry-After: 86400\r\n")
+        challenges += relay.challenge_due(limit=5)
+        assert hooks.pass_once(relay) == 1
+        pass_time(hooks.database, 15 * 60)
+    assert challenges >= hours * 2
+    assert states(inbox) == [("pending", 0)] * 4
+
+    hooks.receiver.failing = None
+    hooks.receiver.requests.clear()
+    answers(hooks, 200)
+    hooks.pass_once(relay)
+    if mode is CallbackMode.DELIVER:
+        assert [body["sequence_number"] for body in hooks.receiver.bodies] == [1, 2, 3, 4]
+        assert states(inbox) == [("completed", 1)] * 4
+    else:
+        assert [body["cursor_hint"] for body in hooks.receiver.bodies] == [4]
+    assert (hooks.now(callback).status, hooks.now(callback).failures) == ("active", 0)
 
 
 def test_success_resets_the_failure_count(hooks: Hooks, inbox: AgentInbox) -> None:
@@ -177,17 +190,6 @@ def test_success_resets_the_failure_count(hooks: Hooks, inbox: AgentInbox) -> No
     hooks.make_due(callback)
     assert hooks.pass_once() == 1
     assert hooks.now(callback).failures == 0
-
-
-def test_a_day_of_failures_suspends(hooks: Hooks, inbox: AgentInbox) -> None:
-    inbox.publish()
-    callback = hooks.active(inbox)
-    answers(hooks, 500)
-    hooks.pass_once()
-    pass_time(hooks.database, days=1, seconds=1)
-    hooks.make_due(callback)
-    assert hooks.pass_once() == 1
-    assert "24 hours" in (hooks.now(callback).status_reason or "")
 
 
 def test_410_suspends_immediately_and_releases_the_event(hooks: Hooks, inbox: AgentInbox) -> None:

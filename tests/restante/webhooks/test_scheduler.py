@@ -85,7 +85,7 @@ def test_active_callback_is_rechallenged_after_three_days(hooks: Hooks, inbox: A
     assert hooks.now(callback).status == "active"
     assert relay.challenge_due(limit=5) == 0
     pass_time(hooks.database, days=3, seconds=1)
-    answers(hooks, 500)
+    answers(hooks, 200)  # Without the response to the challenge.
     for _ in range(3):
         assert relay.challenge_due(limit=5) == 1
         pass_time(hooks.database, 20 * 60)

@@ -150,17 +150,6 @@ def test_retry_now_leaves_a_running_lease_alone(setup: CallbackSetup) -> None:
     assert relay.run_lease(lease) == 1
 
 
-def test_failed_manual_retry_does_not_suspend_the_webhook(setup: CallbackSetup) -> None:
-    callback_id = setup.approve_new()
-    setup.publish()
-    setup.respond_with(502)
-    run_relay_once(setup.outside)
-    update_callbacks(setup.world, failures=9)
-    setup.does(callback_id, "retry")
-    assert run_relay_once(setup.outside) == 1
-    assert setup.row(callback_id).status == "active"
-
-
 def test_sdk_passes_an_event_with_the_test_type_to_the_handler(setup: CallbackSetup) -> None:
     setup.approve_new()
     setup.publish(type="callback_test")
