@@ -19,7 +19,7 @@ from blueprints.api.problems import BodyTooLarge, MalformedJson
 from restante import errors
 from restante.inbox.publishing.publication import serialize_published
 from restante.instrumentation import EngineMetric, Measurement
-from restante.sources.body import END_BYTES, MAX_BODY_BYTES, START_BYTES, DeliveryBody
+from restante.sources.body import END_BYTES, FORM_PREFIX, MAX_BODY_BYTES, START_BYTES, DeliveryBody
 from restante.sources.counts import Outcome
 from restante.sources.delivery import describe_delivery
 from restante.sources.manage import load_receiving_source
@@ -72,7 +72,9 @@ def _verify(source_id: bytes) -> _VerifiedRequest:
 
     state = app_state()
     limit = state.settings.payload_limit_bytes
-    kept = START_BYTES if (request.content_length or 0) > limit else max(START_BYTES, limit)
+    is_form = request.mimetype == "application/x-www-form-urlencoded"
+    largest = 3 * limit + len(FORM_PREFIX) if is_form else limit  # A form encodes a byte as %XX.
+    kept = START_BYTES if (request.content_length or 0) > largest else max(START_BYTES, largest)
     # Only our own gunicorn worker has this method.
     if stream_body := getattr(request.environ.get("gunicorn.socket"), "stream_body", None):
         stream_body(kept + END_BYTES)
@@ -82,7 +84,7 @@ def _verify(source_id: bytes) -> _VerifiedRequest:
     if request.content_length is None or request.content_length > END_BYTES:
         load().start_check(headers)  # Reject early. A small body costs less than this extra lookup.
         end_turn()
-    body = DeliveryBody(next(pieces, b""), limit, pace)
+    body = DeliveryBody(next(pieces, b""), limit, pace, is_form=is_form)
     verifier = load()
     check = verifier.start_check(headers)
     check.update(body.start)

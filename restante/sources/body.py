@@ -9,11 +9,12 @@ from __future__ import annotations
 import hashlib
 import json
 import re
+from base64 import b64encode
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property
 from typing import Any
-from urllib.parse import unquote_to_bytes
+from urllib.parse import parse_qs, unquote_to_bytes
 
 import orjson
 from jsonpointer import JsonPointer, JsonPointerException
@@ -28,6 +29,10 @@ END_BYTES = 64 * 1024
 HEAD_BYTES = 16 * 1024
 """How much of the body a truncated payload quotes."""
 
+FORM_PREFIX = b"payload="
+"""Starts the form in which GitHub and Slack can wrap their JSON."""
+
+_MAX_FORM_FIELDS = 10_000
 _TOKENS_PER_PACE = 1_000
 _REVERSED_TOKEN = re.compile(rb'"(?>[^"]++|"\\)*+"?|[\[\]{},]')
 """Matches a string, bracket or comma in JSON text that is read backwards."""
@@ -37,15 +42,21 @@ class DeliveryBody:
     """A request body. Nothing is parsed until it is used, so a forged body is only hashed.
 
     Args:
-        start: The whole body if it has at most `payload_limit` bytes. Otherwise, its start.
+        start: The whole body if it may fit into a payload. Otherwise, its start.
         payload_limit: The size of the largest payload, in bytes.
         pace: Called often during a search, so that a server can run other requests.
+        is_form: Whether the sender has declared the body a URL-encoded form.
     """
 
     def __init__(
-        self, start: bytes, payload_limit: int, pace: Callable[[], None] = lambda: None
+        self,
+        start: bytes,
+        payload_limit: int,
+        pace: Callable[[], None] = lambda: None,
+        *,
+        is_form: bool = False,
     ) -> None:
-        self._pace = pace
+        self._pace, self._is_form = pace, is_form
         self.start, self._end, self._limit = start, start[-END_BYTES:], payload_limit
         self.size, self.sha256 = len(start), hashlib.sha256(start)
 
@@ -55,41 +66,54 @@ class DeliveryBody:
         self.sha256.update(piece)
         self._end = (self._end + piece)[-END_BYTES:]
 
-    @cached_property
-    def _json(self) -> bytes:
-        """The start of the body, without the form in which GitHub and Slack can wrap their JSON."""
-        if not self.start.startswith(b"payload="):
-            return self.start
-        return unquote_to_bytes(self.start.removeprefix(b"payload=").replace(b"+", b" "))
+    def _decode(self, part: bytes) -> bytes:
+        if not self.start.startswith(FORM_PREFIX):
+            return part
+        return unquote_to_bytes(part.removeprefix(FORM_PREFIX).replace(b"+", b" "))
 
     @cached_property
-    def _content(self) -> dict[str, Any] | None:
-        """The parsed body, or None if it cannot be a payload."""
+    def _json(self) -> bytes:
+        return self._decode(self.start)
+
+    @cached_property
+    def _payload(self) -> bytes | None:
+        """The whole body as a JSON object, or None if the body is too large."""
+        if self.size > len(self.start):
+            return None
         with suppress(orjson.JSONDecodeError):
-            content = orjson.loads(self._json) if self.size <= self._limit else None
-            if isinstance(content, dict) and find_end(self._json.lstrip()):
-                return content
-        return None
+            kind = type(orjson.loads(self._json)) if len(self._json) <= self._limit else None
+            payload = b'{"items":%b}' % self._json if kind is list else self._json
+            if kind in (dict, list) and find_end(payload.lstrip()):
+                return payload
+        with suppress(ValueError):
+            text = self.start.decode()
+            payload = orjson.dumps((self._is_form and _parse_form(text)) or {"text": text})
+            # Escapes do not count against the limit, unless they show that the body is not text.
+            if min(self.size, len(payload)) <= self._limit and len(payload) <= 2 * self._limit:
+                return payload
+        return b'{"base64":"%b"}' % b64encode(self.start) if self.size <= self._limit else None
+
+    @cached_property
+    def _content(self) -> Any:
+        return orjson.loads(self._payload or b"null")
 
     @property
     def is_partly_read(self) -> bool:
         """Whether the body can have fields that `find` does not see."""
-        return self._content is None and self.size > START_BYTES
+        return self._payload is None and self.size > START_BYTES
 
     def explain_truncation(self) -> str:
         """Return a note for the operator if the body cannot be a payload, or else empty text."""
-        if self._content is not None:
+        if self._payload is not None:
             return ""
-        if self.size > self._limit:
-            return f" (truncated: {self.size:,} bytes exceed RESTANTE_PAYLOAD_LIMIT_BYTES)"
-        return f" (truncated: send application/json, as an object of up to {MAX_DEPTH} levels)"
+        return f" (truncated: {self.size:,} bytes exceed RESTANTE_PAYLOAD_LIMIT_BYTES)"
 
     def build_payload(self) -> bytes:
         """Return the body's JSON, or a description of it if it cannot be a payload."""
-        if self._content is not None:
-            return self._json
+        if self._payload is not None:
+            return self._payload
         # Escaping makes up to six bytes of one, and the other fields take less than 150.
-        head = self.start[: min(HEAD_BYTES, (self._limit - 150) // 6)].decode(errors="replace")
+        head = self._json[: min(HEAD_BYTES, (self._limit - 150) // 6)].decode(errors="replace")
         digest = self.sha256.hexdigest()
         return orjson.dumps({"truncated": True, "bytes": self.size, "sha256": digest, "head": head})
 
@@ -101,21 +125,21 @@ class DeliveryBody:
     def find(self, pointer: str, *, numbers_as_text: bool = False) -> object:
         """Return the scalar at a JSON Pointer, or None. A number as text keeps all its digits."""
         path = JsonPointer(pointer)
-        value: Any = self._content
         with suppress(JsonPointerException, ValueError):
-            if value is None:
+            value = _walk(self._content, path)
+            if value is None and self._payload is not self._json:
                 scalar = orjson.loads(token := self._find_token(path.parts))
                 return token if numbers_as_text and type(scalar) in (int, float) else scalar
-            value = _walk(value, path)
             if numbers_as_text and type(value) in (int, float):
-                return _walk(json.loads(self._json, parse_int=str, parse_float=str), path)
+                return _walk(json.loads(self.build_payload(), parse_int=str, parse_float=str), path)
             return value
         return None
 
     @cached_property
     def _edges(self) -> tuple[bytes, bytes]:
         # A number at the cut may be incomplete.
-        return self._json[:START_BYTES].rstrip(b"0123456789.eE+-"), _extract_last_members(self._end)
+        start = self._json[:START_BYTES].rstrip(b"0123456789.eE+-")
+        return start, _extract_last_members(self._decode(self._end))
 
     def _find_token(self, parts: list[str]) -> str:
         """Search the start and the end of a body that may be cut or invalid."""
@@ -132,6 +156,21 @@ class DeliveryBody:
                 if len(path) == len(parts) and list(map(str, path)) == parts:
                     return token
         return "null"
+
+
+def _parse_form(text: str) -> dict[str, Any] | None:
+    """Return a form's fields, or None for other text, which `curl -d` also declares a form."""
+    with suppress(ValueError):
+        fields = parse_qs(
+            text,
+            keep_blank_values=True,
+            strict_parsing=True,
+            errors="strict",
+            max_num_fields=_MAX_FORM_FIELDS,
+        )
+        if not re.search(r'(?:^|&)[^=&]*[\s"]', text):
+            return {name: found if found[1:] else found[0] for name, found in fields.items()}
+    return None
 
 
 def _walk(value: Any, path: JsonPointer) -> object:

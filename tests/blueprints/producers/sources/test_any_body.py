@@ -6,6 +6,7 @@ import gzip
 import hashlib
 import json
 import tracemalloc
+from base64 import b64encode
 from collections.abc import Callable
 from typing import Any
 from urllib.parse import urlencode
@@ -71,23 +72,53 @@ def test_largest_body_is_verified_without_being_held(
 
 
 @pytest.mark.parametrize("scheme", SCHEMES)
-def test_body_that_is_no_json_object_is_described(world: World, alice: Caller, scheme: str) -> None:
+def test_body_that_is_no_json_object_is_kept(world: World, alice: Caller, scheme: str) -> None:
     sender = create_sender(world, scheme, ordering_key_pointer="/a")
-    bodies = [b"", b"null", b"[]", b'"x"', b"{", b"{}{}", b'{"a": NaN}', b'{"a": 1e999}', b"\0"]
+    bodies = [b"", b"null", b'"x"', b"{", b"{}{}", b'{"a": NaN}', b'{"a": 1e999}', b"\0"]
     bodies += [b'{"a": "\\ud800", "id": "\\ud800"}', b"\xef\xbb\xbf{}", b"[" * 100_000, b"a=1"]
-    bodies += [b' {"a":' + b"[" * 64 + b"]" * 64 + b"}", b"{}".ljust(LIMIT + 1)]
+    bodies += [b' {"a":' + b"[" * 64 + b"]" * 64 + b"}", b"line\n" * (LIMIT // 5)]
+    payloads = [{"text": body.decode()} for body in bodies]
     if scheme == "github":  # The other providers' libraries sign only text.
-        bodies += [b'{"a": "\xff"}', "{}".encode("utf-16"), gzip.compress(b"{}")]
+        bodies += [b'{"a": "\xff"}', "{}".encode("utf-16"), gzip.compress(b"{}"), b"\1" * LIMIT]
+        payloads += [{"base64": b64encode(body).decode()} for body in bodies[-4:]]
     for body in bodies:
         assert sender.deliver(body, {"Content-Type": "", "Content-Encoding": "gzip"}) == "accepted"
-    for event, body in zip(read_events(alice), bodies, strict=True):
-        assert_describes(event["payload"], body)
+    assert [event["payload"] for event in read_events(alice)] == payloads
+
+
+def test_array_becomes_items(world: World, alice: Caller) -> None:
+    items = [{"id": number, "text": "x" * 230} for number in range(100)]
+    for pointer in ("/7/id", "/items/7/id"):
+        sender = create_sender(world, name=pointer, ordering_key_pointer=pointer)
+        sender.deliver(json.dumps(items).encode().ljust(LIMIT))
+    found = [(event["payload"], event["ordering_key"]) for event in read_events(alice)]
+    assert found == [({"items": items}, "7")] * 2
+
+
+@pytest.mark.parametrize("chunked", [False, True])
+def test_limit_applies_to_the_decoded_form(world: World, alice: Caller, *, chunked: bool) -> None:
+    sender, text = create_sender(world), "长" * (LIMIT // 3 - 20)
+    fields = {"text": text, "tag": ["a b", "c"], "empty": ""}
+    wrapped = [{"payload": f'{{"text": "{text}{more}"}}'} for more in ("", "x" * 60)]
+    for body in (
+        *(urlencode(form, doseq=True).encode() for form in (fields, *wrapped)),
+        b"5% free",
+    ):
+        headers = sender.sign(body) | {"Content-Type": "application/x-www-form-urlencoded"}
+        send(world, "POST", f"/in/{sender.source_id}", body, chunked=chunked, **headers)
+    form, whole, cut, plain = (event["payload"] for event in read_events(alice))
+    assert (form, whole, plain) == (fields, {"text": text}, {"text": "5% free"})
+    assert (cut["truncated"], cut["head"][:11]) == (True, '{"text": "长')
 
 
 def test_body_at_the_limits_of_a_payload_is_kept(world: World, alice: Caller) -> None:
     body = (b' {"a":' + b"[" * 63 + b"]" * 63 + b"}").ljust(LIMIT)
-    create_sender(world).deliver(body)
-    assert read_events(alice)[0]["payload"] == json.loads(body)
+    sender = create_sender(world)
+    sender.deliver(body)
+    sender.deliver(body + b" ")
+    whole, cut = read_events(alice)
+    assert whole["payload"] == json.loads(body)
+    assert_describes(cut["payload"], body + b" ")
 
 
 def test_missing_field_does_not_copy_the_body() -> None:
