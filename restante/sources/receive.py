@@ -9,12 +9,20 @@ Lock order: the delivery's keys, the rows that `publish` locks, then the source'
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from hashlib import sha256
+
+import orjson
 
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound, RecipientRefused, SourceSignatureInvalid
-from restante.inbox.publishing.idempotency import reserve_if_later, reserve_if_unused
+from restante.inbox.publishing.idempotency import (
+    lock_value,
+    reserve_if_later,
+    reserve_if_unused,
+    store_result,
+)
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish, write_events
 from restante.inbox.publishing.recipients import load_recipients
@@ -26,14 +34,14 @@ from restante.sources.counts import Outcome, add_count
 from restante.sources.delivery import UNKNOWN_TYPE, Delivery
 from restante.sources.manage import STALE_DETAIL, Source, load_receiving_source
 from restante.sources.places import Headers
-from restante.sources.schemes import SignatureCheck
+from restante.sources.schemes import Scheme, SignatureCheck
 from restante.sources.secrets import SourceSecrets, derive_hmac_keys
 from restante.sources.type_filter import matches
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, to_unix_time
 from restante.storage.transaction import RetryTransaction
 
-REPEAT_WINDOW = timedelta(minutes=5)
-"""How long equal bodies without an ID are duplicates, if their sender repeats alerts."""
+REPEAT_SECONDS = 300
+"""How long a delivery without an ID can be a duplicate of the previous one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +95,11 @@ def receive_delivery(
     detail, at = delivery.type, delivery.changed_at
     supersedes = matches(source.supersede_types, source.scheme, delivery.type, delivery.actions)
     key = delivery.ordering_key if supersedes else None
+    if source.scheme is Scheme.HMAC and _has_changed_headers(session, source, delivery, body):
+        # Its ID is as doubtful as its type, so it must not make a later delivery a duplicate.
+        delivery = replace(
+            delivery, signed=False, id=delivery.id and _hash_delivery(delivery, body)
+        )
     if delivery.challenge is not None:
         outcome = Outcome.IGNORED
     elif not _reserve_delivery(session, source, delivery, body):
@@ -114,6 +127,23 @@ def _passes_filter(source: Source, delivery: Delivery, body: DeliveryBody) -> bo
     return matches(source.types or ["*"], source.scheme, delivery.type, delivery.actions)
 
 
+def _hash_delivery(delivery: Delivery, body: DeliveryBody) -> str:
+    values = orjson.dumps([delivery.type, delivery.id, delivery.title])
+    return sha256(body.sha256.digest() + values).hexdigest()
+
+
+def _has_changed_headers(
+    session: Session, source: Source, delivery: Delivery, body: DeliveryBody
+) -> bool:
+    """Return whether the body first came with other headers, which its signature does not cover."""
+    if all(p.startswith("/") for p in (source.type_from, source.id_from, source.title_from) if p):
+        return False
+    key, digest = f"body:{body.sha256.hexdigest()}", _hash_delivery(delivery, body)
+    first: str = lock_value(session, source, key) or digest
+    store_result(session, source, key, first, latest_at=database_now(session))
+    return first != digest
+
+
 def _reserve_delivery(
     session: Session, source: Source, delivery: Delivery, body: DeliveryBody
 ) -> bool:
@@ -122,11 +152,21 @@ def _reserve_delivery(
     keys = [f"id:{delivery.id}"] if delivery.id else []
     if provider.repeats_bodies:
         if not keys:
-            return reserve_if_later(session, source, body_key, database_now(session), REPEAT_WINDOW)
+            return _replace_previous(session, source, _hash_delivery(delivery, body))
     elif provider.hmac_header or not keys:
         # An HMAC covers only the body, so a replay could change an ID in a header.
         keys.insert(0, body_key)
     return all(reserve_if_unused(session, source, key) for key in keys)
+
+
+def _replace_previous(session: Session, source: Source, digest: str) -> bool:
+    """Remember the latest delivery without an ID. Returns False if it repeats the previous one."""
+    previous, at = lock_value(session, source, "previous") or (None, 0)
+    now = database_now(session)
+    if previous == digest and abs(to_unix_time(now) - at) < REPEAT_SECONDS:
+        return False
+    store_result(session, source, "previous", (digest, to_unix_time(now)), latest_at=now)
+    return True
 
 
 def _publish(

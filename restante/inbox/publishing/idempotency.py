@@ -210,16 +210,24 @@ def reserve_if_unused(session: Session, owner: KeyOwner, key: str) -> bool:
     return True
 
 
-def reserve_if_later(
-    session: Session, owner: KeyOwner, key: str, at: datetime, gap: timedelta = timedelta()
-) -> bool:
-    """Reserve a key for the time `at`. Returns False if it has a time after `at - gap`."""
+def reserve_if_later(session: Session, owner: KeyOwner, key: str, at: datetime) -> bool:
+    """Reserve a key for the time `at`. Returns False if it has a later time."""
     row = idempotency_key.c
     wanted = [row.principal_id == owner.id, row.key_hash == hash_key(key)]
     if not reserve_if_unused(session, owner, key):
-        wanted.append(row.created_at <= at - gap)
+        wanted.append(row.created_at <= at)
     values = {"created_at": at, "expires_at": database_now(session) + _key_lifetime(session)}
     return bool(session.execute(update(idempotency_key).where(*wanted).values(values)).rowcount)
+
+
+def lock_value(session: Session, owner: KeyOwner, key: str) -> Any | None:
+    """Lock a key whose value changes, and return what `store_result` last saved, or None."""
+    if reserve_if_unused(session, owner, key):
+        return None
+    value = select(idempotency_key.c.result_ids).filter_by(
+        principal_id=owner.id, key_hash=hash_key(key)
+    )
+    return orjson.loads(session.scalar(value.with_for_update()) or b"null")
 
 
 def store_result(

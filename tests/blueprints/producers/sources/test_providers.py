@@ -105,6 +105,25 @@ def test_equal_bodies_without_an_id_are_duplicates_for_five_minutes(world: World
         world.pass_time(160)
 
 
+@pytest.mark.parametrize("scheme", ["token", "alertmanager", "grafana", "uptime_kuma", "gitlab"])
+def test_delivery_without_an_id_repeats_only_the_previous_one(world: World, scheme: str) -> None:
+    sender, states = create_sender(world, scheme), ("down", "up", "down", "down")
+    outcomes = [post(sender, {"state": state}, {"Authorization": "{token}"}) for state in states]
+    assert outcomes == [*["accepted"] * 3, "duplicate"]
+
+
+@pytest.mark.parametrize("place", ["type_from", "id_from", "title_from"])
+def test_replay_with_another_header_is_not_signed(world: World, alice: Caller, place: str) -> None:
+    sender = create_sender(world, "hmac", signature_header="X-Sig", **{place: "X-Value"})
+    # The replay must not use up the ID of the genuine delivery that follows it.
+    for order, value in ((1, "a"), (1, "b"), (2, "b")):
+        headers = {"X-Sig": "{hex}", "X-Value": value}
+        outcomes = [post(sender, {"order": order}, headers) for _ in range(2)]
+        assert outcomes == ["accepted", "duplicate"]
+        world.pass_time(160)
+    assert [event["producer"]["signed"] for event in alice.claim(limit=9)] == [True, False, True]
+
+
 def test_replay_with_another_unsigned_id_is_a_duplicate(world: World) -> None:
     sender, outcomes = create_sender(world, "linear"), []
     for body, id_ in ((1, "a"), (1, "b"), (1, ""), (2, "a"), (3, "b")):
