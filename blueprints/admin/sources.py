@@ -77,9 +77,9 @@ class SourceOptions(BaseModel):
         default=False, description="Publish a Slack app's own messages and GitHub bots' comments."
     )
     supersede_types: list[str] | None = Field(
-        default=[],
+        default_factory=list,
         description="Patterns as in `types`. A matching delivery cancels the waiting events that "
-        "match too and have the same ordering key.",
+        "match too and have the same ordering key. For a monitor, the default is its firing alerts.",
     )
     signature_header: str | None = Field(
         default=None, description="For `hmac` and `token`: the header with the signature or token."
@@ -212,7 +212,7 @@ _SOURCE_EXAMPLE: dict[str, Any] = {
 def create_source(session: Session, call: ApiRequest, body: CreateSourceRequest) -> Source:
     """Create a source."""
     caller, secrets = call.admin, app_state().source_secrets
-    fields = body.model_dump()
+    fields = body.model_dump(exclude_unset=True)
     source_id = run_once(
         session, call, lambda: manage.create_source(session, caller, secrets, **fields).public_id
     )

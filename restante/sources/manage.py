@@ -159,7 +159,7 @@ def create_source(
     """Create a source. `recipients` are agent names or public ids.
 
     `secret` can be None, because some providers issue it only after they have been given the URL.
-    `settings` are any of `_OPTIONAL_SETTINGS`.
+    `settings` are any of `_OPTIONAL_SETTINGS`, and `newest_only` (see `_expand_newest_only`).
 
     Raises:
         ValidationFailed: A field is invalid, the name is taken or the project does not exist.
@@ -171,6 +171,8 @@ def create_source(
         source_secrets.check_secret(scheme, secret)
     source_id, now = new_id(), database_now(session)
     settings |= {"name": name, "project": project, "recipients": recipients}
+    _expand_newest_only(scheme, settings, ())
+    settings.setdefault("supersede_types", scheme.provider.firing_types)
     caps.lock_tenant_row(session, admin.tenant_id)
     values = _build_values(session, admin.tenant_id, source_id, settings)
     _check_places(scheme, values)
@@ -216,6 +218,7 @@ def update_source(
     """
     _require_write_and_publish(admin)
     current, now = _find_source(session, admin, public_id, locked=True), database_now(session)
+    _expand_newest_only(current.scheme, changes, current.supersede_types)
     changed = sorted(changes)
     if "project" in changes or "recipients" in changes:
         changes.setdefault("project", current.project)
@@ -305,6 +308,16 @@ def _find_source(session: Session, admin: Administrator, public_id: str, *, lock
     if locked:
         fetch_one(session, select(source.c.source_id).where(*is_source).with_for_update())
     return _SOURCES.one(session, _SELECT.where(*is_source))
+
+
+def _expand_newest_only(scheme: Scheme, settings: dict[str, Any], current: Sequence[str]) -> None:
+    """Replace `newest_only` with the provider's pushes or alerts in `supersede_types`."""
+    if not settings.pop("newest_only", False):
+        return
+    if not (types := scheme.provider.push_types + scheme.provider.firing_types):
+        problem = f"cannot be set for {scheme}. Name the superseding types instead"
+        raise errors.ValidationFailed.at("/newest_only", problem)
+    settings["supersede_types"] = [*(settings.get("supersede_types") or current), *types]
 
 
 def _build_values(

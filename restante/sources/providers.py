@@ -29,6 +29,7 @@ class Provider:
         ordering_keys: The places of the default ordering key, likewise.
         type_names: Replacements for types that are hard to read.
         push_types: The patterns of the deliveries that make a waiting review needless.
+        firing_types: The patterns of the alerts that a monitor repeats. They supersede by default.
         issues_secret: Whether the provider chooses the secret.
         repeats_bodies: Whether different events can have equal bodies.
     """
@@ -44,6 +45,7 @@ class Provider:
     ordering_keys: tuple[str, ...] = ()
     type_names: Mapping[str, str] = field(default_factory=dict)
     push_types: tuple[str, ...] = ()
+    firing_types: tuple[str, ...] = ()
     issues_secret: bool = False
     repeats_bodies: bool = False
 
@@ -88,6 +90,7 @@ _ALERTMANAGER = Provider(
         "{/commonLabels/alertname|/alerts/0/labels/alertname|/title} ({/status})",
     ),
     ordering_keys=("/groupKey",),
+    firing_types=("firing",),
     repeats_bodies=True,
 )
 
@@ -207,6 +210,7 @@ PROVIDERS = {
         titles=("/msg",),
         ordering_keys=("monitor:{/monitor/id}",),
         type_names={"0": "down", "1": "up", "2": "pending", "3": "maintenance", "": "notice"},
+        firing_types=("down",),
         repeats_bodies=True,
     ),
     # https://docs.stripe.com/api/events/object

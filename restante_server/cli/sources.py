@@ -65,12 +65,18 @@ setting_options = base.combine_options(
         help="Of the waiting events with these types and one ordering key, keep only the newest. "
         "Repeat the option, as in pull_request.opened and pull_request.synchronize.",
     ),
+    click.option(
+        "--newest-only",
+        is_flag=True,
+        default=None,
+        help="Keep only the newest push to each pull request. Monitors do this for alerts by default.",
+    ),
     click.option("--signature-header", metavar="NAME", help=HEADER_HELP),
     click.option("--type-from", metavar="PLACE", help=PLACE_HELP.format("the event type")),
     click.option("--id-from", metavar="PLACE", help=PLACE_HELP.format("the delivery's ID")),
     click.option("--title-from", metavar="PLACE", help=PLACE_HELP.format("the event's title")),
 )
-"""The options that `create` and `update` pass on unchanged. Each is named after a field of `Source`."""
+"""The options that `create` and `update` pass on unchanged."""
 secret_option = click.option(
     "--secret-file",
     type=click.File("rb"),
@@ -215,6 +221,8 @@ def update(tenant: str, reference: str, *, revoke_old_secrets: bool, **options: 
     SOURCE is the inbound webhook's name or ID. Options that can be repeated replace the whole list.
     """
     changes = base.select_given(options)
+    if changes["no_supersede"] and "newest_only" in changes:
+        raise click.UsageError("Use either --newest-only or --no-supersede, not both.")
     for flag, field, both in (
         ("all_types", "types", "--type or --all-types"),
         ("no_supersede", "supersede_types", "--supersede-type or --no-supersede"),

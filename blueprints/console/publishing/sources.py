@@ -135,6 +135,7 @@ def create(session: Session) -> Response:
     def add(*, newest_push_only: bool, **fields: Any) -> manage.Source:
         if newest_push_only:
             fields["supersede_types"] += fields["scheme"].provider.push_types
+        fields["supersede_types"] += fields["scheme"].provider.firing_types
         return manage.create_source(session, current_user.admin, secrets, secret=secret, **fields)
 
     if (source := form.create(add)) is None:

@@ -184,3 +184,12 @@ def test_places_and_superseding_types_are_set_and_cleared(command: SourceCommand
     assert all(value in shown for value in options[1::2])
     updated = command.json("update", "hub", "--title-from", "", "--no-supersede")
     assert (updated["title_from"], updated["supersede_types"]) == (None, [])
+
+
+def test_newest_only_sets_the_types_of_the_preset(command: SourceCommand) -> None:
+    refused = command.run(*CREATE, "stripe", "--newest-only")
+    assert (refused.exit_code != 0, "superseding types" in refused.output) == (True, True)
+    types = command.json(*CREATE, "gitea", "--newest-only")["supersede_types"]
+    assert "pull_request.synchronized" in types
+    assert command.json("update", "hub", "--no-supersede")["supersede_types"] == []
+    assert command.json("update", "hub", "--newest-only")["supersede_types"] == types

@@ -113,7 +113,7 @@ def test_deliveries_are_counted_by_outcome_with_a_remedy(
         "bad_signature": "1",
         "too_large": "1",
     }
-    assert "application/json" in admin.page.one("li", id="accepted").text
+    assert "github.push" in admin.page.one("li", id="accepted").text
     assert "GitHub does not retry" in admin.page.text
     admin.get("/sources")
     assert "hub recent refusals GitHub main 2 2" in admin.page.one("tbody").text
@@ -267,3 +267,11 @@ def test_checkbox_sets_the_superseding_types_and_an_edit_clears_them(admin: Brow
     admin.get(f"{path}/edit")
     admin.send(f"{path}/edit", supersede_types="")
     assert "pull_request.synchronize" not in admin.get(path).text
+
+
+@pytest.mark.usefixtures("alice")
+def test_monitor_supersedes_by_default(admin: Browser) -> None:
+    admin.get(NEW)
+    location = admin.send(NEW, scheme="alertmanager", **FIELDS).headers["Location"]
+    admin.get(location.partition("/secret")[0])
+    assert "Superseding types firing" in admin.page.text

@@ -155,3 +155,19 @@ def test_invalid_place_names_its_field(world: World) -> None:
         assert (response.status_code, f"/{field}" in response.text) == (422, True)
     sender = create_sender(world, "token", title_from="X-Key")
     assert "carries a secret" in sender.call("PATCH", signature_header="x-key").text
+
+
+@pytest.mark.parametrize("scheme", ["alertmanager", "grafana", "uptime_kuma"])
+@pytest.mark.parametrize(
+    ("options", "waiting"), [({}, [0, 3, 4]), ({"supersede_types": []}, [0, 1, 2, 3, 4])]
+)
+def test_monitor_keeps_one_waiting_event_for_a_firing_alert(
+    world: World, alice: Caller, scheme: str, options: dict[str, Any], waiting: list[int]
+) -> None:
+    sender = create_sender(world, scheme, **options)
+    for number, (alert, is_up) in enumerate([(1, 0), (2, 0), (2, 0), (2, 0), (2, 1)]):
+        body = {"number": number, "groupKey": alert, "status": "resolved" if is_up else "firing"}
+        body |= {"monitor": {"id": alert}, "heartbeat": {"status": is_up}}
+        post(sender, body, {"Authorization": "{token}"})
+    events = alice.get("A/inbox").json["events"]
+    assert [e["payload"]["number"] for e in events if e["status"] == "pending"] == waiting
