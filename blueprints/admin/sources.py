@@ -76,6 +76,9 @@ class SourceOptions(BaseModel):
     include_own_messages: bool = Field(
         default=False, description="Publish a Slack app's own messages and GitHub bots' comments."
     )
+    allow_loops: bool = Field(
+        default=False, description="Never delay or quarantine deliveries that look like a loop."
+    )
     supersede_types: list[str] | None = Field(
         default_factory=list,
         description="Patterns as in `types`. A matching delivery cancels the waiting events that "

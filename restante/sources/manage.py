@@ -56,6 +56,7 @@ class Source:
         recipients: Public agent ids, including agents that have since lost the project.
         types: The patterns of the types to publish (see `type_filter`), or None for every type.
         include_own_messages: Whether to publish a Slack app's own messages or GitHub bots' comments.
+        allow_loops: Whether the limit in `loops` is off.
         supersede_types: The patterns of the types that supersede each other within an ordering key.
         signature_header: The header with the signature or token, for a general scheme.
         type_from: A header's name or a JSON Pointer, like `id_from` and `title_from`.
@@ -70,6 +71,7 @@ class Source:
     types: tuple[str, ...] | None
     ordering_key_pointer: str | None
     include_own_messages: bool
+    allow_loops: bool
     supersede_types: tuple[str, ...]
     signature_header: str | None
     type_from: str | None
@@ -94,6 +96,7 @@ _OPTIONAL_SETTINGS: Mapping[str, Callable[[str, Any], Any]] = {
     "supersede_types": lambda name, patterns: encode_patterns(name, patterns) if patterns else None,
     "ordering_key_pointer": check_pointer,
     "include_own_messages": lambda _, value: bool(value),
+    "allow_loops": lambda _, value: bool(value),
     "signature_header": check_header,
     **dict.fromkeys(_PLACES, check_place),
 }

@@ -29,6 +29,7 @@ from restante.inbox.publishing.recipients import load_recipients
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import ProjectScope, ScopeAction
 from restante.session import Session
+from restante.sources import loops
 from restante.sources.body import DeliveryBody
 from restante.sources.counts import Outcome, add_count
 from restante.sources.delivery import UNKNOWN_TYPE, Delivery
@@ -113,7 +114,7 @@ def receive_delivery(
         outcome, detail = Outcome.IGNORED, STALE_DETAIL
     else:
         outcome, events = Outcome.ACCEPTED, _publish(session, source, delivery, body, key)
-        detail += body.explain_truncation()
+        detail += body.explain_truncation() + loops.NOTES.get(events[0].state, "")
         if supersedes and not key:
             detail += " (supersedes nothing, because it has no ordering key)"
     if not add_count(session, source.id, outcome, detail):
@@ -191,7 +192,10 @@ def _publish(
         signed=delivery.signed,
     )
     try:
-        events = publish(session, producer, [publication])
+        if source.allow_loops:
+            events = publish(session, producer, [publication])
+        else:
+            events = loops.publish_unless_looping(session, producer, publication)
     except RecipientRefused:
         raise RetryTransaction from None  # A recipient has just lost access. The retry skips it.
     write_events(session)

@@ -58,6 +58,11 @@ setting_options = base.combine_options(
         "bots. They are ignored by default.",
     ),
     click.option(
+        "--allow-loops/--stop-loops",
+        default=None,
+        help="Whether an agent may answer its own messages without end. Loops are stopped by default.",
+    ),
+    click.option(
         "--supersede-type",
         "supersede_types",
         multiple=True,
@@ -385,6 +390,7 @@ def _describe(found: manage.SourceDetails, names: dict[str, str]) -> str:
         "Superseding": ", ".join(found.supersede_types),
         "Ordering key": found.ordering_key_pointer
         or ("default" if found.scheme.provider.ordering_keys else "none"),
+        "Loop limit": "off" if found.allow_loops else "on",
         "Header": found.signature_header,
         "Type from": found.type_from,
         "ID from": found.id_from,

@@ -26,6 +26,7 @@ CHECKSUMS = {
     "0007": {"sqlite": "018d7ce3aac00a58", "mysql": "137cb3ae23b6139b"},
     "0008": {"sqlite": "31cb6cbabfde7b46", "mysql": "31cb6cbabfde7b46"},
     "0009": {"sqlite": "da401b6de69add21", "mysql": "da401b6de69add21"},
+    "0010": {"sqlite": "5fb7622c8f20498c", "mysql": "a43ffac65d1cf45a"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

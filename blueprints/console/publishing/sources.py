@@ -71,6 +71,7 @@ class SourceForm(EditForm):
     types = ListField("Event types", optional=True)
     ordering_key_pointer = EditField("Ordering key", optional=True)  # Spaces are significant.
     include_own_messages = CheckboxField()
+    allow_loops = CheckboxField()
     supersede_types = ListField("Superseding types")
     signature_header = TextField("Signature header", optional=True)
     type_from = TextField("Type field", optional=True)

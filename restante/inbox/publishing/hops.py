@@ -115,8 +115,10 @@ def find_parents(
     )
 
 
-def check_hops(hops: int, project: Project) -> Failure | None:
-    """Return the failure to quarantine an event with, or None if its hops are within the limit."""
+def check_hops(hops: int, project: Project, loop_message: str | None = None) -> Failure | None:
+    """Return the failure to quarantine an event with, or None if it is not part of a loop."""
+    if loop_message:
+        return Failure(LOOP_REASON, loop_message, FailureOutcome.NONE)
     if hops <= project.max_hops:
         return None
     return Failure(

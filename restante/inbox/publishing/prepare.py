@@ -132,7 +132,7 @@ class _EventBuilder:
         available_at, expires_at = validate_times(self.session, publication, batch.now, pointer)
         state = State.SCHEDULED if available_at > batch.now else State.CLAIMABLE
         hops, parent_id = self.parents.count_hops(publication)
-        if loop := check_hops(hops, project):
+        if loop := check_hops(hops, project, publication.loop_message):
             state, available_at = State.QUARANTINED, batch.now
         max_attempts, backoff = retries.choose_policy(
             self.session, project, publication.max_attempts, publication.backoff

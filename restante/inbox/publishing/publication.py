@@ -37,6 +37,7 @@ class Publication:
             combined with `idempotency_key`.
         occurrence: For the server's own use. The id of a schedule, and the time of its occurrence.
         payload_types_checked: For the server's own use. No payload has a reserved `type`.
+        loop_message: For the server's own use. Why the events start in quarantine, as a loop.
     """
 
     recipients: tuple[bytes, ...]
@@ -63,6 +64,7 @@ class Publication:
     extra_payloads: tuple[bytes, ...] = ()
     occurrence: tuple[bytes, datetime] | None = None
     payload_types_checked: bool = False
+    loop_message: str | None = None
 
     @property
     def payloads(self) -> tuple[bytes, ...]:

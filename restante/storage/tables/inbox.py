@@ -356,7 +356,7 @@ idempotency_key = types.define_table(
     Column("key_hash", types.Hash, primary_key=True),
     # Detects a key that is reused for a different request.
     Column("request_hash", types.Hash, nullable=False),
-    # JSON: the ids that the request created, from which the response is rebuilt.
+    # JSON: the ids that the request created, from which the response is rebuilt. Or see `lock_value`.
     Column("result_ids", types.Blob, nullable=False),
     # For a key of `reserve_if_later`, the latest time for which it was reserved.
     Column("created_at", types.Instant, nullable=False),

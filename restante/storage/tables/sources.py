@@ -28,6 +28,7 @@ source = types.define_table(
     Column("type_from", String(500), nullable=True),
     Column("id_from", String(500), nullable=True),
     Column("title_from", String(500), nullable=True),
+    Column("allow_loops", Boolean, nullable=False, server_default="0"),
     # Also lists a tenant's sources.
     UniqueConstraint("tenant_id", "name"),
 )

@@ -1,0 +1,147 @@
+"""Stop an agent that answers its own messages through a provider.
+
+A provider does not say what caused a delivery. So a delivery counts as a round if it closely follows
+a run for the same source and ordering key. Deliveries without a key count together.
+
+A busy source has such rounds too, but only a loop ends when the agent is idle. After 50 deliveries,
+new events are therefore delayed. A delivery that arrives although the agent has been idle ends the
+delay and the count. If two delays pass without one, further events start in quarantine.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+
+import orjson
+from sqlalchemy import update
+
+from restante.context import context
+from restante.inbox import timers
+from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.publishing.idempotency import lock_value, store_result
+from restante.inbox.publishing.publication import Publication, Published
+from restante.inbox.publishing.publish import publish
+from restante.inbox.rows import select_by_event_id
+from restante.lifecycle import State
+from restante.permissions.principal import Principal
+from restante.session import Session
+from restante.storage.clock import database_now, to_unix_time
+from restante.storage.tables.inbox import agent_inbox, event_run, scheduled_event
+
+MAX_DELIVERIES, MIN_ROUNDS, MAX_DELAYS = 50, 10, 2
+ECHO_SECONDS = 900
+"""How long after a run a delivery can be its echo."""
+MIN_ROUND_SECONDS = 2
+DELAY_ROUNDS, IDLE_ROUNDS, LATE_ROUNDS = 10, 3, 30
+"""In mean rounds: a delay, and the idle time that rules out an echo during it and after it."""
+BUSY_DELIVERIES = 10
+"""A source that delivers this often during one delay is not delayed again for `ECHO_SECONDS`."""
+MAX_DELAY_SECONDS = 4 * 3600
+WATCHED_EVENTS = 100
+"""How many of the oldest, and how many of the newest, open events are checked for runs."""
+NOTES = {
+    State.SCHEDULED: " (delayed, because the agent may be answering its own messages)",
+    State.QUARANTINED: " (quarantined, because the agent seems to answer its own messages)",
+}
+_FAILURE = (
+    "The agent seems to answer its own messages: the inbound webhook delivered after each run, and "
+    "was silent while the agent was idle. Make the agent skip its own messages, or allow loops in "
+    "the inbound webhook's settings. Then redrive or discard the event."
+)
+
+
+@dataclass(slots=True)
+class _Chain:
+    """The recent deliveries with one key. Its times are Unix times, except for `delayed_until`.
+
+    Attributes:
+        events: For each open event's ID in hex, whether its run has been counted.
+        busy_until: Until then, nothing is delayed, because a delay has shown the source to be busy.
+        seconds: The total length of the rounds.
+        delayed: The number of deliveries during the current delay.
+    """
+
+    events: dict[str, bool] = field(default_factory=dict)
+    ran_at: float = 0
+    delivered_at: float = 0
+    busy_until: float = 0
+    deliveries: int = 0
+    rounds: int = 0
+    seconds: float = 0
+    delays: int = 0
+    delayed: int = 0
+    delayed_until: str | None = None
+
+
+def publish_unless_looping(
+    session: Session, source: Principal, publication: Publication
+) -> list[Published]:
+    """Publish a delivery's events. They are delayed or quarantined if they may continue a loop."""
+    key = f"loop:{publication.ordering_key or ''}"
+    chain, now = _Chain(**lock_value(session, source, key) or {}), database_now(session)
+    until = datetime.fromisoformat(chain.delayed_until) if chain.delayed_until else None
+    at, is_delayed = to_unix_time(now), until is not None and until > now
+    is_round = _count_runs(session, chain, now)
+    round_seconds = max(MIN_ROUND_SECONDS, chain.seconds / max(1, chain.rounds))
+    waiting, idle = list(chain.events.values()).count(False), abs(at - chain.ran_at)
+    expects_silence = is_delayed or chain.delays > MAX_DELAYS or (chain.delays and not is_round)
+    longest_echo = round_seconds * (IDLE_ROUNDS if expects_silence else LATE_ROUNDS)
+    chain.delayed = chain.delayed + 1 if is_delayed else 0
+    if idle > ECHO_SECONDS or (chain.delays and idle > longest_echo):
+        is_busy = chain.delayed >= BUSY_DELIVERIES
+        chain = _Chain(chain.events, min(chain.ran_at, at), busy_until=at + ECHO_SECONDS * is_busy)
+        is_delayed = False
+    elif not chain.delays:
+        chain.deliveries += 1
+        chain.rounds += is_round
+        chain.seconds += min(at - chain.delivered_at, ECHO_SECONDS)
+    if until and not is_delayed:
+        _end_delay(session, publication.recipients, until)
+        until = None
+    is_suspect = chain.deliveries >= MAX_DELIVERIES and chain.rounds >= MIN_ROUNDS
+    if is_suspect and is_round and not is_delayed and at >= chain.busy_until:
+        chain.delays += 1
+        longest = min(MAX_DELAY_SECONDS, context(session).limits.max_delay_days * 86_400)
+        # The agent is idle only after it has handled the events that are waiting already.
+        until = now + timedelta(seconds=min(longest, round_seconds * (DELAY_ROUNDS + 2 * waiting)))
+    if chain.delays > MAX_DELAYS:
+        publication, until = replace(publication, loop_message=_FAILURE), None
+    events = publish(session, source, [replace(publication, available_at=until)])
+    watched = [*chain.events.items(), *((event.event_id.hex(), False) for event in events)]
+    chain.events = dict(watched[:WATCHED_EVENTS] + watched[-WATCHED_EVENTS:])
+    chain.delivered_at, chain.delayed_until = at, until.isoformat() if until else None
+    store_result(session, source, key, chain, latest_at=now)
+    return events
+
+
+def _count_runs(session: Session, chain: _Chain, now: datetime) -> bool:
+    """Update the chain's open events and its last run. Return whether a new run has started."""
+    columns = agent_inbox.c["event_id", "state", "claimed_at", "first_claimed_at", "finished_at"]
+    found = session.execute(
+        select_by_event_id(*columns, event_run.c.report)
+        .outerjoin_from(agent_inbox, event_run, event_run.c.event_id == agent_inbox.c.event_id)
+        .where(agent_inbox.c.event_id.in_(list(map(bytes.fromhex, chain.events))))
+    )
+    rows, has_new_run = {row.event_id.hex(): row for row in found}, False
+    if not chain.delayed_until:  # The missing events have been archived or cancelled.
+        chain.events = {id_: is_counted for id_, is_counted in chain.events.items() if id_ in rows}
+    for id_, row in rows.items():
+        ran_at = {State.CLAIMED: now, State.COMPLETED: row.finished_at}.get(
+            row.state, row.claimed_at or row.first_claimed_at
+        )
+        if ran_at and not orjson.loads(row.report or "{}").get("skipped"):
+            has_new_run |= not chain.events[id_]
+            chain.events[id_], chain.ran_at = True, max(chain.ran_at, to_unix_time(ran_at))
+        if row.state >= State.QUARANTINED:
+            del chain.events[id_]
+    return has_new_run
+
+
+def _end_delay(session: Session, recipient_ids: tuple[bytes, ...], until: datetime) -> None:
+    """Move the delayed events to their inboxes, so that the next event cannot overtake them."""
+    for recipient_id in lock_inboxes(session, recipient_ids):
+        due_at = min(until, database_now(session))
+        delayed = update(scheduled_event).filter_by(recipient_id=recipient_id, due_at=until)
+        session.execute(delayed.values(available_at=due_at, due_at=due_at))
+        timers.run_due(session, recipient_id)

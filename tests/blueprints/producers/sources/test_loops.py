@@ -1,0 +1,139 @@
+"""A loop between an agent and a provider stops, and other traffic needs no person."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any
+
+import pytest
+
+from restante.permissions.roles import Role
+from tests.blueprints.console.support.browser import signed_in
+from tests.blueprints.support.sources import Sender, build_body, create_sender
+from tests.blueprints.support.world import Caller, World
+
+pytestmark = pytest.mark.usefixtures("stopped_clock")
+
+
+@dataclass
+class Conversation:
+    """A provider and an agent, with the IDs of the events that were delivered and handled."""
+
+    sender: Sender
+    agent: Caller
+    delivered: list[str] = field(default_factory=list)
+    handled: list[str] = field(default_factory=list)
+
+    def deliver(self, count: int = 1, key: object = "issue") -> None:
+        for _ in range(count):
+            body = build_body(len(self.delivered), key=key)
+            self.delivered += self.sender.send(body).json["event_ids"]
+
+    def wait(self, seconds: float) -> None:
+        self.sender.world.pass_time(seconds)
+
+    def handle(self, *, seconds: float = 0, replies: int = 0, **ack: Any) -> bool:
+        """Handle one event, if there is one."""
+        for event in self.agent.claim(limit=1, lease_seconds=3600):
+            self.wait(seconds)
+            self.deliver(replies)
+            ack["claim_generation"] = event["claim_generation"]
+            assert self.agent.post(f"A/inbox/{event['event_id']}/ack", ack).status_code == 200
+            self.handled.append(event["event_id"])
+            return True
+        return False
+
+    def list_quarantined(self) -> list[str]:
+        events = self.agent.get("A/inbox?limit=100").json["events"]
+        return [event["event_id"] for event in events if event["status"] == "quarantined"]
+
+
+@pytest.fixture(params=["/key", pytest.param(None, marks=pytest.mark.slow)])
+def talk(world: World, alice: Caller, request: pytest.FixtureRequest) -> Conversation:
+    return Conversation(create_sender(world, "stripe", ordering_key_pointer=request.param), alice)
+
+
+@pytest.mark.all_databases
+def test_loop_ends_in_quarantine_and_the_console_says_why(world: World, talk: Conversation) -> None:
+    talk.deliver()
+    for _ in range(70):
+        if not talk.handle(replies=1):
+            talk.wait(600)
+    assert 50 <= len(talk.handled) <= 60
+    assert talk.handled + talk.list_quarantined() == talk.delivered
+    browser = signed_in(world, role=Role.TENANT_ADMIN)
+    for path in (f"/events/{talk.delivered[-1]}", f"/sources/{talk.sender.source_id}"):
+        assert "its own messages" in browser.get(path).text
+    talk.deliver()  # A person writes again.
+    assert talk.handle()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("run", "lag", "asleep", "loops"),
+    [(3000, 0, 0, 1), (1, 600, 0, 1), (1, 1, 86_400, 1), (5, 2, 0, 2)],
+)
+def test_slow_loop_stops(talk: Conversation, run: int, lag: int, asleep: int, loops: int) -> None:
+    talk.deliver(loops)
+    for _ in range(70):
+        if talk.handle(seconds=run):
+            talk.wait(lag)
+            talk.deliver()
+            talk.wait(asleep)
+        else:
+            talk.wait(86_400)
+    assert len(talk.handled) <= 60
+    assert talk.handled + talk.list_quarantined() == talk.delivered
+
+
+@pytest.mark.slow
+def test_loop_with_two_replies_per_run_stops(talk: Conversation) -> None:
+    talk.deliver()
+    for _ in range(4):
+        while talk.handle(seconds=2, replies=2):
+            assert len(talk.handled) < 220
+        talk.wait(86_400)
+    assert not talk.handle()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("gap", "per_run", "count"), [(0.1, 1, 200), (1, 2, 150), (400, 1, 120), (5, 1, 51)]
+)
+def test_busy_source_is_handled_in_order(
+    talk: Conversation, gap: float, per_run: int, count: int
+) -> None:
+    for _ in range(count):
+        talk.deliver(per_run)
+        talk.handle()
+        talk.wait(gap)
+    talk.wait(600)
+    while talk.handle():
+        pass
+    assert talk.handled == talk.delivered
+
+
+@pytest.mark.slow
+def test_single_deliveries_after_a_burst_are_no_loop(talk: Conversation) -> None:
+    for _ in range(51):
+        talk.deliver()
+        talk.handle()
+    for _ in range(4):
+        talk.wait(400)
+        talk.handle()
+        talk.wait(400)
+        talk.deliver()
+    assert not talk.list_quarantined()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["offline", "hourly", "skipped", "allowed", "other keys"])
+def test_other_traffic_is_never_delayed(world: World, alice: Caller, kind: str) -> None:
+    talk = Conversation(create_sender(world, "stripe", ordering_key_pointer="/key"), alice)
+    if kind == "allowed":
+        talk.sender.update(allow_loops=True)
+    talk.deliver(70 if kind == "offline" else 0)
+    for number in range(70):
+        talk.deliver(kind != "offline", key=number if kind == "other keys" else "issue")
+        assert talk.handle(run={"skipped": kind == "skipped"})
+        talk.wait(3600 if kind == "hourly" else 1)
