@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 
 from flask import Flask, Request, Response, request
 
+from restante.egress.addresses import get_network
 from restante.errors import Overloaded
 from restante.tokens import hash_secret
 from restante_server.extensions import app_state
@@ -155,7 +156,7 @@ def _make_ticket(http_request: Request, owner: Owner | None) -> Ticket:
     scheduler, endpoint = app_state().scheduler, http_request.endpoint or ""
     blueprint = endpoint.partition(".")[0]
     if owner is None:
-        owner = Owner(ANONYMOUS, (blueprint, http_request.remote_addr))
+        owner = Owner(ANONYMOUS, (blueprint, get_network(http_request.remote_addr)))
         if http_request.path == "/health/live":
             return Ticket(scheduler, owner, Queue.LIVENESS)
         is_urgent = endpoint and http_request.path.startswith(URGENT_PATHS)

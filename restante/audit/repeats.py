@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 from restante.audit.chain import append_entries
 from restante.audit.entries import Action, ActorKind, AuditEntry, AuditOutcome
+from restante.egress.addresses import get_network
 from restante.storage.transaction import Database
 
 WINDOW_SECONDS = 600
@@ -56,7 +57,7 @@ def _list_allowances(entry: AuditEntry) -> list[_Allowance]:
         return []
     kind = (entry.tenant_id, entry.action, entry.outcome)
     identical = _Allowance(
-        (kind, actor, entry.audit.address, entry.target, entry.reason),
+        (kind, actor, get_network(entry.audit.address), entry.target, entry.reason),
         MAX_IDENTICAL_CHANGES if is_change else 1,
     )
     if not is_change and actor.kind is ActorKind.CLIENT:

@@ -19,8 +19,9 @@ from restante.accounts.names import find_client_tenant_id
 from restante.audit.chain import record_entry, record_refusal
 from restante.audit.entries import Action, AuditContext, AuditEntry, AuditOutcome
 from restante.audit.repeats import RepeatSummarizer
-from restante.auth.rate_limits import get_network, limit_attempts
+from restante.auth.rate_limits import limit_attempts
 from restante.cache import LRUCache
+from restante.egress.addresses import get_network
 from restante.errors import RestanteError
 from restante.session import Session
 from restante.storage.transaction import Database

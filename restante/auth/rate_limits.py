@@ -14,11 +14,11 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta
-from ipaddress import IPv4Address, IPv6Network, ip_address
 
 from cachetools import LRUCache
 from sqlalchemy import bindparam, case, delete, select, update
 
+from restante.egress.addresses import get_network
 from restante.errors import RateLimited
 from restante.session import Session
 from restante.storage.clock import clock_offset, database_now, utc_now
@@ -63,22 +63,6 @@ class RateLimiter:
 
 MAX_FAILURES = 20
 WINDOW = timedelta(seconds=60)
-
-
-def get_network(address: str | None) -> str:
-    """Return the network that an IP address is counted under.
-
-    IPv6 addresses are grouped by /64, because one host usually controls the whole prefix.
-    """
-    try:
-        parsed = ip_address(address or "")
-    except ValueError:
-        return str(address)
-    if isinstance(parsed, IPv4Address):
-        return str(parsed)
-    if parsed.ipv4_mapped is not None:
-        return str(parsed.ipv4_mapped)
-    return str(IPv6Network((int(parsed) >> 64 << 64, 64)))
 
 
 def limit_attempts(session: Session, subject: str, *, limit: int = MAX_FAILURES) -> None:

@@ -199,3 +199,19 @@ def find_metadata_range(address: Address) -> SpecialRange | None:
 
 def _find_range(table: tuple[SpecialRange, ...], address: Address) -> SpecialRange | None:
     return next((row for row in table if address in row.network), None)
+
+
+def get_network(address: str | None) -> str:
+    """Return the network by which every limit, queue and comparison identifies a client.
+
+    IPv6 addresses are grouped by /64, because one host usually controls the whole prefix.
+    """
+    try:
+        parsed = ip_address(address or "")
+    except ValueError:
+        return str(address)
+    if isinstance(parsed, IPv4Address):
+        return str(parsed)
+    if parsed.ipv4_mapped is not None:
+        return str(parsed.ipv4_mapped)
+    return str(IPv6Network((int(parsed) >> 64 << 64, 64)))

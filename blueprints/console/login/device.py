@@ -29,6 +29,7 @@ from restante.auth.oauth.device_approval import (
 from restante.auth.oauth.device_approval import approve as approve_device
 from restante.auth.oauth.device_approval import deny as deny_device
 from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME
+from restante.egress.addresses import get_network
 from restante.errors import LimitReached, NotFound, ValidationFailed
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import parse_scope
@@ -168,6 +169,7 @@ def _render_step(
         device=device,
         login_lifetime=FAMILY_LIFETIME,
         ip_address=request.remote_addr,
+        is_other_network=get_network(device.address) != get_network(request.remote_addr),
         **fields,
     )
 

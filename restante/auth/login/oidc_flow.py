@@ -20,8 +20,9 @@ from restante.auth.login.oidc_claims import Claims, OidcIdentity, needs_userinfo
 from restante.auth.login.oidc_quirks import build_prompt_parameters
 from restante.auth.login.oidc_settings import SKEW_SECONDS
 from restante.auth.login.sessions import resume_session
-from restante.auth.rate_limits import get_network, limit_attempts
+from restante.auth.rate_limits import limit_attempts
 from restante.crypto import Encryptor
+from restante.egress.addresses import get_network
 from restante.session import Session
 from restante.storage.transaction import Database
 

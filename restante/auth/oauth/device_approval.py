@@ -25,9 +25,10 @@ from restante.accounts.operators import Operator
 from restante.accounts.projects import load_projects
 from restante.audit.chain import record, record_refusal
 from restante.audit.entries import IN_PROCESS, Action, AuditContext, abbreviate
-from restante.auth.rate_limits import check_failure_limit, count_failure, get_network
+from restante.auth.rate_limits import check_failure_limit, count_failure
 from restante.context import UserCodeHasher, context
 from restante.crypto import derive_key
+from restante.egress.addresses import get_network
 from restante.errors import NotFound
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission, require

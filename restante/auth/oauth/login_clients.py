@@ -25,7 +25,8 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.auth.oauth.device_flow import sanitize_text
 from restante.auth.oauth.redirect_uris import matches_redirect_uri, parse_redirect_uri
-from restante.auth.rate_limits import get_network, limit_attempts
+from restante.auth.rate_limits import limit_attempts
+from restante.egress.addresses import get_network
 from restante.egress.errors import EgressRefused
 from restante.egress.url import parse_url
 from restante.errors import NotFound, ValidationFailed

@@ -133,3 +133,24 @@ def test_publish_to_a_locked_inbox_holds_no_turn(world: World, alice: Caller, bo
     with ThreadPoolExecutor(1) as threads:
         state.database.run(publish_while_locked).result()
     assert len(alice.claim()) == 1
+
+
+def test_anonymous_requests_of_one_ipv6_host_take_turns_as_one(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    owners, take_turn = set[Owner](), scheduler.Ticket.take_turn
+
+    def record(ticket: scheduler.Ticket) -> None:
+        owners.add(ticket.owner)
+        take_turn(ticket)
+
+    monkeypatch.setattr(scheduler.Ticket, "take_turn", record)
+    for address in (
+        "2001:db8::1",
+        "2001:db8::2",
+        "2001:db8:0:1::1",
+        "192.0.2.1",
+        "::ffff:192.0.2.1",
+    ):
+        world.client.get("/sign-in", environ_base={"REMOTE_ADDR": address})
+    assert len(owners) == 3
