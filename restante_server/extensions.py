@@ -52,6 +52,7 @@ from restante.notifications.hub import Hub
 from restante.notifications.presence import PresenceBuffer
 from restante.notifications.waiting import WaitingRequests
 from restante.reporting.stats.counters import CounterBuffer
+from restante.semaphore import Owner
 from restante.session import Session
 from restante.sources.refusals import RefusalCounter
 from restante.sources.secrets import SourceSecrets
@@ -71,7 +72,6 @@ from restante_server.fairness.scheduler import (
     leave_queue,
     use_connection,
 )
-from restante_server.fairness.semaphore import Owner
 from restante_server.metrics import Metrics
 from restante_server.streams import OpenStreams
 from restante_server.tracing import make_tracer_provider

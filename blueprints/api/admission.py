@@ -21,6 +21,7 @@ from flask import Flask, Request, Response, request
 
 from restante.egress.addresses import get_network
 from restante.errors import Overloaded
+from restante.semaphore import ANONYMOUS, Owner
 from restante.tokens import hash_secret
 from restante_server.extensions import app_state
 from restante_server.fairness.scheduler import (
@@ -32,7 +33,6 @@ from restante_server.fairness.scheduler import (
     current_ticket,
     end_turn,
 )
-from restante_server.fairness.semaphore import ANONYMOUS, Owner
 
 T = TypeVar("T")
 

@@ -33,9 +33,9 @@ from restante.operations.self_test import INVALID_TOKEN
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.semaphore import Owner
 from restante.storage.types import not_null
 from restante_server.extensions import app_state
-from restante_server.fairness.semaphore import Owner
 
 View = TypeVar("View", bound=Callable[..., Any])
 _ACCESS_ATTRIBUTE = "restante_access"

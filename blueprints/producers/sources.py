@@ -19,6 +19,7 @@ from blueprints.api.problems import BodyTooLarge, MalformedJson
 from restante import errors
 from restante.inbox.publishing.publication import serialize_published
 from restante.instrumentation import EngineMetric, Measurement
+from restante.semaphore import Owner
 from restante.sources.body import END_BYTES, FORM_PREFIX, MAX_BODY_BYTES, START_BYTES, DeliveryBody
 from restante.sources.counts import Outcome
 from restante.sources.delivery import describe_delivery
@@ -28,7 +29,6 @@ from restante.sources.receive import SourceVerifier, load_verifier, receive_deli
 from restante.storage.ids import Prefix, parse_id
 from restante_server.extensions import app_state
 from restante_server.fairness.scheduler import end_turn, pace
-from restante_server.fairness.semaphore import Owner
 
 blueprint = Blueprint("sources", __name__)
 

@@ -27,6 +27,7 @@ from restante import __version__
 from restante.egress.addresses import Address
 from restante.egress.connection import (
     LOOKUP_SECONDS,
+    SERVER,
     Certificate,
     Clock,
     Connect,
@@ -214,7 +215,12 @@ class Egress:
     before_wait: Callable[[], None] = lambda: None
 
     def check(
-        self, url: str, *, purpose: Purpose = Purpose.CALLBACK, seconds: float = LOOKUP_SECONDS
+        self,
+        url: str,
+        *,
+        purpose: Purpose = Purpose.CALLBACK,
+        seconds: float = LOOKUP_SECONDS,
+        tenant_id: bytes = SERVER,
     ) -> CheckedRoute:
         """Check a URL and every address that its host resolves to, without connecting.
 
@@ -222,7 +228,7 @@ class Egress:
             EgressRefused: The policy does not allow the URL or one of its addresses.
             CallFailed: The DNS lookup failed.
         """
-        return self._resolve_route(url, purpose, Deadline(seconds, self.clock))
+        return self._resolve_route(url, purpose, Deadline(seconds, self.clock), tenant_id)
 
     def probe(self, url: str, *, purpose: Purpose = Purpose.CALLBACK) -> Address:
         """Connect to a URL's host and verify its certificate, but send no request.
@@ -235,7 +241,7 @@ class Egress:
             CallFailed: The lookup, the connection or the TLS handshake failed.
         """
         deadline = Deadline(TOTAL_SECONDS, self.clock)
-        route = self._resolve_route(url, purpose, deadline)
+        route = self._resolve_route(url, purpose, deadline, SERVER)
         address, connection = self._open_connection(route, deadline)
         connection.close()
         return address
@@ -250,6 +256,7 @@ class Egress:
         purpose: Purpose = Purpose.CALLBACK,
         total_seconds: float = TOTAL_SECONDS,
         before_send: Callable[[], None] | None = None,
+        tenant_id: bytes = SERVER,
     ) -> EgressResponse:
         """Check a URL against the policy, send one request and return the response.
 
@@ -262,6 +269,7 @@ class Egress:
             total_seconds: The deadline for the lookup, connection, request and response together.
             before_send: Called after connecting. If it raises an exception, the request is not
                 sent. Its duration does not count against the deadline.
+            tenant_id: The tenant whose share of the DNS lookup threads is used.
 
         Raises:
             EgressRefused: The policy does not allow the URL or one of its addresses.
@@ -271,7 +279,7 @@ class Egress:
         started_at = self.clock()
         deadline = Deadline(total_seconds, self.clock)
         with _wrap_unexpected_errors():
-            route = self._resolve_route(url, purpose, deadline)
+            route = self._resolve_route(url, purpose, deadline, tenant_id)
         all_headers = {"User-Agent": f"Restante/{__version__}", **headers}
         http = new_http_state()
         message = encode_request(http, method, route.target, headers=all_headers, body=body)
@@ -298,12 +306,16 @@ class Egress:
             seconds=self.clock() - started_at,
         )
 
-    def _resolve_route(self, url: str, purpose: Purpose, deadline: Deadline) -> CheckedRoute:
+    def _resolve_route(
+        self, url: str, purpose: Purpose, deadline: Deadline, tenant_id: bytes
+    ) -> CheckedRoute:
         target = check_url(url, self.policy, purpose=purpose)
         self.before_wait()
         if target.literal is not None:
             return CheckedRoute(target, (target.literal,))
-        resolved = self.resolver(target.host, target.port, deadline.next_timeout(LOOKUP_SECONDS))
+        resolved = self.resolver(
+            target.host, target.port, deadline.next_timeout(LOOKUP_SECONDS), tenant_id
+        )
         return CheckedRoute(target, check_addresses(target, resolved, self.policy, purpose=purpose))
 
     def _open_connection(

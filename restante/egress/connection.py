@@ -19,13 +19,13 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
-from threading import Semaphore
 from time import monotonic
 from typing import Any, Protocol, TypeVar
 
 from restante.egress.addresses import Address, parse_address
 from restante.egress.errors import CallFailed, EgressRefused, FailureCause
 from restante.egress.url import MAX_HOST_LENGTH, Target, parse_host, parse_port
+from restante.semaphore import FairSemaphore, Owner
 
 RESOLVER_THREADS = 16
 LOOKUP_SECONDS = 3.0
@@ -38,7 +38,9 @@ StepResult = TypeVar("StepResult")
 
 # A resolver takes a host, a port and a timeout in seconds. It returns addresses or raises
 # CallFailed.
-Resolver = Callable[[str, int, float], Sequence[str]]
+SERVER = b"server"
+"""The stand-in tenant of lookups for the server's own settings."""
+Resolver = Callable[[str, int, float, bytes], Sequence[str]]
 Lookup = Callable[..., list[tuple[Any, ...]]]
 Clock = Callable[[], float]
 
@@ -78,20 +80,22 @@ class PooledResolver:
         self, executor: Executor, threads: int, *, lookup: Lookup = socket.getaddrinfo
     ) -> None:
         self._executor = executor
-        self._slots = Semaphore(threads)
+        self._slots = FairSemaphore(threads)
         self._lookup = lookup
 
-    def __call__(self, host: str, port: int, seconds: float) -> Sequence[str]:
+    def __call__(
+        self, host: str, port: int, seconds: float, tenant_id: bytes = SERVER
+    ) -> Sequence[str]:
         """Return a host's IPv4 and IPv6 addresses. Raise CallFailed on an error or a timeout."""
-        end = monotonic() + seconds
-        if not self._slots.acquire(timeout=seconds):
-            raise CallFailed(FailureCause.LOOKUP, "all DNS lookup threads in this process are busy")
+        end, owner = monotonic() + seconds, Owner(tenant_id, host)
+        if not self._slots.acquire(owner, timeout=seconds):
+            raise CallFailed(FailureCause.LOOKUP, "all DNS lookup threads for this tenant are busy")
         try:
             future = self._executor.submit(self._look_up, host, port)
         except BaseException:
-            self._slots.release()
+            self._slots.release(owner)
             raise
-        future.add_done_callback(lambda _: self._slots.release())
+        future.add_done_callback(lambda _: self._slots.release(owner))
         try:
             result = future.result(timeout=max(0.0, end - monotonic()))
         except TimeoutError:
@@ -136,7 +140,9 @@ class ForwardProxy:
         if literal is not None:
             yield literal
             return
-        resolved = self.resolver(self.host, self.port, deadline.next_timeout(LOOKUP_SECONDS))
+        resolved = self.resolver(
+            self.host, self.port, deadline.next_timeout(LOOKUP_SECONDS), SERVER
+        )
         yield from filter(None, map(parse_address, resolved))
 
 

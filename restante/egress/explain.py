@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 
 from restante.egress.addresses import find_special_range, parse_address
 from restante.egress.client import Egress
-from restante.egress.connection import Resolver
+from restante.egress.connection import SERVER, Resolver
 from restante.egress.errors import BlockReason, CallFailed, EgressRefused, FailureCause
 from restante.egress.policy import Policy, Purpose, check_address, check_addresses, check_url
 from restante.egress.url import Target, parse_url
@@ -70,7 +70,7 @@ def explain_url(
         check_url(url, policy, purpose=purpose)
         resolved = [target.host]
         if target.literal is None:
-            resolved = list(dict.fromkeys(resolver(target.host, target.port, seconds)))
+            resolved = list(dict.fromkeys(resolver(target.host, target.port, seconds, SERVER)))
         findings = tuple(
             _explain_address(text, target, policy, purpose=purpose) for text in resolved
         )
@@ -169,7 +169,7 @@ def _suggest_remedy(
     try:
         check_url(target.url, relaxed_policy, purpose=purpose)
         if target.literal is None:
-            resolved = resolver(target.host, target.port, seconds)
+            resolved = resolver(target.host, target.port, seconds, SERVER)
             check_addresses(target, resolved, relaxed_policy, purpose=purpose)
     except EgressRefused as error:
         return f"no setting can allow this URL: {error.note}"

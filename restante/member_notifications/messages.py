@@ -75,7 +75,7 @@ def build_test_message(member: Operator, public_url: str) -> Message:
 
 
 def post_message(
-    egress: Egress, channel: Channel, message: Message, secret_keys: Sequence[str]
+    egress: Egress, member: Operator, channel: Channel, message: Message, secret_keys: Sequence[str]
 ) -> str | None:
     """Send a message. Return None if the receiver accepted it, or else an error for the member."""
     try:
@@ -83,7 +83,9 @@ def post_message(
         headers, body = _encode(message, channel.format)
         if token:
             headers["Authorization"] = f"Bearer {token}"
-        response = egress.send("POST", url, headers=headers, body=body)
+        response = egress.send(
+            "POST", url, headers=headers, body=body, tenant_id=member.tenant_id or member.id
+        )
     except DecryptionFailed:
         cause, error = "decryption", "The server's secret key has changed. Save the URL again."
     except EgressRefused as refused:

@@ -44,6 +44,7 @@ TESTS_PER_MINUTE = 3
 class Attempt(NamedTuple):
     """A message that this process must send at once."""
 
+    member: Operator
     channel: channels.Channel
     message: messages.Message
 
@@ -104,7 +105,7 @@ class MemberNotifier:
 
     def send(self, attempt: Attempt) -> None:
         """Post a message and record the result."""
-        error = self._post(attempt.channel, attempt.message)
+        error = self._post(*attempt)
         self.database.run(lambda session: _record_attempt(session, attempt.channel, error))
 
     def send_test(self, member: Operator) -> tuple[channels.Channel, str | None]:
@@ -122,7 +123,9 @@ class MemberNotifier:
             return channel
 
         channel = self.database.run(prepare)
-        return channel, self._post(channel, messages.build_test_message(member, self._public_url))
+        return channel, self._post(
+            member, channel, messages.build_test_message(member, self._public_url)
+        )
 
     def _check(self, session: Session, member: Operator, alerts: list[Item]) -> Attempt | None:
         channel, now = channels.find_channel(session, member.id, lock=True), database_now(session)
@@ -138,7 +141,7 @@ class MemberNotifier:
             return None
         save(attempted_at=now, due_at=now + channels.ATTEMPT_TIMEOUT)
         message = messages.build_message(member, items, set(history.pending), self._public_url)
-        return Attempt(replace(channel, due_at=now + channels.ATTEMPT_TIMEOUT), message)
+        return Attempt(member, replace(channel, due_at=now + channels.ATTEMPT_TIMEOUT), message)
 
 
 def record_test(session: Session, tested: channels.Channel, error: str | None) -> None:

@@ -8,10 +8,9 @@ unanswered and can be repeated.
 from __future__ import annotations
 
 import logging
-import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from dataclasses import KW_ONLY, dataclass
 
 from restante.accounts.operators import Administrator
@@ -19,10 +18,11 @@ from restante.audit.entries import AuditContext
 from restante.egress.client import Egress, EgressResponse
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.policy import Policy, check_url
-from restante.errors import ChallengeFailed, IdempotencyInFlight, Overloaded
+from restante.errors import ChallengeFailed, IdempotencyInFlight
 from restante.inbox.publishing.idempotency import replay_or_reserve, store_result
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
+from restante.semaphore import FairSemaphore, Owner
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.transaction import Database
@@ -87,7 +87,7 @@ class Challenger:
     clock: Callable[[], float] = time.monotonic
 
     def __post_init__(self) -> None:
-        self._slots = threading.BoundedSemaphore(MAX_CONCURRENT_CHALLENGES)
+        self._slots = FairSemaphore(MAX_CONCURRENT_CHALLENGES)
 
     @property
     def policy(self) -> Policy:
@@ -125,7 +125,7 @@ class Challenger:
                 store_result(session, agent, key.key, pending.callback_id.hex())
             return pending
 
-        with self.acquire_slot():
+        with self.acquire_slot(agent.tenant_id, agent.id):
             pending = self.database.run(begin)
             if isinstance(pending, Callback):
                 return pending, True
@@ -133,7 +133,7 @@ class Challenger:
 
     def rechallenge(self, agent: Principal, callback_id: bytes, *, audit: AuditContext) -> Callback:
         """Challenge one of the agent's callbacks again. Raises NotFound and the errors of `register`."""
-        with self.acquire_slot():
+        with self.acquire_slot(agent.tenant_id, agent.id):
             challenge = self.database.run(
                 lambda s: registration.restart_challenge(
                     s, agent.tenant_id, callback_id, self.secrets, agent_id=agent.id
@@ -151,7 +151,7 @@ class Challenger:
                 session, admin.tenant_id, hook.id, self.secrets, agent_id=None
             )
 
-        with self.acquire_slot():
+        with self.acquire_slot(admin.tenant_id):
             return self.finish(admin.tenant_id, self.database.run(begin), audit=admin.audit)
 
     def change(
@@ -175,7 +175,7 @@ class Challenger:
             )
             return pending or lock_callback(session, agent.tenant_id, hook.id)
 
-        with self.acquire_slot():
+        with self.acquire_slot(agent.tenant_id, agent.id):
             pending = self.database.run(begin)
             if isinstance(pending, Callback):
                 return pending
@@ -184,7 +184,7 @@ class Challenger:
     def finish(self, tenant_id: bytes, challenge: Challenge, *, audit: AuditContext) -> Callback:
         """Send a challenge and record its result. Raises ChallengeFailed if it fails."""
         started = self.clock()
-        result = self.post(challenge)
+        result = self.post(tenant_id, challenge)
         if result.reason is ChallengeFailure.UNREACHABLE:
             self.pad_failure_time(started)
         hook = self.database.run(
@@ -194,7 +194,7 @@ class Challenger:
             raise _challenge_error(hook)
         return hook
 
-    def post(self, challenge: Challenge) -> approval.ChallengeResult:
+    def post(self, tenant_id: bytes, challenge: Challenge) -> approval.ChallengeResult:
         """Send a challenge and check the response."""
         try:
             response = self.egress.send(
@@ -203,6 +203,7 @@ class Challenger:
                 headers={"Content-Type": "application/json"},
                 body=challenge.body,
                 total_seconds=CHALLENGE_TIMEOUT_SECONDS,
+                tenant_id=tenant_id,
             )
         except (EgressRefused, CallFailed) as error:
             return approval.ChallengeResult(
@@ -226,14 +227,14 @@ class Challenger:
             lambda s: approval.check_decision(s, admin, public_id, transition)
         )
         if needs_change:
-            self.check_url(hook.url)
+            self.check_url(hook.tenant_id, hook.url)
         return self.database.run(
             lambda s: approval.apply_decision(
                 s, admin, public_id, transition, reason=reason, url=hook.url
             )
         )
 
-    def check_url(self, url: str) -> None:
+    def check_url(self, tenant_id: bytes, url: str) -> None:
         """Check a URL and its resolved addresses, without sending a request.
 
         Raises:
@@ -243,7 +244,7 @@ class Challenger:
         started = self.clock()
         registration.check_callback_url(url, self.policy)
         try:
-            self.egress.check(url)
+            self.egress.check(url, tenant_id=tenant_id)
         except (EgressRefused, CallFailed) as error:
             log.info(
                 "The webhook URL is not allowed or could not be resolved.",
@@ -253,17 +254,10 @@ class Challenger:
             reason = ChallengeFailure.UNREACHABLE
             raise ChallengeFailed(_FAILURE_MESSAGES[reason], reason=reason.value) from None
 
-    @contextmanager
-    def acquire_slot(self) -> Iterator[None]:
+    def acquire_slot(self, tenant_id: bytes, member: bytes = b"") -> AbstractContextManager[None]:
         """Take a concurrency slot, or raise Overloaded. Call it before counting or writing anything."""
-        if not self._slots.acquire(blocking=False):
-            raise Overloaded(
-                "Too many webhook challenges and tests are in progress. Retry in a few seconds."
-            )
-        try:
-            yield
-        finally:
-            self._slots.release()
+        message = "Too many webhook challenges and tests are in progress. Retry in a few seconds."
+        return self._slots.hold(Owner(tenant_id, member), timeout=0, message=message)
 
     def pad_failure_time(self, started: float) -> None:
         """Sleep until `UNREACHABLE_SECONDS` after `started`."""

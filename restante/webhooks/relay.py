@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import random
-import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
@@ -22,6 +21,7 @@ from restante.audit.entries import SERVER
 from restante.auth.server_keys import ServerKeys
 from restante.egress.client import Egress
 from restante.errors import CallbackConflict, NotFound, Overloaded, RateLimited
+from restante.semaphore import FairSemaphore, Owner
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.webhooks import callback
@@ -113,7 +113,7 @@ class Relay:
     sleep: Callable[[float], None] = time.sleep
 
     def __post_init__(self) -> None:
-        self._transaction_slots = threading.BoundedSemaphore(MAX_TRANSACTIONS)
+        self._transaction_slots = FairSemaphore(MAX_TRANSACTIONS)
         self._challenger = Challenger(self.database, self.egress, self.secrets)
 
     def acquire_leases(self, capacity: scheduler.Capacity) -> scheduler.AcquiredLeases:
@@ -203,7 +203,7 @@ class Relay:
             )
         except (RateLimited, NotFound, CallbackConflict):
             return False  # The challenge is due again in 15 minutes.
-        result = self._challenger.post(challenge)
+        result = self._challenger.post(tenant_id, challenge)
         with suppress(NotFound, CallbackConflict):
             self.database.run(
                 lambda s: record_challenge(s, tenant_id, challenge, result, audit=SERVER)
@@ -212,12 +212,12 @@ class Relay:
 
     def _prepare(self, lease: scheduler.CallbackLease, limit: int) -> DeliveryBatch:
         return self._run_with_retry(
-            lambda s: prepare_batch(s, lease, self.keys, self.secrets, limit=limit)
+            lease, lambda s: prepare_batch(s, lease, self.keys, self.secrets, limit=limit)
         )
 
     def _check_lease(self, lease: scheduler.CallbackLease) -> None:
         """Raise LeaseEnded if the lease has ended. Runs after connecting, before any byte is sent."""
-        if not self._run_with_retry(lambda s: scheduler.is_current(s, lease)):
+        if not self._run_with_retry(lease, lambda s: scheduler.is_current(s, lease)):
             raise LeaseEnded
 
     def _deliver(
@@ -226,33 +226,37 @@ class Relay:
         try:
             result = self.post(lease, delivery)
         except Exception as error:
-            self._run_with_retry(lambda s: release_unsent(s, delivery))
+            self._run_with_retry(lease, lambda s: release_unsent(s, delivery))
             if not isinstance(error, LeaseEnded):
                 raise  # The relay still holds the lease, and the caller must abandon it.
             return LeaseProgress(continues=False, seconds=0.0)
         continues = self._run_with_retry(
+            lease,
             lambda s: record_attempt(
                 s, lease, delivery, result, final_concurrency=final_concurrency
-            )
+            ),
         )
         return LeaseProgress(continues=continues, seconds=result.seconds)
 
     def _end_lease(self, lease: scheduler.CallbackLease, concurrency: int, *, idle: bool) -> None:
-        self._run_with_retry(lambda s: end_lease(s, lease, concurrency=concurrency, idle=idle))
+        self._run_with_retry(
+            lease, lambda s: end_lease(s, lease, concurrency=concurrency, idle=idle)
+        )
 
-    def _run_with_retry(self, work: Callable[[Session], T]) -> T:
+    def _run_with_retry(self, lease: scheduler.CallbackLease, work: Callable[[Session], T]) -> T:
         """Run a transaction, retrying a busy database, because an unrecorded delivery is sent again."""
         started = self.clock()
         while True:
             try:
-                return self._run(work)
+                return self._run(work, lease.tenant_id)
             except Overloaded:
                 if self.clock() - started >= DATABASE_RETRY_SECONDS:
                     raise
                 self.sleep(random.uniform(0.1, 1.0))  # noqa: S311 - Jitter needs no secure randomness.
 
-    def _run(self, work: Callable[[Session], T]) -> T:
-        with self._transaction_slots:
+    def _run(self, work: Callable[[Session], T], tenant_id: bytes = b"") -> T:
+        owner, message = Owner(tenant_id, None), "All of the relay's transactions are in use."
+        with self._transaction_slots.hold(owner, timeout=DATABASE_RETRY_SECONDS, message=message):
             return self.database.run(work)
 
 

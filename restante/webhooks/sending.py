@@ -68,6 +68,7 @@ def send_signed(
             body=message.body,
             total_seconds=DELIVERY_TIMEOUT_SECONDS,
             before_send=before_send,
+            tenant_id=hook.tenant_id,
         )
     except (EgressRefused, CallFailed) as error:
         log.info(

@@ -24,7 +24,7 @@ from gevent.monkey import is_module_patched
 
 from restante.context import PAGE_BYTES
 from restante.errors import Overloaded
-from restante_server.fairness.semaphore import ANONYMOUS, FairSemaphore, Owner
+from restante.semaphore import ANONYMOUS, FairSemaphore, Owner
 
 UNVERIFIED = b"unverified"
 """The stand-in tenant of requests whose token or webhook signature is being checked."""

@@ -16,8 +16,8 @@ from typing import Any
 from gevent.event import Event
 from gunicorn.http.errors import LimitRequestHeaders
 
+from restante.semaphore import ANONYMOUS
 from restante_server.client_socket import ClientSocket
-from restante_server.fairness.semaphore import ANONYMOUS
 
 MAX_HEAD_BYTES = 64 * 1024
 """The limit for a request line and its headers. gunicorn's own is 800 KB."""

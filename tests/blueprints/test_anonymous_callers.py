@@ -18,8 +18,8 @@ from urllib.parse import urlencode
 import pytest
 
 from restante.permissions.roles import Role
+from restante.semaphore import ANONYMOUS, Owner
 from restante_server.fairness.scheduler import SHARES, YIELD_SECONDS, Queue, Ticket
-from restante_server.fairness.semaphore import ANONYMOUS, Owner
 from testkit.serving import Served
 from testkit.waiting import wait_until
 from tests.blueprints.console.support.browser import SESSION, signed_in

@@ -210,7 +210,7 @@ def send_test_delivery(callback_id: str) -> Response:
         return test
 
     try:
-        with state.challenger.acquire_slot():
+        with state.challenger.acquire_slot(admin.tenant_id):
             test = run_in_db_session(prepare)
             if not isinstance(test, PreparedTest):
                 return test

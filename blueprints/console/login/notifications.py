@@ -48,11 +48,11 @@ def save(session: Session) -> ResponseReturnValue:
 @permission_required(Permission.EVENTS_READ, own_transactions=True)
 def send_test() -> ResponseReturnValue:
     """Send a test message, and show the result."""
-    state, started = app_state(), time.monotonic()
+    state, member, started = app_state(), current_user.operator, time.monotonic()
     notifier = make_member_notifier(state.database, state.settings, state.egress)
     try:
-        with state.challenger.acquire_slot():
-            channel, error = notifier.send_test(current_user.operator)
+        with state.challenger.acquire_slot(member.tenant_id or member.id, member.id):
+            channel, error = notifier.send_test(member)
             if error == UNREACHABLE:
                 state.challenger.pad_failure_time(started)
     except RateLimited:

@@ -27,6 +27,7 @@ from restante.egress.client import Egress
 from restante.egress.errors import CallFailed, EgressRefused
 from restante.egress.policy import MAX_RESPONSE_BYTES, Purpose
 from restante.errors import RateLimited
+from restante.semaphore import ANONYMOUS
 from restante.session import Session
 from restante.storage.tables.auth import authorization_code, refresh_family, refresh_token
 from restante.tokens import hash_secret
@@ -101,6 +102,7 @@ def _download(egress: Egress, url: str) -> dict[str, Any]:
         headers={"Accept": "application/json"},
         purpose=purpose,
         total_seconds=TIMEOUT_SECONDS,
+        tenant_id=ANONYMOUS,
     )
     if response.status != 200:
         raise ValueError(f"the response has the status {response.status}")

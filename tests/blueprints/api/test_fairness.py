@@ -13,11 +13,11 @@ from blueprints.agents import claim
 from blueprints.api.admission import SETTLEMENT_ENDPOINTS
 from restante.inbox.publishing.append import lock_inboxes
 from restante.notifications.polls import MAX_CONCURRENT_ATTEMPTS
+from restante.semaphore import FairSemaphore, Owner
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 from restante_server.fairness import scheduler
 from restante_server.fairness.scheduler import MAX_RUNNING, Queue
-from restante_server.fairness.semaphore import FairSemaphore, Owner
 from testkit.waiting import PATIENCE_SECONDS, wait_until
 from tests.blueprints.support.world import Caller, World, verbs
 

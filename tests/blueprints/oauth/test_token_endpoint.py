@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from restante.errors import Overloaded
+from restante.semaphore import ANONYMOUS
 from restante_server.fairness.scheduler import current_ticket
-from restante_server.fairness.semaphore import ANONYMOUS
 from tests.blueprints.oauth.conftest import Server, public_id
 from tests.blueprints.support.world import Caller, World
 

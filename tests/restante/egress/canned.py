@@ -33,7 +33,9 @@ class FakeResolver:
         self._error = error
         self.asked: list[str] = []
 
-    def __call__(self, host: str, port: int, seconds: float) -> Sequence[str]:
+    def __call__(
+        self, host: str, port: int, seconds: float, tenant_id: bytes = b""
+    ) -> Sequence[str]:
         self.asked.append(host)
         if self._error is not None:
             raise CallFailed(FailureCause.LOOKUP, self._error)

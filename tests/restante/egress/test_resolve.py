@@ -68,7 +68,7 @@ def test_failed_lookup_logs_no_traceback(capfd: pytest.CaptureFixture[str]) -> N
     assert capfd.readouterr() == ("", "")
 
 
-def test_hung_lookups_time_out_but_hold_their_pool_slots(
+def test_hung_lookups_time_out_and_hold_only_their_tenants_slots(
     threads: ThreadPoolExecutor,
 ) -> None:
     free, begun = threading.Event(), threading.Semaphore(0)
@@ -81,14 +81,14 @@ def test_hung_lookups_time_out_but_hold_their_pool_slots(
 
     resolver = PooledResolver(threads, 2, lookup=lookup)
     try:
-        for _ in range(2):
-            with pytest.raises(CallFailed, match="outbound request failed") as failed:
-                resolver("slow.example.com", 443, 0.01)
-            assert "timed out" in failed.value.note
-            assert begun.acquire(timeout=10)
+        with pytest.raises(CallFailed, match="outbound request failed") as failed:
+            resolver("slow.example.com", 443, 0.01)
+        assert "timed out" in failed.value.note
+        assert begun.acquire(timeout=10)
         with pytest.raises(CallFailed) as failed:
             resolver("quick.example.com", 443, 0.01)
         assert "are busy" in failed.value.note
+        assert resolver("quick.example.com", 443, 10, b"another tenant") == [PUBLIC]
     finally:
         free.set()
     assert wait_until(lambda: resolver("quick.example.com", 443, 10), "a free place") == [PUBLIC]

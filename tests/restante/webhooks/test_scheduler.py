@@ -8,9 +8,10 @@ import orjson
 import pytest
 
 from restante.audit.entries import IN_PROCESS
-from restante.errors import ChallengeFailed
+from restante.errors import ChallengeFailed, Overloaded
 from restante.webhooks import sending
 from restante.webhooks.callbacks import CallbackTransition
+from restante.webhooks.challenger import MAX_CONCURRENT_CHALLENGES
 from restante.webhooks.delivery import prepare_batch
 from restante.webhooks.scheduler import Capacity
 from testkit.factories import AgentInbox, make_tenant, pass_time
@@ -158,3 +159,22 @@ def test_challenge_error_does_not_block_other_callbacks(
         hooks.relay().challenge_due(limit=5)
     assert len(hooks.receiver.requests) == 1
     assert len({hooks.row(callback).challenge_due_at for callback in ones}) == 2
+
+
+def test_one_tenant_cannot_take_every_challenge_slot(hooks: Hooks, inbox: AgentInbox) -> None:
+    other, noisy = make_tenant(inbox.database).agent(verbs=VERBS), [inbox]
+
+    def register_another() -> None:
+        """Start a challenge while all earlier ones are still in progress."""
+        noisy.append(inbox.tenant.agent(verbs=VERBS))
+        try:
+            hooks.active(noisy[-1], url=f"https://h{len(noisy)}.example.com/")
+        except Overloaded:
+            hooks.receiver.dialled = lambda: None
+            statuses.append((len(noisy), hooks.active(other).status))
+
+    statuses: list[tuple[int, str]] = []
+    hooks.receiver.dialled = register_another
+    register_another()
+    ((count, status),) = statuses
+    assert (count <= MAX_CONCURRENT_CHALLENGES, status) == (True, "active")

@@ -9,9 +9,9 @@ from unittest.mock import Mock
 import pytest
 
 from restante.errors import Overloaded
+from restante.semaphore import ANONYMOUS, Owner
 from restante_server.fairness import scheduler
 from restante_server.fairness.scheduler import SHARES, Queue, Scheduler, Ticket
-from restante_server.fairness.semaphore import ANONYMOUS, Owner
 from testkit.waiting import PATIENCE_SECONDS, wait_until
 
 NOISY, QUIET = Owner(b"noisy", "agent"), Owner(b"quiet", "agent")

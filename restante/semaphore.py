@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
+
+from restante.errors import Overloaded
 
 ANONYMOUS = b"anonymous"
 """The stand-in tenant of all callers that are not authenticated."""
@@ -78,6 +81,16 @@ class FairSemaphore:
                 self.release(owner, amount)
             raise
         return self._stop_waiting(owner, waiter)
+
+    @contextmanager
+    def hold(self, owner: Owner, *, timeout: float, message: str) -> Iterator[None]:
+        """Hold one unit during a block, or raise Overloaded with `message` after `timeout` seconds."""
+        if not self.acquire(owner, timeout=timeout):
+            raise Overloaded(message)
+        try:
+            yield
+        finally:
+            self.release(owner)
 
     def force(self, owner: Owner, amount: int) -> None:
         """Take units that are in use already, even beyond the capacity."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 
-from restante_server.fairness.semaphore import FairSemaphore, Owner
+from restante.semaphore import FairSemaphore, Owner
 from testkit.waiting import PATIENCE_SECONDS, wait_until
 
 
