@@ -204,6 +204,7 @@ def install(app: Flask, settings: Settings) -> AppState:
             db.engine,
             context=engine_context,
             gate=partial(use_connection, is_sqlite=settings.embedded),
+            on_postponed=leave_queue,
         )
     token_keys = TokenKeys(settings.public_url, settings.secret_keys)
     signing_keys = SigningKeys(settings.secret_keys)

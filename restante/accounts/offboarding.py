@@ -16,6 +16,7 @@ from restante.storage.tables.inbox import inbox
 from restante.storage.tables.quarantine import triage_job
 from restante.storage.tables.schedules import schedule
 from restante.storage.tables.webhooks import callback, callback_secret
+from restante.storage.transaction import InboxLocked, holds_turn
 
 CREATOR_INACTIVE = (
     "The schedule's creator was disabled or removed, or is a member who is no longer an admin. To "
@@ -47,6 +48,9 @@ def close_inbox(session: Session, admin: Administrator, agent_id: bytes) -> None
     runs the job.
     """
     actor = admin.audit.actor
+    lock = select(inbox.c.recipient_id).filter_by(recipient_id=agent_id).with_for_update
+    if holds_turn(session) and not session.scalar(lock(skip_locked=True)):
+        raise InboxLocked(agent_id, lambda retry: retry.scalar(lock()))
     session.execute(update(inbox).filter_by(recipient_id=agent_id).values(closed=True))
     used = select(inbox.c.head + inbox.c.scheduled_total).where(inbox.c.recipient_id == agent_id)
     if session.scalar(used):

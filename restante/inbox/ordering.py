@@ -40,6 +40,7 @@ from restante.storage.tables.inbox import (
     ordering_key,
     queue_entry,
 )
+from restante.storage.transaction import InboxLocked, holds_turn
 from restante.storage.types import not_null
 
 
@@ -128,8 +129,18 @@ def lock_keys(
     ids: Collection[OrderingKeyId],
     *,
     skip_locked: bool = False,
+    has_inboxes: bool = False,
 ) -> dict[OrderingKeyId, OrderingKey]:
-    """Lock the keys that exist, in ascending order. `skip_locked` leaves out locked ones."""
+    """Lock the keys that exist, in ascending order. `skip_locked` leaves out locked ones.
+
+    A slow publisher holds a key for as long as its inbox. So a request waits outside its transaction
+    (see `InboxLocked`), unless it has locked the inboxes itself and says so with `has_inboxes`.
+    """
+    if not (skip_locked or has_inboxes) and holds_turn(session):
+        free = lock_keys(session, ids, skip_locked=True)
+        if busy := set(ids) - free.keys():
+            raise InboxLocked(min(busy)[0])
+        return free
     # One statement per key, in one round trip. With several keys in one statement, the database
     # may scan a small table and wait for other rows.
     results = _lock_statement(skip_locked=skip_locked).rows_for_each(session, group_by_key(ids))
@@ -150,7 +161,7 @@ def lock_or_create_keys(
         # Under REPEATABLE READ, locking a missing key would block new keys of other inboxes too.
         upsert = mysql.insert(ordering_key).values(list(map(asdict, _build_keys(session, ids))))
         session.execute(upsert.on_duplicate_key_update(fence=ordering_key.c.fence))
-    keys = lock_keys(session, ids)
+    keys = lock_keys(session, ids, has_inboxes=True)
     if missing := set(ids) - keys.keys():
         new = _build_keys(session, missing)
         _INSERT_KEYS.defer(session, [(*key.id, key.fence, key.ordering_sequence) for key in new])

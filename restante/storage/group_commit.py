@@ -20,8 +20,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from restante.errors import OutcomeUnknown, Overloaded, RestanteError
 from restante.session import Session
-from restante.storage.mysql.connector import LOCK_WAIT_SECONDS
-from restante.storage.transaction import MAX_ATTEMPTS, Database
+from restante.storage.transaction import MAX_POSTPONED_SECONDS, Database
 
 log = logging.getLogger("restante.storage")
 Request = TypeVar("Request")
@@ -33,9 +32,6 @@ MAX_GROUP_SIZE = 500
 
 MAX_QUEUE_SECONDS = 0.5
 """How long a request waits for a slow group before it runs alone."""
-
-MAX_POSTPONED_SECONDS = LOCK_WAIT_SECONDS * MAX_ATTEMPTS
-"""How long a postponed request waits in its inbox's queue before it fails with `Overloaded`."""
 
 
 class Postponed(NamedTuple):

@@ -27,6 +27,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Generic, TypeVar
+from weakref import WeakValueDictionary
 
 from pymysql import MySQLError
 from sqlalchemy import Engine, orm
@@ -39,6 +40,7 @@ from restante.session import Session
 from restante.storage.failures import Refusal, classify, error_code
 from restante.storage.mysql.batch import execute_batch
 from restante.storage.mysql.commit_marks import has_changes, next_mark
+from restante.storage.mysql.connector import LOCK_WAIT_SECONDS
 from restante.storage.mysql.rewind import MarkMissing, RewindCheck, RewindDetector
 from restante.storage.session import (
     FastSession,
@@ -52,6 +54,8 @@ T = TypeVar("T")
 
 MAX_ATTEMPTS = 4
 SQLITE_WAIT_SECONDS = 1.0
+MAX_POSTPONED_SECONDS = LOCK_WAIT_SECONDS * MAX_ATTEMPTS
+"""How long a postponed request waits in its inbox's queue before it fails with `Overloaded`."""
 # How often a transaction runs in total. After any other refusal, an immediate retry cannot help.
 _ATTEMPTS = {
     Refusal.CONFLICT: MAX_ATTEMPTS,
@@ -68,6 +72,7 @@ class TransactionState:
     Attributes:
         attempt: How often the transaction has been retried: 0 the first time it runs.
         may_wait: Whether the transaction may wait for an inbox that is locked.
+        holds_turn: Whether its request must give up its turn before such a wait.
         before_commit: Hooks that write just before COMMIT, in order.
         before_commit_last: Hooks that write after all of `before_commit`.
         after_commit: Best-effort callbacks that run after COMMIT.
@@ -77,6 +82,7 @@ class TransactionState:
 
     attempt: int = 0
     may_wait: bool = True
+    holds_turn: bool = False
     before_commit: list[Callable[[Session], None]] = field(default_factory=list)
     before_commit_last: list[Callable[[Session], None]] = field(default_factory=list)
     after_commit: list[Callable[[], None]] = field(default_factory=list)
@@ -123,6 +129,25 @@ def may_wait(session: Session) -> bool:
     """
     state: TransactionState | None = session.info.get(TransactionState)
     return state is None or state.may_wait
+
+
+def holds_turn(session: Session) -> bool:
+    """Return whether this transaction must raise `InboxLocked` instead of waiting for an inbox."""
+    state: TransactionState | None = session.info.get(TransactionState)
+    return state is not None and state.holds_turn
+
+
+class InboxLocked(Exception):
+    """A request to roll back, queue for an inbox without a turn or a connection, and run again.
+
+    Args:
+        inbox_id: The inbox whose row or ordering key another transaction has locked.
+        lock: Called first in the new transaction, so that it holds no other lock while it waits.
+    """
+
+    def __init__(self, inbox_id: bytes, lock: Callable[[Session], object] = lambda _: None) -> None:
+        super().__init__()
+        self.inbox_id, self.lock = inbox_id, lock
 
 
 class RetryTransaction(Exception):
@@ -198,7 +223,9 @@ class Database:
         context: Attached to every session.
         marks_commits: Whether transactions on MySQL and MariaDB leave a mark, from which servers
             can tell that a commit was lost. See `mysql.rewind`.
-        gate: Returns a context manager that is held for as long as `run` needs a connection.
+        gate: Returns a context manager that is held for as long as `run` needs a connection. Its
+            value says whether the caller holds a turn, which other requests may be waiting for.
+        on_postponed: Called before the caller waits for a locked inbox. It must give up the turn.
     """
 
     def __init__(
@@ -209,7 +236,8 @@ class Database:
         sleep: Callable[[float], None] = time.sleep,
         context: EngineContext | None = None,
         marks_commits: bool = False,
-        gate: Callable[[], AbstractContextManager[None]] = nullcontext,
+        gate: Callable[[], AbstractContextManager[bool | None]] = nullcontext,
+        on_postponed: Callable[[], None] = lambda: None,
     ) -> None:
         self.engine = engine
         self.context = context or EngineContext()
@@ -218,7 +246,8 @@ class Database:
         self._sleep = sleep
         self._marks_commits = marks_commits and engine.dialect.name != "sqlite"
         self._rewind_detector: RewindDetector | None = None
-        self._gate = gate
+        self._gate, self._on_postponed = gate, on_postponed
+        self._inbox_queues = WeakValueDictionary[bytes, threading.Semaphore]()
         # SQLite allows one writer. Waiting on this lock yields to other greenlets, whereas waiting
         # inside the SQLite library would block the whole process.
         self._sqlite_lock = threading.Lock() if engine.dialect.name == "sqlite" else None
@@ -253,18 +282,45 @@ class Database:
             DatabaseRewound: The database has lost commits. See `detect_rewinds`.
             OutcomeUnknown: The connection broke during COMMIT.
         """
-        with self._gate():
-            if self._sqlite_lock is None:
-                result, session = self._run_with_retries(work, open_session, wait=wait)
-            elif self._sqlite_lock.acquire(timeout=SQLITE_WAIT_SECONDS):
-                try:
-                    result, session = self._run_with_retries(work, open_session, wait=wait)
-                finally:
-                    self._sqlite_lock.release()
-            else:
-                raise Overloaded
+        try:
+            with self._gate() as has_turn:
+                if self._sqlite_lock is None:
+                    result, session = self._run_with_retries(
+                        work, open_session, wait=wait, has_turn=bool(wait and has_turn)
+                    )
+                elif self._sqlite_lock.acquire(timeout=SQLITE_WAIT_SECONDS):
+                    try:
+                        result, session = self._run_with_retries(work, open_session, wait=wait)
+                    finally:
+                        self._sqlite_lock.release()
+                else:
+                    raise Overloaded
+        except InboxLocked as locked:
+            result, session = self._run_postponed(locked, work, open_session)
         _run_after_commit(session)
         return result
+
+    def _run_postponed(
+        self,
+        locked: InboxLocked,
+        work: Callable[[Session], T],
+        open_session: Callable[..., orm.Session] | None,
+    ) -> tuple[T, Session]:
+        """Run `work` when its inbox is free. Only the first in the inbox's queue has a connection."""
+
+        def lock_and_work(session: Session) -> T:
+            locked.lock(session)
+            return work(session)
+
+        self._on_postponed()
+        queue = self._inbox_queues.setdefault(locked.inbox_id, threading.Semaphore())
+        if not queue.acquire(timeout=MAX_POSTPONED_SECONDS):
+            raise Overloaded from None
+        try:
+            with self._gate():
+                return self._run_with_retries(lock_and_work, open_session, wait=True)
+        finally:
+            queue.release()
 
     def new_session(self, retries: int = 0, *, wait: bool = True) -> FastSession:
         """Return a new session for one attempt at a transaction."""
@@ -288,11 +344,13 @@ class Database:
         open_session: Callable[..., orm.Session] | None,
         *,
         wait: bool,
+        has_turn: bool = False,
     ) -> tuple[T, Session]:
         started_at = time.monotonic()
         retries = 0
         while True:
             session: ServerSession = self.new_session(retries, wait=wait)
+            session.info[TransactionState].holds_turn = has_turn
             if open_session is not None:
                 session = OrmSession(open_session(info=session.info))
             try:

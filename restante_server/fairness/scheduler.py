@@ -6,7 +6,7 @@ Every request has a `Ticket` that names its tenant. With it, the request
 2. waits for a turn before parsing or querying, and
 3. takes its connections from a pool that no tenant or principal can use up.
 
-A request gives up its turn while it waits for its client, a notification or another server.
+A request gives up its turn while it waits for its client, a notification, an inbox or another server.
 """
 
 from __future__ import annotations
@@ -99,7 +99,7 @@ def pace() -> None:
         _slice_started_at.set(time.thread_time())
 
 
-def use_connection(*, is_sqlite: bool) -> AbstractContextManager[None]:
+def use_connection(*, is_sqlite: bool) -> AbstractContextManager[bool | None]:
     """Hold a connection for the current request, if there is one. This is `Database.gate`."""
     if is_sqlite:  # Its statements use no socket, so gevent never switches during or between them.
         pace()
@@ -123,10 +123,9 @@ def join_group() -> Hashable:
 
 
 def leave_queue() -> None:
-    """Let a small request finish without a turn, so that its wait for an inbox delays no others."""
-    if (ticket := current_ticket.get()) is not None and ticket.queue is not Queue.LARGE:
-        ticket.end_turn()
-        ticket.needs_turn = False
+    """Let the current request finish without a turn, so that its wait for an inbox delays no others."""
+    if (ticket := current_ticket.get()) is not None:
+        ticket.leave_queue()
 
 
 class Scheduler:
@@ -152,6 +151,7 @@ class Scheduler:
         self.connections = FairSemaphore(connections)
         self.request_memory = FairSemaphore(BUDGET_BODIES * max(max_body_bytes, PAGE_BYTES))
         self.response_memory = FairSemaphore(BUDGET_BODIES * PAGE_BYTES)
+        self.postponed_memory = FairSemaphore(SHARES[Queue.LARGE].alone * max_body_bytes)
         self.max_queued = inf
         self._on_wait = on_wait
         self._latest_tenant = b""
@@ -208,8 +208,8 @@ class Ticket:
     def __init__(self, scheduler: Scheduler, owner: Owner, queue: Queue = Queue.NORMAL) -> None:
         self._scheduler, self.owner, self.queue = scheduler, owner, queue
         self.needs_turn = True
-        self.has_had_turn = self.is_running = False
-        self._body_bytes = 0
+        self.has_had_turn = self.is_running = self._is_postponed = False
+        self._body_bytes = self._postponed_bytes = 0
         self._started_at = 0.0
         _slice_started_at.set(time.thread_time())
 
@@ -233,6 +233,18 @@ class Ticket:
         if self.is_running:
             self.is_running = False
             self._scheduler.turns[self.queue].release(self.owner)
+
+    def leave_queue(self) -> None:
+        """Give up the turn for good. Turns also limit parsed bodies, so a large one needs other room."""
+        self._is_postponed = True
+        if self.queue is Queue.LARGE and self.needs_turn:
+            if not self._scheduler.postponed_memory.acquire(
+                self.owner, self._body_bytes, timeout=0
+            ):
+                return
+            self._postponed_bytes = self._body_bytes
+        self.end_turn()
+        self.needs_turn = False
 
     def delay_anonymous_flood(self) -> None:
         """Keep a finished request's turn for a multiple of its duration, to leave time for tenants."""
@@ -259,16 +271,19 @@ class Ticket:
         return body
 
     @contextmanager
-    def use_connection(self) -> Iterator[None]:
-        """Hold one of the process's database connections. Raises Overloaded."""
+    def use_connection(self) -> Iterator[bool]:
+        """Hold a database connection, and yield whether the request has a turn. Raises Overloaded."""
         self.take_turn()
         connections = self._scheduler.connections
         # Each queue counts as a member, so a principal can settle while its other requests are stuck.
-        owner = Owner(self.owner.tenant, (self.owner.member, self.queue))
-        if not self._scheduler.acquire("connection", connections, owner, CONNECTION_WAIT_SECONDS):
+        member, seconds = (self.owner.member, self.queue), CONNECTION_WAIT_SECONDS
+        if self._is_postponed:  # These count as one member, however many inboxes they wait for.
+            member, seconds = (None, Queue.NORMAL), MAX_WAIT_SECONDS
+        owner = Owner(self.owner.tenant, member)
+        if not self._scheduler.acquire("connection", connections, owner, seconds):
             raise Overloaded
         try:
-            yield
+            yield not self._is_postponed
         finally:
             connections.release(owner)
 
@@ -276,6 +291,9 @@ class Ticket:
         """Release everything that the request holds."""
         self.end_turn()
         self._keep_memory(0)
+        if self._postponed_bytes:
+            self._scheduler.postponed_memory.release(self.owner, self._postponed_bytes)
+            self._postponed_bytes = 0
 
     def _keep_memory(self, size: int) -> None:
         if self._body_bytes > size:

@@ -22,7 +22,7 @@ from restante.notifications.notify import NO_PROJECT, notify
 from restante.session import Session
 from restante.storage.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, event_copy, inbox
-from restante.storage.transaction import may_wait
+from restante.storage.transaction import InboxLocked, holds_turn, may_wait
 
 
 class LockedInboxRow(NamedTuple):
@@ -72,9 +72,14 @@ def lock_inboxes(
 
     With `skip_locked`, an inbox that another transaction has locked is left out of the result.
     Otherwise the call waits for it, or fails at once with `nowait` or in a transaction that may
-    not wait.
+    not wait. A request waits outside its transaction, see `InboxLocked`.
     """
     waits = may_wait(session) and not nowait
+    if waits and not skip_locked and holds_turn(session):
+        free = lock_inboxes(session, recipient_ids, skip_locked=True)
+        if busy := set(recipient_ids) - free.keys():
+            raise InboxLocked(min(busy), lambda retry: lock_inboxes(retry, recipient_ids))
+        return free
     statement = _LOCK_OR_SKIP if skip_locked else _LOCK if waits else _LOCK_NOWAIT
     rows = statement.rows(session, {"recipients": sorted(recipient_ids)})
     return {row.recipient_id: row for row in rows}

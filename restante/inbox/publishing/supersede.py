@@ -128,7 +128,7 @@ def _supersede(
     if not links:
         return
     event_ids, key_ids = {link.event_id for link in links}, ordering.key_ids(links)
-    keys = ordering.lock_keys(session, key_ids | newer_key_ids) if key_ids else {}
+    keys = ordering.lock_keys(session, key_ids | newer_key_ids, has_inboxes=True) if key_ids else {}
     events = locks.lock_rows_by_id(session, event_ids) | locks.lock_scheduled(session, event_ids)
     locked = locks.LockedEvents(events, keys, database_now(session))
     transitions.apply_trigger(session, locked, Trigger.SUPERSEDE, note=SUPERSEDED)

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from sqlalchemy import select
 
 from blueprints.agents import claim
 from blueprints.api.admission import SETTLEMENT_ENDPOINTS
@@ -16,9 +17,11 @@ from restante.notifications.polls import MAX_CONCURRENT_ATTEMPTS
 from restante.semaphore import FairSemaphore, Owner
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
+from restante.storage.tables.inbox import ordering_key
 from restante_server.fairness import scheduler
 from restante_server.fairness.scheduler import MAX_RUNNING, Queue
 from testkit.waiting import PATIENCE_SECONDS, wait_until
+from tests.blueprints.support.sources import build_body, create_sender
 from tests.blueprints.support.world import Caller, World, verbs
 
 
@@ -154,3 +157,55 @@ def test_anonymous_requests_of_one_ipv6_host_take_turns_as_one(
     ):
         world.client.get("/sign-in", environ_base={"REMOTE_ADDR": address})
     assert len(owners) == 3
+
+
+@pytest.mark.servers_only
+@pytest.mark.usefixtures("database")
+@pytest.mark.parametrize("route", ["webhook", "large webhook", "assignment", "cancel", "removal"])
+def test_requests_that_wait_for_an_inbox_hold_no_turn_and_share_a_connection(
+    world: World, alice: Caller, bob: Caller, monkeypatch: pytest.MonkeyPatch, route: str
+) -> None:
+    shared, sender, count = (
+        world.state.scheduler,
+        create_sender(world),
+        1 if route == "removal" else 12,
+    )
+    admin = world.service("acme", "boss", ["tenant:agents:write"])
+    events = [bob.publish(alice, ordering_key="k")[0]["event_id"] for _ in range(count)]
+    tickets, use_connection = set[scheduler.Ticket](), scheduler.Ticket.use_connection
+
+    def record(ticket: scheduler.Ticket) -> Any:
+        tickets.add(ticket)
+        return use_connection(ticket)
+
+    def send(number: int) -> Any:
+        caller = replace(admin if route == "removal" else bob, client=world.app.test_client())
+        if route == "assignment":
+            work = {"project": "main", "candidates": [alice.id], "payload": {"type": "t"}}
+            return caller.post("assignments", work)
+        if route == "cancel":
+            return caller.post(f"events/{events[number]}/cancel", {"reason": "obsolete"})
+        if route == "removal":
+            return caller.post(f"admin/agents/{alice.id}/remove")
+        return sender.send(build_body(number).ljust(100_000 if "large" in route else 0))
+
+    def send_while_locked(session: Session) -> list[Future[Any]]:
+        lock_inboxes(session, {decode_id(Prefix.AGENT, alice.id)})
+        session.execute(select(ordering_key).with_for_update())
+        sent = []
+        for number in range(count):
+            sent.append(threads.submit(send, number))
+            wait_until(
+                lambda: sum(not t.needs_turn for t in list(tickets)) == len(sent),
+                "the request waits",
+            )
+        assert not any(pool._used for pool in shared.turns.values())
+        assert shared.connections._used <= 1
+        bob.publish(bob)
+        assert len(bob.claim()) == 1
+        return sent
+
+    monkeypatch.setattr(scheduler.Ticket, "use_connection", record)
+    with ThreadPoolExecutor(count) as threads:
+        for request in world.state.database.run(send_while_locked):
+            assert request.result().status_code < 300, request.result().text
