@@ -124,6 +124,15 @@ def retry_failed(
     return len(ended)
 
 
+def deliver_scheduled(session: Session, recipient_ids: tuple[bytes, ...], until: datetime) -> None:
+    """Move the events that are scheduled for exactly `until` to their inboxes."""
+    for recipient_id in lock_inboxes(session, recipient_ids):
+        due_at = min(until, database_now(session))
+        delayed = update(scheduled_event).filter_by(recipient_id=recipient_id, due_at=until)
+        session.execute(delayed.values(available_at=due_at, due_at=due_at))
+        timers.run_due(session, recipient_id)
+
+
 def _append_scheduled(session: Session, event: rows.LocatedEvent) -> bool:
     """Lock the inbox and then the scheduled event, as the timers do, and make the event due."""
     is_event = scheduled_event.c.event_id == event.event_id

@@ -14,11 +14,9 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
 import orjson
-from sqlalchemy import update
 
 from restante.context import context
-from restante.inbox import timers
-from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.deliver_now import deliver_scheduled
 from restante.inbox.publishing.idempotency import lock_value, store_result
 from restante.inbox.publishing.publication import Publication, Published
 from restante.inbox.publishing.publish import publish
@@ -27,7 +25,7 @@ from restante.lifecycle import State
 from restante.permissions.principal import Principal
 from restante.session import Session
 from restante.storage.clock import database_now, to_unix_time
-from restante.storage.tables.inbox import agent_inbox, event_run, scheduled_event
+from restante.storage.tables.inbox import agent_inbox, event_run
 
 MAX_DELIVERIES, MIN_ROUNDS, MAX_DELAYS = 50, 10, 2
 ECHO_SECONDS = 900
@@ -97,7 +95,8 @@ def publish_unless_looping(
         chain.rounds += is_round
         chain.seconds += min(at - chain.delivered_at, ECHO_SECONDS)
     if until and not is_delayed:
-        _end_delay(session, publication.recipients, until)
+        # The new event must not overtake the delayed ones.
+        deliver_scheduled(session, publication.recipients, until)
         until = None
     is_suspect = chain.deliveries >= MAX_DELIVERIES and chain.rounds >= MIN_ROUNDS
     if is_suspect and is_round and not is_delayed and at >= chain.busy_until:
@@ -136,12 +135,3 @@ def _count_runs(session: Session, chain: _Chain, now: datetime) -> bool:
         if row.state >= State.QUARANTINED:
             del chain.events[id_]
     return has_new_run
-
-
-def _end_delay(session: Session, recipient_ids: tuple[bytes, ...], until: datetime) -> None:
-    """Move the delayed events to their inboxes, so that the next event cannot overtake them."""
-    for recipient_id in lock_inboxes(session, recipient_ids):
-        due_at = min(until, database_now(session))
-        delayed = update(scheduled_event).filter_by(recipient_id=recipient_id, due_at=until)
-        session.execute(delayed.values(available_at=due_at, due_at=due_at))
-        timers.run_due(session, recipient_id)

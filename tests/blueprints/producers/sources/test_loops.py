@@ -54,6 +54,7 @@ def talk(world: World, alice: Caller, request: pytest.FixtureRequest) -> Convers
 
 
 @pytest.mark.all_databases
+@pytest.mark.usefixtures("database")
 def test_loop_ends_in_quarantine_and_the_console_says_why(world: World, talk: Conversation) -> None:
     talk.deliver()
     for _ in range(70):
