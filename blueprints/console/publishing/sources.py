@@ -71,6 +71,7 @@ class SourceForm(EditForm):
     types = ListField("Event types", optional=True)
     ordering_key_pointer = EditField("Ordering key", optional=True)  # Spaces are significant.
     include_own_messages = CheckboxField()
+    allow_loops = CheckboxField()
     supersede_types = ListField("Superseding types")
     signature_header = TextField("Signature header", optional=True)
     type_from = TextField("Type field", optional=True)
@@ -135,6 +136,7 @@ def create(session: Session) -> Response:
     def add(*, newest_push_only: bool, **fields: Any) -> manage.Source:
         if newest_push_only:
             fields["supersede_types"] += fields["scheme"].provider.push_types
+        fields["supersede_types"] += fields["scheme"].provider.firing_types
         return manage.create_source(session, current_user.admin, secrets, secret=secret, **fields)
 
     if (source := form.create(add)) is None:

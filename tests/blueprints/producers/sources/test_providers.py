@@ -105,6 +105,25 @@ def test_equal_bodies_without_an_id_are_duplicates_for_five_minutes(world: World
         world.pass_time(160)
 
 
+@pytest.mark.parametrize("scheme", ["token", "alertmanager", "grafana", "uptime_kuma", "gitlab"])
+def test_delivery_without_an_id_repeats_only_the_previous_one(world: World, scheme: str) -> None:
+    sender, states = create_sender(world, scheme), ("down", "up", "down", "down")
+    outcomes = [post(sender, {"state": state}, {"Authorization": "{token}"}) for state in states]
+    assert outcomes == [*["accepted"] * 3, "duplicate"]
+
+
+@pytest.mark.parametrize("place", ["type_from", "id_from", "title_from"])
+def test_replay_with_another_header_is_not_signed(world: World, alice: Caller, place: str) -> None:
+    sender = create_sender(world, "hmac", signature_header="X-Sig", **{place: "X-Value"})
+    # The replay must not use up the ID of the genuine delivery that follows it.
+    for order, value in ((1, "a"), (1, "b"), (2, "b")):
+        headers = {"X-Sig": "{hex}", "X-Value": value}
+        outcomes = [post(sender, {"order": order}, headers) for _ in range(2)]
+        assert outcomes == ["accepted", "duplicate"]
+        world.pass_time(160)
+    assert [event["producer"]["signed"] for event in alice.claim(limit=9)] == [True, False, True]
+
+
 def test_replay_with_another_unsigned_id_is_a_duplicate(world: World) -> None:
     sender, outcomes = create_sender(world, "linear"), []
     for body, id_ in ((1, "a"), (1, "b"), (1, ""), (2, "a"), (3, "b")):
@@ -136,3 +155,19 @@ def test_invalid_place_names_its_field(world: World) -> None:
         assert (response.status_code, f"/{field}" in response.text) == (422, True)
     sender = create_sender(world, "token", title_from="X-Key")
     assert "carries a secret" in sender.call("PATCH", signature_header="x-key").text
+
+
+@pytest.mark.parametrize("scheme", ["alertmanager", "grafana", "uptime_kuma"])
+@pytest.mark.parametrize(
+    ("options", "waiting"), [({}, [0, 3, 4]), ({"supersede_types": []}, [0, 1, 2, 3, 4])]
+)
+def test_monitor_keeps_one_waiting_event_for_a_firing_alert(
+    world: World, alice: Caller, scheme: str, options: dict[str, Any], waiting: list[int]
+) -> None:
+    sender = create_sender(world, scheme, **options)
+    for number, (alert, is_up) in enumerate([(1, 0), (2, 0), (2, 0), (2, 0), (2, 1)]):
+        body = {"number": number, "groupKey": alert, "status": "resolved" if is_up else "firing"}
+        body |= {"monitor": {"id": alert}, "heartbeat": {"status": is_up}}
+        post(sender, body, {"Authorization": "{token}"})
+    events = alice.get("A/inbox").json["events"]
+    assert [e["payload"]["number"] for e in events if e["status"] == "pending"] == waiting
