@@ -50,15 +50,6 @@ def check_rules(rules: Sequence[str], *, pointer: str) -> tuple[str, ...]:
     return tuple(sorted(set(rules)))
 
 
-def _list_hidden_paths(rules: Sequence[str], event_type: str, *, is_truncated: bool) -> list[str]:
-    """Return the paths of a payload that an operator may not read.
-
-    Rules cannot describe a copy of another event's data, or the text of a truncated webhook body.
-    Any rule therefore hides both.
-    """
-    return [*rules, *_COPIED_PATHS.get(event_type, ()), *(["/head"] if is_truncated else [])]
-
-
 def split_pointer(pointer: str) -> tuple[str, ...]:
     """Split a JSON Pointer into its unescaped parts."""
     return tuple(p.replace("~1", "/").replace("~0", "~") for p in pointer.split("/")[1:])
@@ -72,11 +63,13 @@ class RedactedJson:
 
     Attributes:
         event_type: The type of the event whose payload this is.
+        is_webhook: The value is the body of an inbound webhook, which the server may have wrapped.
     """
 
     _stored: bytes = field(repr=False)
     rules: tuple[str, ...]
     event_type: str = ""
+    is_webhook: bool = False
 
     def __len__(self) -> int:
         """Return the stored size in bytes."""
@@ -90,18 +83,27 @@ class RedactedJson:
         if not self.rules:
             return self._stored
         try:
-            rules = _list_hidden_paths(
-                self.rules, self.event_type, is_truncated=_is_truncated(self._stored)
-            )
+            rules = self._list_hidden_paths()
             matcher = _Matcher([(rule, split_pointer(rule)) for rule in rules])
             return _redact(self._stored.decode(), matcher, max_bytes).encode()
         except (ValueError, RecursionError):
             return f"{MARK}{self.rules[0]}{MARK}".encode()
 
+    def _list_hidden_paths(self) -> list[str]:
+        """Return the paths that an operator may not read. Raises ValueError for invalid JSON.
 
-def _is_truncated(stored: bytes) -> bool:
-    """Return whether a payload stands for a webhook's body. Raises ValueError if it is not JSON."""
-    return isinstance(value := orjson.loads(stored), dict) and value.get("truncated") is True
+        Rules cannot describe a copy of another event's data, or a webhook's body that is kept as
+        text. Any rule therefore hides both.
+        """
+        paths = [*self.rules, *_COPIED_PATHS.get(self.event_type, ())]
+        match orjson.loads(self._stored):
+            case {"truncated": True}:
+                paths.append("/head")
+            case {"text": _, **others} | {"base64": _, **others} if self.is_webhook and not others:
+                paths.append("/*")
+            case {"items": list()} if self.is_webhook:
+                paths += [start + rule for start in ("/items", "/items/*") for rule in self.rules]
+        return paths
 
 
 def _redact(text: str, matcher: _Matcher, max_length: int) -> str:

@@ -24,6 +24,7 @@ from restante.inbox.publishing.follow_ups import find_conversation_id
 from restante.lifecycle import STATUS_BY_STATE, State, Status, effective_state
 from restante.permissions.roles import Permission
 from restante.session import Session
+from restante.sources.schemes import Scheme
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
 from restante.storage.tables.quarantine import event_failure
@@ -216,7 +217,9 @@ def _load_trace(session: Session, found: rows.LocatedEvent) -> str | None:
 
 def redact_payload(payload: bytes, envelope: bytes, rules: tuple[str, ...]) -> RedactedJson:
     """Return an event's payload as a reader with these rules may see it."""
-    return RedactedJson(payload, rules, orjson.loads(envelope)["type"])
+    event_type = orjson.loads(envelope)["type"]  # A replay keeps the type, but not the producer.
+    is_webhook = any(event_type.startswith(scheme.type_prefix) for scheme in Scheme)
+    return RedactedJson(payload, rules, event_type, is_webhook)
 
 
 def _audit_read(

@@ -76,6 +76,15 @@ def test_redaction_hides_what_a_listener_quotes_in_a_question(
     assert IBAN not in browser.answer.text
 
 
+@pytest.mark.parametrize("payload", [{"text": IBAN}, {"base64": IBAN}, {"items": [{"iban": IBAN}]}])
+def test_redaction_covers_a_webhook_body_that_is_not_an_object(
+    world: World, alice: Caller, bob: Caller, payload: object
+) -> None:
+    set_redacted_paths(world, "/iban")
+    (event,) = bob.publish(alice, type="webhook.order", payload=payload)
+    assert IBAN not in open_payload(signed_in(world), event["event_id"]).answer.text
+
+
 def test_redaction_blocks_amend_and_hides_results(world: World, alice: Caller, bob: Caller) -> None:
     set_redacted_paths(world, "/n")
     (event,) = quarantine_events(alice, bob, "x")
