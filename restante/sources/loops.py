@@ -5,7 +5,8 @@ a run for the same source and ordering key. Deliveries without a key count toget
 
 A busy source has such rounds too, but only a loop ends when the agent is idle. After 50 deliveries,
 new events are therefore delayed. A delivery that arrives although the agent has been idle ends the
-delay and the count. If two delays pass without one, further events start in quarantine.
+delay and the count. If a short and then a long delay pass without one, further events start in
+quarantine.
 """
 
 from __future__ import annotations
@@ -30,7 +31,8 @@ from restante.storage.tables.inbox import agent_inbox, event_run
 MAX_DELIVERIES, MIN_ROUNDS, MAX_DELAYS = 50, 10, 2
 ECHO_SECONDS = 900
 """How long after a run a delivery can be its echo."""
-MIN_ROUND_SECONDS = 2
+MIN_ROUND_SECONDS, MIN_KEYED_ROUND_SECONDS = 2, 10
+"""A key is rarely this busy without a loop, so its echoes get more time to end."""
 DELAY_ROUNDS, IDLE_ROUNDS, LATE_ROUNDS = 10, 3, 30
 """In mean rounds: a delay, and the idle time that rules out an echo during it and after it."""
 BUSY_DELIVERIES = 10
@@ -71,6 +73,23 @@ class _Chain:
     delayed: int = 0
     delayed_until: str | None = None
 
+    @property
+    def mean_seconds(self) -> float:
+        """The mean length of a round."""
+        return max(MIN_ROUND_SECONDS, self.seconds / max(1, self.rounds))
+
+    def may_be_echo(self, at: float, round_seconds: float, *, is_round: bool) -> bool:
+        """Return whether the last run is recent enough to have caused a delivery."""
+        expects_silence = self.delayed or self.delays > MAX_DELAYS or not is_round
+        longest = round_seconds * (IDLE_ROUNDS if expects_silence else LATE_ROUNDS)
+        return abs(at - self.ran_at) <= min(ECHO_SECONDS, longest if self.delays else ECHO_SECONDS)
+
+    def choose_delay(self, round_seconds: float) -> float:
+        """Return the next delay in seconds. The second outlasts any gap that counts as a round."""
+        # The agent is idle only after it has handled the events that are waiting already.
+        backlog = 2 * self.mean_seconds * list(self.events.values()).count(False)
+        return backlog + max(DELAY_ROUNDS * round_seconds, ECHO_SECONDS if self.delays else 0)
+
 
 def publish_unless_looping(
     session: Session, source: Principal, publication: Publication
@@ -81,12 +100,10 @@ def publish_unless_looping(
     until = datetime.fromisoformat(chain.delayed_until) if chain.delayed_until else None
     at, is_delayed = to_unix_time(now), until is not None and until > now
     is_round = _count_runs(session, chain, now)
-    round_seconds = max(MIN_ROUND_SECONDS, chain.seconds / max(1, chain.rounds))
-    waiting, idle = list(chain.events.values()).count(False), abs(at - chain.ran_at)
-    expects_silence = is_delayed or chain.delays > MAX_DELAYS or (chain.delays and not is_round)
-    longest_echo = round_seconds * (IDLE_ROUNDS if expects_silence else LATE_ROUNDS)
+    shortest = MIN_KEYED_ROUND_SECONDS if publication.ordering_key else MIN_ROUND_SECONDS
+    round_seconds = max(shortest, chain.mean_seconds)
     chain.delayed = chain.delayed + 1 if is_delayed else 0
-    if idle > ECHO_SECONDS or (chain.delays and idle > longest_echo):
+    if not chain.may_be_echo(at, round_seconds, is_round=is_round):
         is_busy = chain.delayed >= BUSY_DELIVERIES
         chain = _Chain(chain.events, min(chain.ran_at, at), busy_until=at + ECHO_SECONDS * is_busy)
         is_delayed = False
@@ -100,10 +117,9 @@ def publish_unless_looping(
         until = None
     is_suspect = chain.deliveries >= MAX_DELIVERIES and chain.rounds >= MIN_ROUNDS
     if is_suspect and is_round and not is_delayed and at >= chain.busy_until:
-        chain.delays += 1
         longest = min(MAX_DELAY_SECONDS, context(session).limits.max_delay_days * 86_400)
-        # The agent is idle only after it has handled the events that are waiting already.
-        until = now + timedelta(seconds=min(longest, round_seconds * (DELAY_ROUNDS + 2 * waiting)))
+        until = now + timedelta(seconds=min(longest, chain.choose_delay(round_seconds)))
+        chain.delays += 1
     if chain.delays > MAX_DELAYS:
         publication, until = replace(publication, loop_message=_FAILURE), None
     events = publish(session, source, [replace(publication, available_at=until)])

@@ -3,7 +3,8 @@
 `load_verifier` only reads, and the signature is checked after its transaction has ended. Only a
 signed request reaches `receive_delivery`, which takes locks and writes.
 
-Lock order: the delivery's keys, the rows that `publish` locks, then the source's count.
+Lock order: the inboxes, the delivery's keys, the rows that `publish` locks, then the source's count.
+Deliveries share some keys, and would deadlock on a new one if its first holder met a locked inbox.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import orjson
 
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound, RecipientRefused, SourceSignatureInvalid
+from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.idempotency import (
     lock_value,
     reserve_if_later,
@@ -39,6 +41,7 @@ from restante.sources.schemes import Scheme, SignatureCheck
 from restante.sources.secrets import SourceSecrets, derive_hmac_keys
 from restante.sources.type_filter import matches
 from restante.storage.clock import database_now, to_unix_time
+from restante.storage.ids import Prefix, parse_id
 from restante.storage.transaction import RetryTransaction
 
 REPEAT_SECONDS = 300
@@ -92,12 +95,15 @@ def receive_delivery(
         RecipientRefused: None of the recipients has access to the project.
         InboxFull: One of the recipients has no room.
     """
+    if is_wanted := _passes_filter(source, delivery, body):
+        lock_inboxes(session, [parse_id(Prefix.AGENT, agent) for agent in source.recipients])
     events: list[Published] = []
     detail, at = delivery.type, delivery.changed_at
     supersedes = matches(source.supersede_types, source.scheme, delivery.type, delivery.actions)
     key = delivery.ordering_key if supersedes else None
     if source.scheme is Scheme.HMAC and _has_changed_headers(session, source, delivery, body):
-        # Its ID is as doubtful as its type, so it must not make a later delivery a duplicate.
+        # It may be a replay, so it must not supersede a delivery or make one a duplicate.
+        supersedes, key = False, None
         delivery = replace(
             delivery, signed=False, id=delivery.id and _hash_delivery(delivery, body)
         )
@@ -107,7 +113,7 @@ def receive_delivery(
         outcome = Outcome.DUPLICATE
     elif delivery.own_message and not source.include_own_messages:
         outcome, detail = Outcome.IGNORED, delivery.own_message
-    elif not _passes_filter(source, delivery, body):
+    elif not is_wanted:
         # The key is kept, or a replay with another X-GitHub-Event header would be published.
         outcome = Outcome.IGNORED
     elif key and at and not reserve_if_later(session, source, f"newest:{key}", at):

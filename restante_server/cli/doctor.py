@@ -241,8 +241,8 @@ class Doctor:
         self.database = settings.redacted_database_url
         if settings.embedded and not settings.database_file.exists():
             message = (
-                f"The SQLite file {settings.database_file} does not exist. Run `restante db "
-                "upgrade` to create it."
+                f"The SQLite file {settings.database_file} does not exist. Change to the server's "
+                "folder, or set RESTANTE_INSTANCE. For a new installation, run `restante db upgrade`."
             )
             self.findings.append(Finding.fatal("database", message))
             return

@@ -92,7 +92,7 @@ def require_database(settings: Settings) -> None:
         raise click.ClickException(
             f"There is no database at {settings.database_file}. Change to the server's data "
             "folder, or set RESTANTE_INSTANCE or RESTANTE_DATABASE_URL as for the server. For a "
-            "new installation, run `restante init`."
+            "new installation, run `restante init`, or `restante db upgrade` for only the tables."
         )
 
 

@@ -57,6 +57,7 @@ PROGRAMS = {
     "is_cancelled_first.py": TASKS % "await asyncio.Event().wait()",
     "fails_at_once.mjs": JAVASCRIPT % "",
     "fails_after_the_stop.mjs": JAVASCRIPT % 'await once(signal, "abort")',
+    "is_aborted_first.mjs": JAVASCRIPT % 'await once(process, "exit", { signal })',
 }
 
 

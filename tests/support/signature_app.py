@@ -32,6 +32,7 @@ class Bare(RestanteWorker):
     """Restante's gunicorn worker without its background tasks."""
 
     connections = OpenConnections(lambda: 100, 2**20, lambda: None)
+    _requests = set[object]()
     load_wsgi = GeventWorker.load_wsgi
     run = GeventWorker.run
     handle_exit = GeventWorker.handle_exit

@@ -34,6 +34,9 @@ function checkRun(report) {
   return omitNulls(run);
 }
 
+/** Return how long the event loop has run code, or 0 outside Node.js. */
+const readBusySeconds = () => (performance.eventLoopUtilization?.().active ?? 0) / 1000;
+
 const isText = (value) => typeof value === "string";
 const isAmount = (value) => typeof value === "number" && value >= 0 && value <= 1e12;
 const COUNT = ["an integer from 0 to 1e12", (value) => Number.isInteger(value) && isAmount(value)];
@@ -61,7 +64,7 @@ export class Stopped extends errors.RestanteError {
 export class Delivery {
   stopReason = null;
   skipped = false;
-  // The next seven fields are for the worker only.
+  // The next eight fields are for the worker only.
   /** Never save this, or an event that kills its worker could resume. */
   claimId = null;
   /** Called with 1 when the handler starts to wait for another agent, and with -1 afterwards. */
@@ -71,6 +74,8 @@ export class Delivery {
   handlerSawStop = false;
   leaseDeadline = 0;
   earlierReleases;
+  /** Whether the lease ran out while the event loop was blocked, or null if it has not run out. */
+  hasBlocked = null;
   #controller = new AbortController();
   #clock;
   #run = null;
@@ -170,7 +175,7 @@ export class Delivery {
 export class LeaseRenewer {
   #worker;
   #client;
-  /** Maps each Delivery to its lease: {delivery, duration, renewAt}. */
+  /** Maps each Delivery to its lease: {delivery, duration, renewAt, busyAt}. */
   #leases = new Map();
   #wokeAt = -Infinity;
   #failingSince = null;
@@ -198,7 +203,10 @@ export class LeaseRenewer {
   /** Track a lease that lasts for `duration` from `start`. */
   add(delivery, start, duration) {
     const renewAt = start + Math.min(MAX_RENEW_SECONDS, duration * uniform(this.#worker.random, ...RENEW_AT_FRACTION));
-    this.#leases.set(delivery, { delivery, duration, renewAt });
+    // A response that was read only after a block must not erase the evidence of that block.
+    const earlier = start + duration > this.#worker.clock.now() ? null : this.#leases.get(delivery);
+    this.#leases.set(delivery, { delivery, duration, renewAt, busyAt: earlier?.busyAt ?? readBusySeconds() });
+    delivery.hasBlocked = null;
     delivery.leaseDeadline = start + duration;
   }
 
@@ -215,7 +223,8 @@ export class LeaseRenewer {
   /** Treat a lease as run out, because the server has refused its generation. */
   planResumption(delivery) {
     this.#failingSince = null;
-    if (this.#leases.has(delivery)) this.add(delivery, this.#worker.clock.now(), 0);
+    const lease = this.#leases.get(delivery);
+    if (lease) lease.renewAt = delivery.leaseDeadline = this.#worker.clock.now();
     this.#worker.notify();
   }
 
@@ -295,6 +304,9 @@ export class LeaseRenewer {
       if (leaseDeadline > now) live.push(lease.delivery);
       else {
         expiredClaims.add(claimId);
+        const hasSlept = this.#wokeAt > leaseDeadline - lease.duration;
+        const wasBusy = readBusySeconds() - lease.busyAt > this.#worker.options.leaseSeconds / 2;
+        lease.delivery.hasBlocked ??= wasBusy && lease.delivery.onWait !== null && !hasSlept;
         // Retry soon at first, because a laptop may be awake for only a few seconds.
         delay = Math.min(MAX_RENEW_SECONDS, (now - Math.max(leaseDeadline, this.#wokeAt)) / 4);
       }

@@ -525,6 +525,9 @@ function findLoopError(error) {
 
 /** Return the outcome for a handler that stopped on request: a Release, or null if the lease is lost. */
 export function outcomeOfStop(delivery) {
+  if (delivery.hasBlocked && ["lease_lost", "lease_expired"].includes(delivery.stopReason)) {
+    return failAttempt("handler_blocked", "A handler blocked the event loop for a whole lease. Use asynchronous calls.", "unknown");
+  }
   // With a delay, many sleeps in a row are not a release loop.
   if (["lease_expired", "access_denied"].includes(delivery.stopReason)) return new Release({ delay_seconds: 1e-6 });
   return ["cancel_requested", "shutdown"].includes(delivery.stopReason) ? new Release() : null;

@@ -21,6 +21,7 @@ from restante.storage.tables.inbox import ordering_key
 from restante_server.fairness import scheduler
 from restante_server.fairness.scheduler import MAX_RUNNING, Queue
 from testkit.waiting import PATIENCE_SECONDS, wait_until
+from tests.blueprints.producers.sources.test_providers import post
 from tests.blueprints.support.sources import build_body, create_sender
 from tests.blueprints.support.world import Caller, World, verbs
 
@@ -209,3 +210,31 @@ def test_requests_that_wait_for_an_inbox_hold_no_turn_and_share_a_connection(
     with ThreadPoolExecutor(count) as threads:
         for request in world.state.database.run(send_while_locked):
             assert request.result().status_code < 300, request.result().text
+
+
+@pytest.mark.servers_only
+@pytest.mark.usefixtures("database")
+@pytest.mark.parametrize("scheme", ["github", "token"])
+def test_simultaneous_first_deliveries_to_a_locked_inbox_do_not_deadlock(
+    world: World, alice: Caller, monkeypatch: pytest.MonkeyPatch, scheme: str
+) -> None:
+    sender, count, waiting = create_sender(world, scheme), 12, []
+    headers = {"Authorization": "{token}"}
+
+    def send(number: int) -> object:
+        if scheme == "token":
+            return post(sender, {"number": number}, headers)
+        return sender.send(build_body(number)).json["outcome"]
+
+    def send_while_locked(session: Session) -> list[Future[Any]]:
+        lock_inboxes(session, {decode_id(Prefix.AGENT, alice.id)})
+        sent = [threads.submit(send, number) for number in range(count)]
+        wait_until(lambda: len(waiting) == count or any(f.done() for f in sent), "all to wait")
+        return sent
+
+    database, backoffs = world.state.database, []
+    monkeypatch.setattr(database, "_on_postponed", lambda: waiting.append(scheduler.leave_queue()))
+    monkeypatch.setattr(database, "_sleep", backoffs.append)
+    with ThreadPoolExecutor(count) as threads:
+        assert {request.result() for request in database.run(send_while_locked)} == {"accepted"}
+    assert not backoffs

@@ -277,11 +277,12 @@ def reject_for_loop(error: BaseException) -> Reject | None:
 
 def action_for_stop(delivery: Delivery) -> Action | None:
     """Return the action for a handler that stopped when told: release the event if it is held."""
-    if delivery.stop_reason in (StopReason.LEASE_EXPIRED, StopReason.ACCESS_DENIED):
-        return Release(RELEASE_DELAY_SECONDS)  # Many sleeps in a row are not a release loop.
-    if delivery.stop_reason is StopReason.LEASE_LOST and delivery.has_blocked:
+    has_lapsed = delivery.stop_reason in (StopReason.LEASE_LOST, StopReason.LEASE_EXPIRED)
+    if has_lapsed and delivery.has_blocked:
         message = "The handler blocked the event loop for a whole lease. Use asyncio.to_thread."
         return Release(error=make_failure("handler_blocked", message, FailureOutcome.UNKNOWN))
+    if delivery.stop_reason in (StopReason.LEASE_EXPIRED, StopReason.ACCESS_DENIED):
+        return Release(RELEASE_DELAY_SECONDS)  # Many sleeps in a row are not a release loop.
     is_held = delivery.stop_reason in (StopReason.CANCEL_REQUESTED, StopReason.SHUTDOWN)
     return Release() if is_held else None
 

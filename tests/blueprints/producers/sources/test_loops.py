@@ -59,7 +59,7 @@ def test_loop_ends_in_quarantine_and_the_console_says_why(world: World, talk: Co
     talk.deliver()
     for _ in range(70):
         if not talk.handle(replies=1):
-            talk.wait(600)
+            talk.wait(1200)
     assert 50 <= len(talk.handled) <= 60
     assert talk.handled + talk.list_quarantined() == talk.delivered
     browser = signed_in(world, role=Role.TENANT_ADMIN)
@@ -112,6 +112,29 @@ def test_busy_source_is_handled_in_order(
     while talk.handle():
         pass
     assert talk.handled == talk.delivered
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("gap", [30, 45])
+def test_source_that_slows_down_is_no_loop(talk: Conversation, gap: int) -> None:
+    for seconds in [0.3] * 55 + [gap] * 6:
+        talk.deliver()
+        for _ in range(3):
+            while talk.handle():
+                pass
+            talk.wait(seconds / 3)
+    assert not talk.list_quarantined()
+
+
+@pytest.mark.slow
+def test_late_second_reply_does_not_hide_a_loop(world: World, alice: Caller) -> None:
+    talk = Conversation(create_sender(world, "stripe", ordering_key_pointer="/key"), alice)
+    talk.deliver()
+    for _ in range(8):
+        runs = sum(talk.handle(replies=1) for _ in range(10))
+        talk.wait(10)
+        talk.deliver(runs)
+    assert len(talk.handled) <= 60
 
 
 @pytest.mark.slow

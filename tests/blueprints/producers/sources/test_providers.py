@@ -124,6 +124,14 @@ def test_replay_with_another_header_is_not_signed(world: World, alice: Caller, p
     assert [event["producer"]["signed"] for event in alice.claim(limit=9)] == [True, False, True]
 
 
+def test_replay_with_another_header_supersedes_nothing(world: World, alice: Caller) -> None:
+    options = {"id_from": "X-Id", "ordering_key_pointer": "/host", "supersede_types": ["*"]}
+    sender = create_sender(world, "hmac", signature_header="X-Sig", **options)
+    for number, state in enumerate(("down", "up", "down")):
+        post(sender, {"host": "a", "state": state}, {"X-Sig": "{hex}", "X-Id": str(number)})
+    assert [event["payload"]["state"] for event in alice.claim()] == ["up"]
+
+
 def test_replay_with_another_unsigned_id_is_a_duplicate(world: World) -> None:
     sender, outcomes = create_sender(world, "linear"), []
     for body, id_ in ((1, "a"), (1, "b"), (1, ""), (2, "a"), (3, "b")):
