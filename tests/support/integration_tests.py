@@ -13,13 +13,28 @@ from tests.support.quick_tests import TESTS, list_files
 BY_PURPOSE = {
     "Races on MariaDB and MySQL": {"races": "*"},
     "Migrations": {"migrations": "*"},
-    "The console's main jobs in a browser": {"browser": "console_jobs"},
-    "Both SDKs": {"sdk/worker": "*", "sdk_js": "unit real_server"},
+    "An application's own transaction": {"restante/storage": "application_sessions"},
+    "The cost of an event": {"blueprints": "statement_counts"},
+    "The console's main jobs in a browser": {"browser": "console_jobs first_day questions"},
+    "The Python SDK": {
+        "sdk": "*",
+        "sdk/cli": "commands review",
+        "sdk/client": "*",
+        "sdk/outbox": "relay",
+        "sdk/worker": "*",
+    },
+    "The JavaScript SDK": {"sdk_js": "package real_server reference unit"},
+    "Workers that sleep": {"laptop": "workers"},
+    "The rules for the code and the documentation": {
+        "architecture": "*",
+        "docs": "blocks cli_page commands errors_page limits names settings",
+    },
 }
 FILES = set[Path]().union(*map(list_files, BY_PURPOSE.values()))
 
 SINGLE_TESTS = {
-    TESTS / "docs/test_guides.py": ("README",),
+    TESTS / "docs/test_guides.py": ("README.md", "docs/get-started/"),
+    TESTS / "sdk/harness/test_listen.py": ("test_uses_the_users_provider",),
 }
 """For long files, parts of the names of the tests to run: the quickstarts, and each harness once."""
 

@@ -113,6 +113,12 @@ def test_listed_files_exist() -> None:
     assert [path for path in listed if not path.is_file()] == []
 
 
+def test_single_integration_tests_name_a_test_or_a_page() -> None:
+    for path, parts in integration_tests.SINGLE_TESTS.items():
+        for part in parts:
+            assert f"def {part}" in path.read_text() or (TESTS.parent / part).exists()
+
+
 def test_every_package_has_a_quick_test() -> None:
     packages = ("blueprints", "restante", "restante_server", "sdk")
     folders = {path.parent for name in packages for path in (TESTS / name).rglob("test_*.py")}

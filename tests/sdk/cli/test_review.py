@@ -66,7 +66,8 @@ def review(root: Path, changes: Json, url: str = "", denied: Sequence[str] = ())
     environ = {"PATH": os.environ["PATH"], "HOME": str(root)}
     repository = Repository.parse(url or str(root / NAME))
     reviewer = PullRequestReviewer(handler, repository, ["friEnd"], environ)
-    delivery = Delivery(Mock(**raw, raw=raw, lease_remaining_ms=60_000, cancel_requested=False))
+    lease = {"lease_remaining_ms": 60_000, "claim_generation": 1, "attempts": 1}
+    delivery = Delivery(Mock(**raw, **lease, raw=raw, cancel_requested=False))
     match reviewer(delivery):
         case Reject():
             return "reject"

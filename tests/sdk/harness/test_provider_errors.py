@@ -47,6 +47,7 @@ def handle(station: Workstation, harness: str) -> Handle:
         ClaudeCode if harness == "claude" else Codex,
         folder=station.folder,
         tools=(),
+        secret_paths=(),
         store=RecordStore(station.home / "store"),
         can_ask=False,
         writable=WritableFolders([]),

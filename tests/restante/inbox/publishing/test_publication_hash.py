@@ -15,6 +15,7 @@ from restante.inbox.publishing.publication import Publication
 
 PLAIN = Publication(recipients=(b"r",), project="p", type="t", payload=b"{}")
 OTHER_VALUES: dict[str, Any] = {
+    "loop_message": "A loop.",
     "project": "q",
     "type": "u",
     "payload": b'{"a":1}',
