@@ -64,7 +64,7 @@ class InjectedFault:
     began_at: int
     ended_at: int
     completed: int = 0
-    """The events that completed from its start until the system had recovered, if it was let."""
+    """The events that completed from its start until the recovery, or 0 if the next fault came first."""
 
 
 @dataclass
