@@ -26,7 +26,8 @@ class State(IntEnum):
     """The stored state of an event, which is finer than its `Status`.
 
     A pending event is `CLAIMABLE`, `WAITING` behind the head of its ordering key, or `DELAYED`
-    until a retry. The queue's key includes the state, so a claim reads only claimable rows.
+    until a retry or an answer. The queue's key includes the state, so a claim reads only claimable
+    rows.
     """
 
     SCHEDULED = 0
@@ -69,6 +70,8 @@ class Trigger(StrEnum):
     ACK = "ack"
     COMMIT = "commit"
     RELEASE = "release"
+    ASK = "ask"
+    ANSWER = "answer"
     FAIL = "fail"
     LEASE_END = "lease_end"
     REVOKE = "revoke"
@@ -91,7 +94,8 @@ class Transition(NamedTuple):
 
 
 _UNSETTLED = (State.SCHEDULED, *PENDING_STATES, State.CLAIMED)
-_AFTER_CLAIM = (State.CLAIMABLE, State.DELAYED, State.QUARANTINED, State.CANCELLED, State.EXPIRED)
+_UNCOMPLETED = (State.QUARANTINED, State.CANCELLED, State.EXPIRED)
+_AFTER_CLAIM = (State.CLAIMABLE, State.DELAYED, *_UNCOMPLETED)
 
 TRANSITIONS = {
     Trigger.DUE: Transition((State.SCHEDULED,), (State.CLAIMABLE, State.WAITING)),
@@ -104,6 +108,8 @@ TRANSITIONS = {
     Trigger.ACK: Transition((State.CLAIMED,), (State.COMPLETED,)),
     Trigger.COMMIT: Transition((State.CLAIMABLE, State.WAITING), (State.COMPLETED,)),
     Trigger.RELEASE: Transition((State.CLAIMED,), _AFTER_CLAIM),
+    Trigger.ASK: Transition((State.CLAIMED,), (State.DELAYED, *_UNCOMPLETED)),
+    Trigger.ANSWER: Transition((State.DELAYED,), (State.CLAIMABLE,)),
     Trigger.FAIL: Transition((State.CLAIMED,), _AFTER_CLAIM),
     Trigger.LEASE_END: Transition((State.CLAIMED,), _AFTER_CLAIM),
     Trigger.REVOKE: Transition((State.CLAIMED,), (State.CLAIMABLE, State.CANCELLED, State.EXPIRED)),
@@ -118,8 +124,11 @@ TRANSITIONS = {
     Trigger.DISCARD: Transition((State.QUARANTINED,), (State.CANCELLED,)),
 }
 ENDS_CLAIM_WITHOUT_ACK = frozenset(
-    {Trigger.RELEASE, Trigger.FAIL, Trigger.LEASE_END, Trigger.REVOKE, Trigger.REJECT}
+    {Trigger.RELEASE, Trigger.ASK, Trigger.FAIL, Trigger.LEASE_END, Trigger.REVOKE, Trigger.REJECT}
 )
+
+MAX_ASKS = 100
+"""The number of questions that an event may ask. A redrive resets its count."""
 
 ATTEMPTS_EXHAUSTED = "attempts_exhausted"
 CANCEL_REQUESTED = "cancel_requested"
@@ -167,6 +176,9 @@ class LockedEvent(NamedTuple):
     redriven: bool
     envelope: bytes
     options: bytes | None
+    asks: int
+    question_id: bytes | None
+    ordering_gap: int | None
 
 
 class Step(NamedTuple):
@@ -204,7 +216,7 @@ def next_state(
     if event.state not in TRANSITIONS[trigger].sources or _is_exempt(event, trigger, seen):
         return None
     if trigger in ENDS_CLAIM_WITHOUT_ACK:
-        is_delayed = not_before is not None and not_before > now
+        is_delayed = trigger is Trigger.ASK or (not_before is not None and not_before > now)
         ending = _find_ending(event, trigger, now, None if is_delayed else max_releases)
         return ending or Step(trigger, State.DELAYED if is_delayed else State.CLAIMABLE)
     if trigger is Trigger.RESUME:  # The event may have expired or been superseded in quarantine.
@@ -219,6 +231,8 @@ def _is_exempt(event: LockedEvent, trigger: Trigger, seen: State) -> bool:
         return seen is State.CLAIMED  # The holder of a live lease may finish.
     if trigger is Trigger.COMMIT:
         return event.first_claimed_at is not None or event.claim_only
+    if trigger in (Trigger.RETRY, Trigger.ANSWER):  # Each ends only its own kind of delay.
+        return awaits_answer(event) != (trigger is Trigger.ANSWER)
     if trigger is Trigger.RETENTION:
         return event.redriven
     return trigger is Trigger.EXPIRE  # Its time has not come.
@@ -238,7 +252,15 @@ def _find_ending(
         return Step(trigger, State.EXPIRED, "expires_at")
     if max_releases is not None and event.releases >= max_releases:
         return Step(trigger, State.QUARANTINED, RELEASE_LOOP)
-    return Step(trigger, State.CANCELLED, SUPERSEDED) if event.superseded else None
+    if event.superseded:
+        return Step(trigger, State.CANCELLED, SUPERSEDED)
+    asks_too_often = trigger is Trigger.ASK and event.asks >= MAX_ASKS
+    return Step(trigger, State.QUARANTINED, RELEASE_LOOP) if asks_too_often else None
+
+
+def awaits_answer(event: Any) -> bool:
+    """Return whether a row of any event table is delayed until its question has ended."""
+    return bool(event.state == State.DELAYED and event.claim_ended_by == ClaimEnd.ASKED)
 
 
 def check_transition(before: int, trigger: Trigger, after: State) -> None:
@@ -287,6 +309,7 @@ class ClaimEnd(IntEnum):
     NONE = 0
     RELEASED = 1
     LEASE_EXPIRED = 2
+    ASKED = 3
 
 
 # A dict lookup is five times as fast as calling the enum.
@@ -313,5 +336,5 @@ def check_fence(event: LockedEvent, generation: int, now: datetime) -> StaleReas
         return StaleReason.RECLAIMED
     if state is State.CLAIMED:
         return None
-    was_released = event.claim_ended_by == ClaimEnd.RELEASED
+    was_released = event.claim_ended_by in (ClaimEnd.RELEASED, ClaimEnd.ASKED)
     return StaleReason.RELEASED if was_released else StaleReason.LEASE_EXPIRED

@@ -3,7 +3,7 @@
 There are four kinds of settlement:
 
 - An ack completes the event.
-- A release (nack) returns the event to the inbox.
+- A release (nack) returns the event to the inbox. With `ask`, the event waits there for an answer.
 - A reject moves the event to quarantine (the dead-letter queue).
 - A renew extends the lease.
 
@@ -15,7 +15,9 @@ This module only translates HTTP. The logic is in `restante.inbox.leasing`.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import count, groupby
+from operator import itemgetter
 from time import monotonic
 from typing import Annotated, Any, Literal
 
@@ -35,28 +37,36 @@ from blueprints.api import schemas
 from blueprints.api.auth import own_agent
 from blueprints.api.body_limits import BodyLimit
 from blueprints.api.call import ApiRequest, ApiResponse, Settled
-from blueprints.api.endpoint import Router, grouped
+from blueprints.api.endpoint import Router, grouped, run_as_caller
+from blueprints.api.middleware import get_event_traceparent
 from blueprints.api.problems import serialize_problem
 from blueprints.api.raw_json import RawJson
 from blueprints.api.responses import ResponseModel, UtcTimestamp
 from blueprints.api.schemas import Problem, Status
+from blueprints.producers.schemas import AddressedPublication, build_publications, list_addresses
 from restante.context import PROGRESS_BYTES
 from restante.errors import (
+    InboxFull,
+    InsufficientScope,
     NotFound,
     OutcomeUnknown,
     Overloaded,
     PayloadTooLarge,
+    RecipientRefused,
     RestanteError,
     StaleClaim,
     ValidationFailed,
 )
 from restante.inbox.failures import MAX_TRACE_BYTES, Failure, FailureOutcome
+from restante.inbox.leasing.ask import ask_and_wait, point_to_ask
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult
 from restante.inbox.leasing.exchange import ExchangeRequest, ExchangeResult, settle_and_claim
 from restante.inbox.leasing.settle import Ack, Reject, Release, Renew, Settlement, SettleOutcome
+from restante.inbox.publishing.recipients import report_addresses_as_given, resolve_addresses
 from restante.inbox.runs import RunReport
 from restante.permissions.scopes import ScopeAction
-from restante.storage.ids import Prefix, decode_id, parse_id
+from restante.session import Session
+from restante.storage.ids import Prefix, decode_id, encode_id, parse_id
 from restante_server.extensions import app_state
 from restante_server.fairness.scheduler import pace
 
@@ -192,6 +202,34 @@ class AckRequest(LeaseRequest):
         return Ack(event_id, self.claim_generation, result, run=self.dump_run())
 
 
+class Question(AddressedPublication):
+    """An event that the released event waits for. By default, it expires after seven days."""
+
+    recipients: Annotated[list[api_fields.AgentAddress], Field(min_length=1, max_length=1)] = Field(
+        description="The name or ID of one question inbox or agent."
+    )
+    project: api_fields.Slug = Field(
+        default_factory=str, description="The project's slug. Defaults to the released event's."
+    )
+
+    def add_to(
+        self, release: Settlement, call: ApiRequest, agent_ids: Mapping[str, bytes]
+    ) -> Release:
+        """Return a release with this question. Raises ValidationFailed and PayloadTooLarge."""
+        if self.idempotency_key is not None:
+            problem = "is not needed, because a repeated release asks nothing. Remove it."
+            raise ValidationFailed.at("/ask/idempotency_key", problem)
+        if self.causation_id not in (None, encode_id(Prefix.EVENT, release.event_id)):
+            problem = "must be the ID of the released event. Remove it."
+            raise ValidationFailed.at("/ask/causation_id", problem)
+        trace = get_event_traceparent(call.http_request)
+        with point_to_ask():
+            (ask,) = build_publications(
+                self, app_state().settings, agent_ids, path_agent_id=None, traceparent=trace
+            )
+        return Release(release.event_id, release.claim_generation, run=release.run, ask=ask)
+
+
 class ReleaseRequest(LeaseRequest):
     """A request to return a claimed event to the inbox. With `error`, the attempt counts as failed."""
 
@@ -208,6 +246,19 @@ class ReleaseRequest(LeaseRequest):
         description="Send it instead of `error` if the event is not at fault. The release uses no "
         "attempt and never quarantines the event.",
     )
+    ask: Question | None = Field(
+        default=None,
+        description="A question to publish. The event waits for it without a lease or a used "
+        "attempt, and its next claim has the `answer`. This needs the `publish` scope.",
+    )
+
+    @field_validator("ask")
+    @classmethod
+    def _exclude_others(cls, ask: Question | None, info: ValidationInfo) -> Question | None:
+        for name in ("delay_seconds", "error", "outage"):
+            if ask is not None and info.data.get(name) is not None:
+                raise PydanticCustomError("conflict", f"cannot be combined with {name}. Send one.")
+        return ask
 
     @field_validator("outage")
     @classmethod
@@ -338,6 +389,7 @@ class ReleaseResponse(ResponseModel):
     not_before: UtcTimestamp | None = Field(
         description="When the event can be claimed again. Null if there is no delay."
     )
+    question_id: str | None = Field(None, description="Present if `ask` was published.")
 
 
 class RenewResponse(ResponseModel):
@@ -382,6 +434,7 @@ class SettleResult(ResponseModel):
     problem: Problem | None = Field(default=None, description="The error, if this item failed.")
     completed_at: UtcTimestamp | None = None
     not_before: UtcTimestamp | None = None
+    question_id: str | None = None
     claim_expires_at: UtcTimestamp | None = None
     lease_remaining_ms: int | None = None
     cancel_requested: bool | None = None
@@ -395,6 +448,7 @@ class SettleResponse(ResponseModel):
 
 
 _MINIMAL_EXAMPLE = {"claim_generation": 1}
+_ASK_PROBLEMS = (StaleClaim, RecipientRefused, InboxFull, PayloadTooLarge)
 
 
 _exchange = grouped(settle_and_claim)
@@ -406,6 +460,18 @@ def _run(call: ApiRequest, request: ExchangeRequest) -> ExchangeResult:
     if claim is not None:  # Each project adds a subquery, which costs about as much as ten events.
         size = max(size, claim.limit) + 10 * len(claim.projects)
     return _exchange(call, request, size)
+
+
+def _ask(call: ApiRequest, event_id: str, body: ReleaseRequest, ask: Question) -> SettleOutcome:
+    """Release an event with a question. This has its own transaction, which an error rolls back."""
+
+    def run(session: Session) -> SettleOutcome:
+        ids = resolve_addresses(session, call.principal.tenant_id, list_addresses([ask], None))
+        release = ask.add_to(body.to_settlement(parse_id(Prefix.EVENT, event_id)), call, ids)
+        with report_addresses_as_given(ids):
+            return ask_and_wait(session, call.principal, release)
+
+    return run_as_caller(call, run)
 
 
 def _settle_event(
@@ -442,31 +508,43 @@ def settle_then_claim(
     """
     done = call.settled or Settled(monotonic(), [])
     items = body.settlements()[len(done.results) :]
-    size = SQLITE_PART_SIZE if app_state().settings.embedded else MAX_SETTLEMENTS
-    parts = [items[start : start + size] for start in range(0, len(items) or 1, size)]
+    parts = list(_split_into_transactions(items))
+    if not parts or (claim and getattr(parts[-1][0], "ask", None)):
+        parts.append([])
     for part in parts:
-        settlements = build_settlements(part)
-        valid = [settlement for settlement in settlements if settlement is not None]
-        request = ExchangeRequest(call.principal, valid, claim if part is parts[-1] else None)
         try:
-            settled, claimed = _run(call, request)
+            outcomes, claimed = _settle_part(call, part, claim if part is parts[-1] else None)
         except Overloaded as error:
             if part and done.results:
                 raise OutcomeUnknown from error
             raise
-        outcomes, first = iter(settled), len(done.results)
-        done.results.extend(
-            [
-                _serialize_outcome(
-                    index, item.event_id, next(outcomes) if settlement else NotFound()
-                )
-                for index, (item, settlement) in enumerate(
-                    zip(part, settlements, strict=True), first
-                )
-            ]
-        )
+        done.results.extend(map(_serialize_outcome, count(len(done.results)), part, outcomes))
         call.settled = done
     return done, claimed
+
+
+def _split_into_transactions(items: Sequence[BatchItem]) -> Iterator[list[BatchItem]]:
+    limit = SQLITE_PART_SIZE if app_state().settings.embedded else MAX_SETTLEMENTS
+    questions = [type(item) is ReleaseItem and item.ask is not None for item in items]
+    for asks, pairs in groupby(zip(questions, items, strict=True), key=itemgetter(0)):
+        group, size = [item for _, item in pairs], 1 if asks else limit
+        yield from (group[start : start + size] for start in range(0, len(group), size))
+
+
+def _settle_part(
+    call: ApiRequest, items: Sequence[BatchItem], claim: ClaimOptions | None
+) -> ExchangeResult:
+    match items:
+        case [ReleaseItem(ask=Question() as ask) as item]:
+            try:
+                return ExchangeResult([_ask(call, item.event_id, item, ask)], None)
+            except (*_ASK_PROBLEMS, NotFound, ValidationFailed, InsufficientScope) as error:
+                return ExchangeResult([error], None)
+    settlements = build_settlements(items)
+    request = ExchangeRequest(call.principal, [each for each in settlements if each], claim)
+    settled, claimed = _run(call, request)
+    outcomes = iter(settled)
+    return ExchangeResult([next(outcomes) if each else NotFound() for each in settlements], claimed)
 
 
 @router.post(
@@ -517,13 +595,15 @@ def ack_event(call: ApiRequest, event_id: str, body: AckRequest) -> ApiResponse[
             "not_before": schemas.LATER,
         }
     },
-    problems=(StaleClaim,),
+    problems=_ASK_PROBLEMS,
     grouped=True,
 )
 def release_event(
     call: ApiRequest, event_id: str, body: ReleaseRequest
 ) -> ApiResponse[ReleaseResponse]:
     """Return a claimed event to the inbox."""
+    if body.ask is not None:
+        return ApiResponse(_ask(call, event_id, body, body.ask))
     return _settle_event(call, event_id, body)
 
 
@@ -608,11 +688,11 @@ def settle_events(call: ApiRequest, body: SettleRequest) -> ApiResponse[SettleRe
     return ApiResponse({"results": settled.results})
 
 
-def _serialize_outcome(index: int, event_id: str, outcome: SettleOutcome) -> dict[str, Any]:
+def _serialize_outcome(index: int, item: BatchItem, outcome: SettleOutcome) -> dict[str, Any]:
     """Return one entry of a batch response. `index` is its position in the results."""
-    if isinstance(outcome, PayloadTooLarge):
+    if isinstance(outcome, PayloadTooLarge) and isinstance(item, AckItem):
         # Only acks carry a result, and they come first, so `index` is also the index in `ack`.
         outcome.members["pointer"] = f"/ack/{index}/result"
     if isinstance(outcome, RestanteError):
-        return {"event_id": event_id, "problem": serialize_problem(outcome)}
+        return {"event_id": item.event_id, "problem": serialize_problem(outcome)}
     return dict(outcome)

@@ -295,11 +295,15 @@ def commit_turn(call: ApiRequest, body: TurnRequest) -> ApiResponse[TurnResponse
     publications: list[Publication] = []
     types_checked = producer_schemas.precheck_types(publish)
     settlements = {p: settle.build_settlements(getattr(body, p) or ()) for p in _SETTLING_PARTS}
+    asks = {index: item.ask for index, item in enumerate(body.release or ()) if item.ask}
 
     def create(session: Session) -> dict[str, Any]:
-        addresses = producer_schemas.list_addresses(publish, None)
+        addresses = producer_schemas.list_addresses([*publish, *asks.values()], None)
         agent_ids = resolve_addresses(session, call.principal.tenant_id, addresses)
         publications[:] = _build_publications(call, publish, agent_ids, types_checked=types_checked)
+        for index, ask in asks.items():
+            if release := settlements["release"][index]:
+                settlements["release"][index] = ask.add_to(release, call, agent_ids)
         try:
             with report_addresses_as_given(agent_ids):
                 turn = _build_turn(body, call.principal, settlements, publications)

@@ -142,6 +142,17 @@ class LastError(ResponseModel):
     )
 
 
+class Answer(ResponseModel):
+    """How an event's latest question has ended."""
+
+    event_id: str = Field(description="The ID of the question.")
+    status: Literal["completed", "quarantined", "cancelled", "expired"]
+    result: Any = Field(description="The question's result, or null.")
+    answered_by: AnsweredBy | None = Field(description="The person who answered, if one did.")
+    question: dict[str, Any] | None = Field(description="Its payload. Null if it was erased.")
+    redriven: bool = Field(description="Whether the event was redriven after this answer.")
+
+
 class ClaimedEvent(Event):
     """An event that the caller has claimed, with its lease."""
 
@@ -156,6 +167,12 @@ class ClaimedEvent(Event):
     claim_expires_at: UtcTimestamp = Field(description="When the lease expires.")
     lease_remaining_ms: int = Field(description="The time left on the lease, in milliseconds.")
     progress: LastProgress
+    answer: Answer | None = Field(default=None, description="Present if the event has asked.")
+    ordering_gap: int | None = Field(
+        default=None,
+        description="The number of events just before this one in its ordering key that were "
+        "quarantined, cancelled or expired. Present if there are any.",
+    )
 
 
 class Problem(ResponseModel):

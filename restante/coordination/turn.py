@@ -18,10 +18,11 @@ from restante import errors as engine_errors
 from restante.coordination.memory import KeyWrite, StoredEntry, write_many
 from restante.inbox.delays import delay_error
 from restante.inbox.leasing import settle
+from restante.inbox.leasing.ask import ask_and_wait
 from restante.inbox.leasing.report_locks import lock_inboxes_first
 from restante.inbox.publishing.publication import Publication, Published, enumerate_publications
 from restante.inbox.publishing.publish import publish, write_events
-from restante.inbox.publishing.recipients import check_recipients
+from restante.inbox.publishing.recipients import check_recipients, load_recipients
 from restante.permissions.principal import Principal
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
@@ -89,27 +90,17 @@ def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:
     for index, delay in enumerate(item.delay_seconds for item in turn.release):
         if too_long := delay_error(session, delay, f"/release/{index}/delay_seconds"):
             raise too_long
-    ack_ids = [ack.event_id for ack in turn.ack]
     errors: TurnErrors = list(_recipient_errors(session, agent, turn.publish))
-    if turn.publish and not errors:
-        recipient_ids = {r for p in turn.publish for r in p.recipients}
-        lock_inboxes_first(session, [agent.id], ack_ids, others=recipient_ids)
-    settlements: list[settle.Settlement] = [*turn.ack, *turn.release, *turn.reject]
-    only_settles = not turn.memory and not turn.publish
-    outcomes = (
-        settle.settle_many(session, agent, settlements, replay_acks=only_settles)
-        if settlements
-        else []
-    )
-    settled = iter(outcomes)
+    if not errors:
+        _lock_inboxes(session, agent, turn)
+    outcomes = _settle(session, agent, turn)
     ack, release, reject = (
-        _collect_results(part, [next(settled) for _ in items], errors)
-        for part, items in (("ack", turn.ack), ("release", turn.release), ("reject", turn.reject))
+        _collect_results(part, [outcomes[item.event_id] for item in getattr(turn, part)], errors)
+        for part in ("ack", "release", "reject")
     )
     published = []
     if turn.publish and not errors:
-        parent_ids = [settlement.event_id for settlement in settlements]
-        published = publish(session, agent, turn.publish, settled=parent_ids)
+        published = publish(session, agent, turn.publish, settled=list(outcomes))
         write_events(session)
     written = write_many(session, agent, agent.id, turn.memory) if turn.memory else []
     for outcome in written:
@@ -121,6 +112,29 @@ def take_turn(session: Session, agent: Principal, turn: Turn) -> TurnResult:
             sorted(errors, key=lambda item: (_PARTS.index(item[0]), item[1]))
         )
     return TurnResult(ack=ack, release=release, reject=reject, memory=memory, publish=published)
+
+
+def _lock_inboxes(session: Session, agent: Principal, turn: Turn) -> None:
+    inbox_ids = {recipient_id for each in turn.publish for recipient_id in each.recipients}
+    if asked_ids := [item.ask.recipients[0] for item in turn.release if item.ask]:
+        inbox_ids |= {agent.id, *load_recipients(session, agent.tenant_id, asked_ids, ()).limits}
+    if inbox_ids:
+        lock_inboxes_first(session, [agent.id], [a.event_id for a in turn.ack], others=inbox_ids)
+
+
+def _settle(session: Session, agent: Principal, turn: Turn) -> dict[bytes, settle.SettleOutcome]:
+    """Apply the turn's settlements, and return their outcomes by event id."""
+    replay = not turn.memory and not turn.publish
+    releases = [item for item in turn.release if item.ask is None]
+    items: list[settle.Settlement] = [*turn.ack, *releases, *turn.reject]
+    results = settle.settle_many(session, agent, items, replay_acks=replay)
+    outcomes = {item.event_id: result for item, result in zip(items, results, strict=True)}
+    for item in [item for item in turn.release if item.ask]:
+        try:
+            outcomes[item.event_id] = ask_and_wait(session, agent, item, replay=replay)
+        except engine_errors.RestanteError as error:
+            outcomes[item.event_id] = error
+    return outcomes
 
 
 def _collect_results(

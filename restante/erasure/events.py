@@ -22,6 +22,7 @@ from restante.coordination.assignments import OPEN_STATES, AssignmentState
 from restante.coordination.rerouting import end_assignment, lock_assignment
 from restante.erasure.copies import lock_copies
 from restante.inbox import (
+    asks,
     failures,
     lapses,
     locks,
@@ -127,6 +128,7 @@ def erase(
 def _erase_event(session: Session, tenant_id: bytes, event: rows.LocatedEvent, actor: str) -> None:
     event_id = event.event_id
     _erase_content(session, event, payload=None)
+    asks.erase_question(session, event)
     session.execute(delete(answer).filter_by(event_id=event_id))
     if event.state not in FINAL_STATES:
         locked = locks.lock_by_id(session, [event_id])
@@ -185,6 +187,8 @@ def _erase_content(session: Session, event: rows.LocatedEvent, *, payload: bytes
                 recipient_id=event.recipient_id, sequence_number=event.sequence_number
             )
         )
+    if event.table == "agent_inbox":
+        values |= {"question": None, "answer": None}
     session.execute(statement.values(values))
     session.execute(delete(inbox_tables.kept_payload).filter_by(event_id=event_id))
     session.execute(delete(inbox_tables.event_run).filter_by(event_id=event_id))

@@ -20,9 +20,8 @@ from restante import lifecycle
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
 from restante.errors import EventFinal, InsufficientScope, NotFound
-from restante.inbox import indexes, lapses, locks, rows, timeline, transitions
+from restante.inbox import indexes, lapses, locks, rows, transitions
 from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.inbox.timeline import TimelineEntry, TimelineKind
 from restante.lifecycle import CANCEL_REQUESTED, STATUS_BY_STATE, State, Status, Trigger
 from restante.permissions.principal import Principal
 from restante.permissions.roles import Permission
@@ -72,10 +71,7 @@ def withdraw(session: Session, event_id: bytes, *, actor: str, reason: str) -> s
     row = locked.rows.get(event_id) or rows.find_event(session, event_id).row
     if (state := lifecycle.effective_state(row, locked.now)) is not State.CLAIMED:
         raise EventFinal.with_status(STATUS_BY_STATE[state])
-    session.execute(_REQUEST_CANCEL, rows.primary_key(row))
-    kind = TimelineKind.CANCEL_REQUESTED
-    entry = TimelineEntry(event_id, kind, row.claim_generation, reason=reason, actor=actor)
-    timeline.add_entries(session, [entry], locked.now)
+    transitions.request_cancel(session, row, locked.now, note=reason, actor=actor)
     return CANCEL_REQUESTED
 
 
@@ -169,6 +165,3 @@ def check_producer(
     covered = {project.id for verb in verbs for project in actor.allowed_projects(verb)}
     if producer["id"] != actor.public_id or event.project_id not in covered:
         raise NotFound
-
-
-_REQUEST_CANCEL = rows.update_by_pk().where(*rows.WHERE_PK).values(cancel_requested=True)

@@ -54,7 +54,7 @@ class EventOptions:
     """An event's backoff (see `retries`) and delivery report options. Readers do not see them.
 
     `parent_id` is the event that a turn settled, if the hops come from it and not from the event
-    that `causation_id` names.
+    that `causation_id` names. With `has_asker`, that event waits for this one (see `asks`).
 
     Only `awaited` changes after publishing. It is set once a request has waited for the outcome.
     """
@@ -63,6 +63,7 @@ class EventOptions:
     report: frozenset[str] = frozenset()
     parent_id: bytes | None = None
     awaited: bool = False
+    has_asker: bool = False
 
     def dump(self) -> bytes | None:
         """Serialise the options for storage, or return None if all are at their defaults."""
@@ -74,6 +75,7 @@ class EventOptions:
                 "report": sorted(self.report),
                 **({} if self.parent_id is None else {"parent": self.parent_id.hex()}),
                 **({"awaited": True} if self.awaited else {}),
+                **({"has_asker": True} if self.has_asker else {}),
             }
         )
 
@@ -88,6 +90,7 @@ class EventOptions:
             frozenset(data["report"]),
             bytes.fromhex(data["parent"]) if "parent" in data else None,
             "awaited" in data,
+            "has_asker" in data,
         )
 
 

@@ -17,6 +17,7 @@ from sqlalchemy import ColumnElement, bindparam, literal, null, select
 from restante.inbox import ordering, rows
 from restante.lifecycle import LockedEvent, State
 from restante.session import Session
+from restante.storage.application import JoinedTransaction
 from restante.storage.clock import database_now, utc_now
 from restante.storage.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
@@ -54,7 +55,11 @@ def lock_by_id(session: Session, event_ids: Collection[bytes]) -> LockedEvents:
     """Lock events that are scheduled or in an inbox. Other ids are left out of the result."""
     # In this order, an event that becomes due meanwhile is found in its inbox.
     scheduled = lock_scheduled(session, event_ids)
-    locked = lock_events(session, locate_events(session, set(event_ids) - scheduled.keys()))
+    other_ids = set(event_ids) - scheduled.keys()
+    found = locate_events(session, other_ids)
+    if len(found) < len(other_ids) and isinstance(session, JoinedTransaction):
+        found = list(lock_rows_by_id(session, other_ids).values())  # They are not in its snapshot.
+    locked = lock_events(session, found)
     return locked._replace(rows={**scheduled, **locked.rows})
 
 

@@ -72,6 +72,7 @@ class NewHead(NamedTuple):
 
     row: BlockedEventRow | LockedEvent
     fence_base: int
+    ordering_gap: int | None
 
 
 @dataclass(slots=True)
@@ -84,11 +85,16 @@ class OrderingKey:
     head_sequence: int | None = None
     fence: int = 0
     ordering_sequence: int = 0
+    completed_sequence: int = 0
 
     @property
     def id(self) -> OrderingKeyId:
         """The row's primary key."""
         return self.recipient_id, self.project_id, self.key_hash
+
+    def count_skipped(self, position: int) -> int | None:
+        """Return how many positions just before this one were not completed, or None for none."""
+        return max(0, position - self.completed_sequence - 1) or None
 
     def remove_head(self, head: LockedEvent) -> None:
         """Leave the key without a head. The next one gets higher fences than this one had."""
@@ -164,7 +170,9 @@ def lock_or_create_keys(
     keys = lock_keys(session, ids, has_inboxes=True)
     if missing := set(ids) - keys.keys():
         new = _build_keys(session, missing)
-        _INSERT_KEYS.defer(session, [(*key.id, key.fence, key.ordering_sequence) for key in new])
+        _INSERT_KEYS.defer(
+            session, [(*k.id, k.fence, k.ordering_sequence, k.completed_sequence) for k in new]
+        )
         keys |= {key.id: key for key in new}
     return keys
 
@@ -178,6 +186,7 @@ def _build_keys(session: Session, ids: Collection[OrderingKeyId]) -> list[Orderi
         row = inboxes[key.recipient_id]
         key.fence = max(row.oldest_cursor, row.fence_floor)
         key.ordering_sequence = Numbering(row.head, row.skips).count_skipped()
+        key.completed_sequence = key.ordering_sequence
     return sorted(keys, key=lambda key: (key.project_id, key.key_hash, key.recipient_id))
 
 
@@ -189,6 +198,7 @@ def save_keys(session: Session, keys: Iterable[OrderingKey]) -> None:
             "head": key.head_sequence,
             "new_fence": key.fence,
             "ordering": key.ordering_sequence,
+            "completed": key.completed_sequence,
         }
         for key in keys
     ]
@@ -208,9 +218,13 @@ def advance_keys(
     *,
     leaving: Sequence[LockedEvent],
     joining: Sequence[LockedEvent],
+    completed: Sequence[LockedEvent],
 ) -> list[NewHead]:
     """Remove ended events from their keys, add redriven ones, and return the events to promote."""
     vacated, unblocked = [], []
+    for event in completed:
+        key = keys[key_id(event)]
+        key.completed_sequence = max(key.completed_sequence, not_null(event.ordering_sequence))
     for event in leaving:
         if (key := keys[key_id(event)]).head_sequence == event.sequence_number:
             key.remove_head(event)
@@ -227,7 +241,7 @@ def advance_keys(
             vacated.append(key)
         else:
             block_events(session, [event])
-    save_keys(session, vacated)
+    save_keys(session, [keys[id_] for id_ in sorted(key_ids([*vacated, *completed]))])
     return heads
 
 
@@ -241,7 +255,8 @@ def _take_successors(session: Session, keys: Sequence[OrderingKey]) -> list[NewH
 
 def _make_head(key: OrderingKey, row: BlockedEventRow | LockedEvent) -> NewHead:
     key.head_sequence = row.sequence_number
-    return NewHead(row, key.fence - row.claim_generation)
+    gap = key.count_skipped(not_null(row.ordering_sequence))
+    return NewHead(row, key.fence - row.claim_generation, gap)
 
 
 def find_holding_projects(session: Session, project_ids: Collection[bytes]) -> set[bytes]:
@@ -304,9 +319,7 @@ def _lock_statement(*, skip_locked: bool) -> CompiledStatement[tuple[Any, ...]]:
     )
 
 
-_INSERT_KEYS = BulkInsert(
-    ordering_key, "recipient_id", "project_id", "key_hash", "fence", "ordering_sequence"
-)
+_INSERT_KEYS = BulkInsert(ordering_key, *(c.name for c in ordering_key.c if not c.nullable))
 _INSERT_BLOCKED = BulkInsert(blocked_event, *blocked_event.c.keys())
 _DELETE_BLOCKED = BulkDelete(blocked_event)
 _NEXT_BLOCKED = CompiledStatement(
@@ -342,5 +355,6 @@ _SAVE = CompiledStatement(
         head_sequence=bindparam("head"),
         fence=bindparam("new_fence"),
         ordering_sequence=bindparam("ordering"),
+        completed_sequence=bindparam("completed"),
     )
 )

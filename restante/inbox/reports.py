@@ -165,18 +165,18 @@ def queue_report(
 
 def without_outcome(payload: bytes, *, reason: str) -> bytes:
     """Return a report's payload with a null result, another reason and no `answered_by`."""
-    fields = _parse_without_result(payload)
+    fields = parse_without_result(payload)
     fields.pop("answered_by", None)
     return orjson.dumps(fields | {"reason": reason})
 
 
 def read_recipient(payload: bytes) -> str | None:
     """Return the public id of the agent whose event a report is about."""
-    return _parse_without_result(payload).get("recipient_id")
+    return parse_without_result(payload).get("recipient_id")
 
 
-def _parse_without_result(payload: bytes) -> dict[str, Any]:
-    # The result is the last field. It is not parsed, because it can be any JSON text.
+def parse_without_result(payload: bytes) -> dict[str, Any]:
+    """Parse a JSON object whose last field may be `result`. That becomes None, and is not parsed."""
     head, has_result, _ = payload.partition(b',"result":')
     fields: dict[str, Any] = orjson.loads(head + b',"result":null}' if has_result else payload)
     return fields

@@ -18,7 +18,7 @@ from sqlalchemy import ColumnElement, Select, Table, Update, bindparam, select, 
 
 from restante.errors import NotFound
 from restante.inbox import indexes
-from restante.inbox.page_size import without_columns
+from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
 from restante.lifecycle import State
 from restante.session import Session
 from restante.storage.tables.inbox import (
@@ -107,14 +107,7 @@ class LocatedEvent:
 
 
 _LIVE = (
-    select(
-        agent_inbox,
-        event_content.c.envelope,
-        event_content.c.options,
-        event_content.c.payload,
-        event_content.c.result,
-        event_content.c.progress,
-    )
+    select(agent_inbox, *event_content.c["envelope", "options", *CONTENT_COLUMNS])
     .join(event_content, indexes.is_event_of(event_content))
     .where(agent_inbox.c.event_id == bindparam("event"))
 )

@@ -26,6 +26,7 @@ class TimelineKind(StrEnum):
     RESUMED = "resumed"
     ATTEMPT_RETURNED = "attempt_returned"  # The holder came back, but got no new lease.
     RELEASED = "released"
+    ASKED = "asked"  # The reason is the question's public id.
     OUTAGE = "outage"  # A release during an outage. See `outages` for the reason.
     LEASE_RELEASED = "lease_released"  # By an operator.
     DELIVERED_EARLY = "delivered_early"
@@ -91,6 +92,12 @@ def is_erased(session: Session, event_id: bytes) -> bool:
     """Return whether an event was erased. Nothing is added to its timeline after that."""
     query = select(event_history.c.entry_id).filter_by(event_id=event_id, kind=TimelineKind.ERASED)
     return session.execute(query).first() is not None
+
+
+def find_question(session: Session, event_id: bytes, generation: int) -> str | None:
+    """Return the public id of the question with which a claim ended, if the timeline has it."""
+    query = select(event_history.c.reason).filter_by(event_id=event_id, generation=generation)
+    return session.scalar(query.filter_by(kind=TimelineKind.ASKED))
 
 
 def load_cancel_reason(session: Session, event_id: bytes) -> str | None:

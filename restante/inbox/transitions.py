@@ -5,6 +5,9 @@ to `change_states`. That function writes the rows and everything that follows fr
 its steps takes the whole list and picks what concerns it, so an event without an ordering key,
 report or failure costs no statement for them.
 
+The end of a question ends the wait of the event that asked it, and the end of that event cancels its
+question (see `asks`).
+
 Assignments and A2A tasks are in higher layers. They receive the same changes through
 `EngineContext.followers` (see `inform_followers`). A task ends with its event. An assignment ends too,
 or moves to its next candidate if the event was quarantined or its agent was removed. They get
@@ -23,6 +26,7 @@ from sqlalchemy import bindparam, func, update
 from restante import lifecycle
 from restante.context import context
 from restante.inbox import (
+    asks,
     failures,
     indexes,
     lapses,
@@ -33,7 +37,8 @@ from restante.inbox import (
     timeline,
 )
 from restante.inbox.answers import AnsweredBy
-from restante.inbox.failures import Failure
+from restante.inbox.envelope import EventOptions
+from restante.inbox.failures import Failure, FailureOutcome
 from restante.inbox.locks import LockedEvents
 from restante.inbox.publishing import capacity
 from restante.inbox.retries import choose_delay
@@ -42,6 +47,7 @@ from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.lifecycle import ENDED_STATES, FINAL_STATES, ClaimEnd, LockedEvent, State, Trigger
 from restante.notifications.notify import notify, record_change
 from restante.session import Session
+from restante.storage.clock import database_now
 from restante.storage.mysql.rendering import as_range
 from restante.storage.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
@@ -77,6 +83,7 @@ class Change(NamedTuple):
         actor: The public id of the client or member that made the change.
         outage: The reason, for a release during an outage.
         is_provisional: The lease has lapsed, and its holder has said that it will resume.
+        question_id: The question that the event starts to wait for.
     """
 
     row: LockedEvent
@@ -93,6 +100,7 @@ class Change(NamedTuple):
     actor: str | None = None
     outage: str | None = None
     is_provisional: bool = False
+    question_id: bytes | None = None
 
     @property
     def is_reported_later(self) -> bool:
@@ -122,7 +130,9 @@ def decide(
     step = lifecycle.next_state(row, trigger, now, not_before=not_before, max_releases=max_releases)
     if step is None:
         return None
-    if step.reason == lifecycle.RELEASE_LOOP:
+    if step.reason == lifecycle.RELEASE_LOOP and trigger is Trigger.ASK:
+        failure = _ASKED_TOO_OFTEN
+    elif step.reason == lifecycle.RELEASE_LOOP:
         failure = failures.describe_release_loop(row.releases + 1)
     timers = [moment for moment in (not_before, row.expires_at) if moment and moment > now]
     return Change(
@@ -209,6 +219,32 @@ def return_attempt(session: Session, row: LockedEvent) -> None:
     session.execute(statement, rows.primary_key(row))
 
 
+def request_cancel(
+    session: Session, row: LockedEvent, now: datetime, *, note: str, actor: str | None
+) -> None:
+    """Ask the holder of a locked event's lease to stop. Only an ack then prevents the cancellation."""
+    statement = rows.update_by_pk().where(*rows.WHERE_PK).values(cancel_requested=True)
+    session.execute(statement, rows.primary_key(row))
+    entry = TimelineEntry(row.event_id, TimelineKind.CANCEL_REQUESTED, row.claim_generation)
+    timeline.add_entries(session, [entry._replace(reason=note, actor=actor)], now)
+
+
+def end_wait(
+    session: Session,
+    question_id: bytes,
+    envelope: bytes,
+    state: State,
+    result: bytes | None = None,
+    answered_by: AnsweredBy | None = None,
+) -> None:
+    """Give a question's outcome to the event that still waits for it, and make that claimable."""
+    asker, now = asks.lock_asker(session, question_id, envelope), database_now(session)
+    change = decide(asker, Trigger.ANSWER, now) if asker else None
+    if change and change.trigger is Trigger.ANSWER:  # An expired asker is left to its timer.
+        asks.save_answer(session, change.row, state, result, answered_by)
+        change_states(session, [change], {}, now)
+
+
 def report_quarantines(session: Session, event_ids: Sequence[bytes]) -> None:
     """Lock events, and send what `change_states` has held back for those still in quarantine."""
     if not event_ids:
@@ -220,15 +256,35 @@ def report_quarantines(session: Session, event_ids: Sequence[bytes]) -> None:
 
 
 def inform_followers(session: Session) -> None:
-    """Pass the queued changes to `EngineContext.followers`, until they cause no further ones.
+    """Pass the queued changes to questions, askers and `EngineContext.followers`, until none is left.
 
     This runs after each batch of settlements or timers, so that a claim in the same transaction
     takes no event that they end, and again before the commit. A follower may change other events, so the
     caller must not use any event or ordering key that it has read earlier.
     """
     while changes := _FOR_FOLLOWERS.pop(session):
+        for c in _in_state(changes, *ENDED_STATES):
+            if lifecycle.awaits_answer(c.row):
+                _cancel_question(session, c)
+            if _has_asker(c.row) and not c.is_reported_later:
+                end_wait(session, c.row.event_id, c.row.envelope, c.state, c.result, c.answered_by)
         for follower in context(session).followers:
             follower(session, changes)
+
+
+def _has_asker(row: LockedEvent) -> bool:
+    return EventOptions.load(row.options).has_asker
+
+
+def _cancel_question(session: Session, ended: Change) -> None:
+    """Cancel the question of an event that has ended while it waited."""
+    cause = _ASKER_ENDINGS.get(ended.trigger, "was cancelled")
+    note = f"The event that asked this question {cause}."
+    locked = locks.lock_by_id(session, [not_null(ended.row.question_id)])
+    apply_trigger(session, locked, Trigger.CANCEL, note=note)
+    for row in locked.rows.values():
+        if lifecycle.effective_state(row, locked.now) is State.CLAIMED:
+            request_cancel(session, row, locked.now, note=note, actor=None)
 
 
 class _FinalColumns(NamedTuple):
@@ -250,6 +306,8 @@ class _UnsettledColumns(NamedTuple):
     claim_ended_by: int
     redriven: bool
     superseded: bool
+    asks: int
+    question_id: bytes | None
 
 
 def _write_rows(session: Session, changes: Sequence[Change], now: datetime) -> None:
@@ -276,17 +334,21 @@ def _build_columns(change: Change, now: datetime) -> _UnsettledColumns:
         claim_ended_by=_CLAIM_ENDS.get(trigger, row.claim_ended_by),
         redriven=row.redriven,
         superseded=row.superseded,
+        asks=row.asks,
+        question_id=change.question_id or row.question_id,
     )
     if trigger is Trigger.REDRIVE:
         expires_at = None if lifecycle.has_passed(row.expires_at, now) else row.expires_at
         return columns._replace(
-            expires_at=expires_at, attempts=0, releases=0, redriven=True, superseded=False
+            expires_at=expires_at, attempts=0, releases=0, asks=0, redriven=True, superseded=False
         )
     if change.failure is not None:
         return columns._replace(releases=0)
     if trigger is Trigger.RELEASE:
         releases = 0 if change.not_before or change.outage else row.releases + 1
         return columns._replace(attempts=row.attempts - 1, releases=releases)
+    if trigger is Trigger.ASK:
+        return columns._replace(attempts=row.attempts - 1, releases=0, asks=row.asks + 1)
     if trigger is Trigger.REVOKE:
         return columns._replace(attempts=row.attempts - 1)
     return columns
@@ -309,6 +371,7 @@ class _HeadColumns(NamedTuple):
 
     state: State
     fence_base: int | None
+    ordering_gap: int | None = None
 
 
 def _postpone_locked_keys(
@@ -337,10 +400,15 @@ def _advance_keys(session: Session, changes: Sequence[Change], keys: ordering.Lo
     joining = [
         c.row._replace(state=c.state, due_at=c.due_at) for c in _in_state(keyed, State.WAITING)
     ]
-    heads = ordering.advance_keys(session, keys, leaving=leaving, joining=joining)
-    _update_in_groups(session, [(row, _HeadColumns(State.CLAIMABLE, base)) for row, base in heads])
-    indexes.move_entries(session, [(row, State.CLAIMABLE, row.due_at) for row, _ in heads])
-    for row, _ in heads:
+    completed = [change.row for change in _in_state(keyed, State.COMPLETED)]
+    heads = ordering.advance_keys(
+        session, keys, leaving=leaving, joining=joining, completed=completed
+    )
+    _update_in_groups(
+        session, [(row, _HeadColumns(State.CLAIMABLE, base, gap)) for row, base, gap in heads]
+    )
+    indexes.move_entries(session, [(row, State.CLAIMABLE, row.due_at) for row, *_ in heads])
+    for row, *_ in heads:
         notify(session, row.recipient_id, row.project_id)
 
 
@@ -413,6 +481,7 @@ def _write_timelines(session: Session, changes: Sequence[Change], now: datetime)
     for change in [change for change in changes if change.trigger in _TIMELINE_KINDS]:
         row = change.row
         kind = TimelineKind.OUTAGE if change.outage else _TIMELINE_KINDS[change.trigger]
+        kind = TimelineKind.ASKED if change.question_id else kind
         consumer = row.consumer if change.trigger in _CLAIM_ENDS else None
         entry = TimelineEntry(row.event_id, kind, row.claim_generation, consumer or None)
         entries.append(entry._replace(reason=change.note, actor=change.actor))
@@ -491,8 +560,16 @@ def _elapsed(moments: Sequence[datetime | None], now: datetime, unit: timedelta)
 
 
 def _queue_for_followers(session: Session, changes: Sequence[Change]) -> None:
-    """Queue the changes to the events of assignments (`claim_only`) and A2A tasks."""
-    if followed := [change for change in changes if change.row.claim_only or change.row.has_task]:
+    """Queue the changes to assignments (`claim_only`) and A2A tasks, and the ends of waits."""
+    followed = [
+        c
+        for c in changes
+        if c.row.claim_only
+        or c.row.has_task
+        or (c.state in ENDED_STATES and c.row.claim_ended_by == ClaimEnd.ASKED)
+        or (c.state in ENDED_STATES and c.row.options and _has_asker(c.row))
+    ]
+    if followed:
         _FOR_FOLLOWERS.setdefault(session, []).extend(followed)
         before_commit(session, inform_followers)
 
@@ -524,7 +601,20 @@ def _compile_update(values: type[NamedTuple], **fixed: Any) -> CompiledStatement
 _CLAIM_ENDS = {
     **dict.fromkeys(lifecycle.ENDS_CLAIM_WITHOUT_ACK, ClaimEnd.RELEASED),
     Trigger.LEASE_END: ClaimEnd.LEASE_EXPIRED,
+    Trigger.ASK: ClaimEnd.ASKED,
 }
+_ASKER_ENDINGS = {
+    Trigger.SUPERSEDE: "was superseded by a newer one",
+    Trigger.ERASE: "was erased",
+    Trigger.EXPIRE: "has expired",
+    Trigger.RETENTION: "has expired",
+}
+_ASKED_TOO_OFTEN = Failure(
+    lifecycle.RELEASE_LOOP,
+    f"The event has asked {lifecycle.MAX_ASKS} questions, which is the limit. Check that its "
+    "handler reads the answer.",
+    FailureOutcome.NONE,
+)
 _FAILURE_CAUSES = {
     Trigger.FAIL: "released",
     Trigger.REJECT: "rejected",
@@ -532,6 +622,7 @@ _FAILURE_CAUSES = {
 }
 _TIMELINE_KINDS = {
     Trigger.RELEASE: TimelineKind.RELEASED,
+    Trigger.ASK: TimelineKind.RELEASED,
     Trigger.FAIL: TimelineKind.RELEASED,
     Trigger.REJECT: TimelineKind.REJECTED,
     Trigger.LEASE_END: TimelineKind.LEASE_EXPIRED,
@@ -563,7 +654,7 @@ _UPDATES: dict[type, CompiledStatement[tuple[Any, ...]]] = {
     _Result: CompiledStatement(
         update(event_content)
         .where(*rows.is_listed(event_content))
-        .values(payload=None, result=bindparam("result"))
+        .values(payload=None, question=None, answer=None, result=bindparam("result"))
     ),
 }
 _CANCEL_SCHEDULED = CompiledStatement(

@@ -93,9 +93,10 @@ def _restore_inbox(session: Session, recipient_id: bytes, offset: int) -> None:
         )
     )
     session.execute(
-        _update_inbox_rows(ordering_key, recipient_id).values(
-            fence=ordering_key.c.fence + offset,
-            ordering_sequence=ordering_key.c.ordering_sequence + offset,
+        _update_inbox_rows(ordering_key, recipient_id).ordered_values(  # MySQL assigns in order.
+            (ordering_key.c.completed_sequence, ordering_key.c.ordering_sequence + offset),
+            (ordering_key.c.ordering_sequence, ordering_key.c.ordering_sequence + offset),
+            (ordering_key.c.fence, ordering_key.c.fence + offset),
         )
     )
     # No claim can be resumed, because another worker may have had the event in the lost history.

@@ -40,7 +40,7 @@ BY_PACKAGE = {
     "blueprints": "suspension",
     "blueprints/a2a": "methods",
     "blueprints/admin": "agents audit callbacks grants quarantine sources",
-    "blueprints/agents": "callback_challenges claim_list results state stream_tickets",
+    "blueprints/agents": "ask callback_challenges claim_list ordering_gap results state stream_tickets",
     "blueprints/api": "limits long_poll signed_requests",
     "blueprints/console": "all_pages filters flask_extensions",
     "blueprints/console/access": "scopes",

@@ -9,9 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import NamedTuple
 
-from sqlalchemy import func, select
+from sqlalchemy import select
 
 from restante.accounts.throttle import lock_throttles, save_throttle
 from restante.errors import CursorGone
@@ -20,7 +19,7 @@ from restante.inbox.leasing import claim_id as claim_ids
 from restante.inbox.leasing.claim_order import ClaimQuery, lock_next
 from restante.inbox.leasing.in_flight import summarize_for_claims
 from restante.inbox.leasing.prefetch import trim_prefetched
-from restante.inbox.page_size import fit_page
+from restante.inbox.page_size import fit_page, stored_size
 from restante.inbox.rows import is_listed
 from restante.inbox.summary import COUNT_CAP, InboxSummary, SummaryQuery, check_cursor, next_poll_ms
 from restante.inbox.timeline import TimelineEntry, TimelineKind
@@ -318,9 +317,9 @@ def _record_empty_claims(session: Session, inbox: _Inbox) -> None:
 def _fit_page(session: Session, agent_id: bytes, rows: Sequence[LockedEvent]) -> list[LockedEvent]:
     """Return the first events that fit into one response."""
     page = fit_page(rows, lambda row: row.payload_bytes)
-    # Only an event that was claimed before can have progress.
+    # Only an event that was claimed before can have progress or an answer.
     if reclaimed := [row.sequence_number for row in page if row.first_claimed_at]:
-        sizes = dict(_PROGRESS_SIZES.rows(session, {"recipient": agent_id, "numbers": reclaimed}))
+        sizes = dict(_SAVED_SIZES.rows(session, {"recipient": agent_id, "numbers": reclaimed}))
         page = fit_page(page, lambda row: row.payload_bytes + (sizes.get(row.sequence_number) or 0))
     return page
 
@@ -389,22 +388,13 @@ def _complete_results(session: Session, inbox: _Inbox) -> None:
         result.next_poll_ms = next_poll_ms(session, inbox.agent_id, summary, has_events=has_events)
 
 
-class _ContentRow(NamedTuple):
-    """The content that a claim returns for an event."""
-
-    recipient_id: bytes
-    sequence_number: int
-    envelope: bytes
-    payload: bytes | None
-    progress: bytes | None
-
-
 _IS_LISTED = is_listed(event_content)
 _CONTENT = CompiledStatement(
-    select(*(event_content.c[name] for name in _ContentRow._fields)).where(*_IS_LISTED), _ContentRow
+    select(*event_content.c[claim_ids.ClaimedContent._fields]).where(*_IS_LISTED),
+    claim_ids.ClaimedContent,
 )
-_PROGRESS_SIZES = CompiledStatement(
-    select(event_content.c.sequence_number, func.length(event_content.c.progress)).where(
+_SAVED_SIZES = CompiledStatement(
+    select(event_content.c.sequence_number, stored_size(*claim_ids.SAVED_COLUMNS)).where(
         *_IS_LISTED
     )
 )

@@ -16,14 +16,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import lru_cache
-from typing import Any, Protocol
+from typing import Any, NamedTuple
 
 from sqlalchemy import ColumnElement, LargeBinary, Select, bindparam, cast, delete, select
 
 from restante.inbox import indexes
-from restante.inbox.envelope import EventFieldsRow, serialize_event, timestamp_json
+from restante.inbox.envelope import serialize_event, timestamp_json
 from restante.inbox.page_size import fit_page, stored_size
-from restante.lifecycle import State
+from restante.lifecycle import LockedEvent, State
 from restante.permissions.principal import Principal, Project
 from restante.permissions.scopes import ScopeAction
 from restante.session import Session
@@ -37,23 +37,20 @@ _GENERATED_PREFIX = "clm_"
 _GENERATED_PATTERN = re.compile(_GENERATED_PREFIX + "[0-9a-f]{40}")
 _CHECKSUM_LENGTH = 8
 
-
-class ClaimedEventRow(EventFieldsRow, Protocol):
-    """A claimed event, from a new claim or a replayed one."""
-
-    @property
-    def fence_base(self) -> int | None: ...
+SAVED_COLUMNS = event_content.c["progress", "question", "answer"]
+"""The content that earlier claims have left for the next."""
 
 
-class ClaimedContentRow(Protocol):
-    """The content of a claimed event, from a new claim or a replayed one."""
+class ClaimedContent(NamedTuple):
+    """The content that a claim returns for an event."""
 
-    @property
-    def envelope(self) -> bytes: ...
-    @property
-    def payload(self) -> bytes | None: ...
-    @property
-    def progress(self) -> bytes | None: ...
+    recipient_id: bytes
+    sequence_number: int
+    envelope: bytes
+    payload: bytes | None
+    progress: bytes | None
+    question: bytes | None
+    answer: bytes | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,7 +162,7 @@ def list_live_claims(
     rank, number = agent_inbox.c.rank, agent_inbox.c.sequence_number
     if (after := pagination.decode(session, list_key, token)) is not None:
         live = live.where((rank > after[0]) | ((rank == after[0]) & (number > after[1])))
-    size = stored_size(event_content.c.envelope, event_content.c.progress)
+    size = stored_size(event_content.c.envelope, *SAVED_COLUMNS)
     sizes = live.with_only_columns(rank, number, agent_inbox.c.payload_bytes, size)
     rows = session.execute(sizes.limit(limit + 1)).all()
     fitting = fit_page(rows[:limit], lambda row: row.payload_bytes + row.size)
@@ -183,7 +180,7 @@ def _select_live(recipient_id: bytes, projects: Sequence[Project], now: datetime
             agent_inbox,
             event_content.c.envelope,
             event_content.c.payload,
-            event_content.c.progress,
+            *SAVED_COLUMNS,
         )
         .join(event_content, indexes.is_event_of(event_content))
         .where(
@@ -212,23 +209,28 @@ def serialize_held_event(row: Any, now: datetime) -> bytes:
 
 
 def serialize_claimed_event(
-    row: ClaimedEventRow,
-    content: ClaimedContentRow,
+    row: LockedEvent,
+    content: ClaimedContent,
     *,
     generation: int,
     attempts: int,
     lease_end: datetime,
     now: datetime,
 ) -> bytes:
-    """Render a claimed event as JSON, with its generation, fence, lease and last progress."""
-    lease = _lease_fields(generation, row.fence_base, lease_end, now)
+    """Render a claimed event as JSON, with its generation, fence, lease, last progress and answer."""
+    fields = _lease_fields(generation, row.fence_base, lease_end, now)
+    if row.ordering_gap:
+        fields += b',"ordering_gap":%d' % row.ordering_gap
+    if content.answer:
+        redriven = b"false" if row.asks else b"true"  # Only a redrive resets the count.
+        fields += _ANSWER_TEMPLATE % (content.answer[1:-1], content.question or b"null", redriven)
     return serialize_event(
         row,  # type: ignore[arg-type]  # `not_before` is not read for a claimed event
         content.envelope,
         content.payload,
         status=State.CLAIMED,
         attempts=attempts,
-        extra_fields=b'%b,"progress":%b' % (lease, content.progress or b"null"),
+        extra_fields=b'%b,"progress":%b' % (fields, content.progress or b"null"),
     )
 
 
@@ -249,4 +251,5 @@ _FIND = CompiledStatement(
     select(claim_record.c.recipient_id, claim_record.c.claim_ref).where(*_WHERE_KEY)
 )
 _INSERT = BulkInsert(claim_record, "recipient_id", "claim_ref", "created_at")
+_ANSWER_TEMPLATE = b',"answer":{%b,"question":%b,"redriven":%b}'
 _LEASE_TEMPLATE = b',"claim_generation":%d,"fence":%b,"claim_expires_at":%b,"lease_remaining_ms":%d'

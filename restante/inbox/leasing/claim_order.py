@@ -167,6 +167,8 @@ _ROW = locks.narrow_row(
     "attempts",
     "max_attempts",
     "ordering_sequence",
+    "ordering_gap",
+    "asks",
     "redriven",
     "claimed_at",
     "expires_at",

@@ -100,7 +100,15 @@ _USUAL = {
 """The values of most acknowledged events. If an event differs, `_LOCK` reads the rows again."""
 _IS_UNUSUAL = or_(_HAS_OUTAGE, *(agent_inbox.c[name] != value for name, value in _USUAL.items()))
 _LOCK_FOR_ACKS = _compile_lock(
-    locks.narrow_row("key_hash", "options", "envelope", "is_unusual", has_outage=False, **_USUAL),
+    locks.narrow_row(
+        "key_hash",
+        "ordering_sequence",
+        "options",
+        "envelope",
+        "is_unusual",
+        has_outage=False,
+        **_USUAL,
+    ),
     is_unusual=case((_IS_UNUSUAL, 1)),  # The driver parses NULL faster than 0.
     # Only a delivery report needs the envelope.
     envelope=case((event_content.c.options.is_not(None), event_content.c.envelope)),

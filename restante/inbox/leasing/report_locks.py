@@ -71,8 +71,9 @@ def lock_inboxes_without_waiting(session: Session, acked: Iterable[LockedEvent])
 
 
 def find_report_inbox(envelope: bytes, options: bytes | None) -> bytes | None:
-    """Return the inbox that gets a report when an event is completed. A service has no inbox."""
-    if Status.COMPLETED not in EventOptions.load(options).report:
+    """Return the inbox that gets a report or an answer when an event is completed, if any."""
+    loaded = EventOptions.load(options)
+    if Status.COMPLETED not in loaded.report and not loaded.has_asker:
         return None
     return decode_id(Prefix.AGENT, orjson.loads(envelope)["producer"]["id"])
 

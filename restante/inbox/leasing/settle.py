@@ -16,7 +16,7 @@ from sqlalchemy import bindparam, update
 from restante import lifecycle
 from restante.context import MAX_CLAIM_SECONDS, context
 from restante.errors import NotFound, PayloadTooLarge, RestanteError, StaleClaim
-from restante.inbox import indexes, lapses, ordering, outages, rows, timers, transitions
+from restante.inbox import indexes, lapses, ordering, outages, rows, timeline, timers, transitions
 from restante.inbox.answers import AnsweredBy
 from restante.inbox.delays import delay_error
 from restante.inbox.failures import Failure, FailureOutcome
@@ -24,6 +24,7 @@ from restante.inbox.kept_payloads import keep_payloads
 from restante.inbox.leasing import fence, report_locks
 from restante.inbox.leasing.claim_id import claimed_by
 from restante.inbox.locks import LockedEvents
+from restante.inbox.publishing.publication import Publication
 from restante.inbox.runs import EventRun, RunReport, save_runs
 from restante.inbox.transitions import Change
 from restante.instrumentation import EngineMetric, record_metric_now
@@ -59,6 +60,9 @@ class Release:
     """A request to return an event to the inbox. It counts as an attempt only with an `error`.
 
     `outage` is the reason why the agent cannot handle any event. It excludes `error`.
+
+    `ask` is a question for one recipient, and excludes both and the delay. An empty project stands
+    for the event's. Pass such a release to `ask.ask_and_wait`, which sets `question_id`.
     """
 
     event_id: bytes
@@ -67,6 +71,8 @@ class Release:
     error: Failure | None = None
     outage: str | None = None
     run: RunReport | None = None
+    ask: Publication | None = None
+    question_id: bytes | None = None
 
 
 @dataclass(slots=True)
@@ -111,6 +117,7 @@ class SettleResult(TypedDict, total=False):
     status: Required[Status]
     completed_at: str | None
     not_before: str | None
+    question_id: str
     claim_expires_at: str | None
     lease_remaining_ms: int
     cancel_requested: bool
@@ -127,9 +134,11 @@ class Settled(NamedTuple):
     changes: list[Change]
 
 
-def settle_one(session: Session, agent: Principal, settlement: Settlement) -> SettleResult:
+def settle_one(
+    session: Session, agent: Principal, settlement: Settlement, *, replay_acks: bool = True
+) -> SettleResult:
     """Apply one settlement and return its result. If it fails, raise its error and change nothing."""
-    (outcome,) = settle_many(session, agent, [settlement])
+    (outcome,) = settle_many(session, agent, [settlement], replay_acks=replay_acks)
     if isinstance(outcome, RestanteError):
         raise outcome
     return outcome
@@ -148,7 +157,7 @@ def settle_many(
         session: The open transaction.
         agent: The owner of the inbox.
         settlements: At most one for each event. The caller must check this.
-        replay_acks: Return the original result for a repeated ack. If false, it gets `StaleClaim`.
+        replay_acks: Return the original result for a repeated ack or ask, instead of `StaleClaim`.
 
     Returns:
         A result or an error for each settlement, in the same order.
@@ -261,6 +270,8 @@ def _decide(
         return transitions.decide(
             row, Trigger.REJECT, now, failure=failure, note=settlement.reason, actor=agent.public_id
         )
+    if settlement.ask is not None:
+        return _decide_ask(row, settlement.question_id, now)
     delay, error = settlement.delay_seconds, settlement.error
     not_before = None if delay is None else now + timedelta(seconds=delay)
     if error is not None:
@@ -274,14 +285,30 @@ def _decide(
     return transitions.decide(row, Trigger.RELEASE, now, not_before=not_before, max_releases=limit)
 
 
+def _decide_ask(row: LockedEvent, question_id: bytes | None, now: datetime) -> Change:
+    if question_id is None:  # The claim began after `ask_and_wait` had looked for it.
+        raise RetryTransaction
+    change = not_null(transitions.decide(row, Trigger.ASK, now))
+    if change.state is not State.DELAYED:
+        return change
+    return change._replace(question_id=question_id, note=encode_id(Prefix.EVENT, question_id))
+
+
 def _describe(change: Change, now: datetime) -> SettleResult:
     if change.trigger is Trigger.ACK:
         return _describe_ack(change.row, now)
+    if change.question_id:
+        return _describe_ask(change.row, encode_id(Prefix.EVENT, change.question_id))
     return {
         "event_id": encode_id(Prefix.EVENT, change.row.event_id),
         "status": STATUS_BY_STATE[change.state],
         "not_before": format_timestamp(change.not_before),
     }
+
+
+def _describe_ask(row: LockedEvent, question_id: str) -> SettleResult:
+    event_id, status = encode_id(Prefix.EVENT, row.event_id), Status.PENDING
+    return {"event_id": event_id, "status": status, "not_before": None, "question_id": question_id}
 
 
 def _describe_ack(row: LockedEvent, completed_at: datetime | None) -> SettleResult:
@@ -303,7 +330,7 @@ def _refuse(
     *,
     replay_acks: bool,
 ) -> SettleOutcome:
-    """Answer a settlement that holds no lease. A repeated ack gets its original result."""
+    """Answer a settlement that holds no lease. A repeated ack or ask gets its original result."""
     event_id, generation = settlement.event_id, settlement.claim_generation
     try:
         row = locked.rows.get(event_id) or fence.find_own_event(session, agent, event_id).row
@@ -311,6 +338,9 @@ def _refuse(
         return error
     if replay_acks and isinstance(settlement, Ack) and _was_acked_by(row, generation):
         return _describe_ack(row, row.finished_at)
+    may_have_asked = replay_acks and isinstance(settlement, Release) and settlement.ask
+    if may_have_asked and (question_id := timeline.find_question(session, event_id, generation)):
+        return _describe_ask(row, question_id)
     if event_id in locked.rows:
         reason = not_null(lifecycle.check_fence(row, generation, locked.now))
     else:  # The event is archived or scheduled.

@@ -59,6 +59,7 @@ class _EventRow(NamedTuple):
     has_task: bool = False
     claim_generation: int = 0
     fence_base: int | None = None
+    ordering_gap: int | None = None
 
 
 def lock_inboxes(
@@ -166,7 +167,8 @@ def _join_key(row: _EventRow, key: ordering.OrderingKey) -> _EventRow:
     if key.head_sequence is not None:
         return row._replace(ordering_sequence=position, state=State.WAITING)
     key.head_sequence = row.sequence_number
-    return row._replace(ordering_sequence=position, fence_base=key.fence)
+    gap = key.count_skipped(position)
+    return row._replace(ordering_sequence=position, fence_base=key.fence, ordering_gap=gap)
 
 
 def _insert_rows(session: Session, rows: Sequence[_EventRow]) -> None:

@@ -47,7 +47,7 @@ agent_inbox = types.define_table(
     Column("claimed_at", types.Instant, nullable=True),
     Column("first_claimed_at", types.Instant, nullable=True),
     Column("claim_expires_at", types.Instant, nullable=True),
-    # Whether the last claim was released or its lease expired (lifecycle.ClaimEnd).
+    # How the last claim ended (lifecycle.ClaimEnd).
     Column("claim_ended_by", SmallInteger, nullable=False, server_default="0"),
     # The hash of the ordering key.
     Column("key_hash", types.Hash, nullable=True),
@@ -79,6 +79,11 @@ agent_inbox = types.define_table(
     Column("sender", String(320), nullable=False, server_default=text("''")),
     # Always set. It allows NULL because SQLite cannot add a required column without a default.
     Column("tenant_id", types.Id, nullable=True),
+    # The number of questions since the last redrive, and the latest question (see inbox/asks.py).
+    Column("asks", SmallInteger, nullable=False, server_default="0"),
+    Column("question_id", types.Id, nullable=True),
+    # The positions just before this one that were not completed when it became the head, if any.
+    Column("ordering_gap", types.Number, nullable=True),
     CheckConstraint("state BETWEEN 1 AND 8", name="state"),
     CheckConstraint("(state = 4) = (claim_expires_at IS NOT NULL)", name="claimed_has_deadline"),
     CheckConstraint("(state = 4) = (consumer IS NOT NULL)", name="claimed_has_consumer"),
@@ -136,6 +141,9 @@ event_content = types.define_table(
     Column("payload", types.Blob, nullable=True),
     Column("result", types.Blob, nullable=True),
     Column("progress", types.Blob, nullable=True),
+    # The payload of the event's latest question, and its outcome as a JSON object.
+    Column("question", types.Blob, nullable=True),
+    Column("answer", types.Blob, nullable=True),
 )
 
 # An event that is not available yet. It moves to agent_inbox, and gets its sequence number, when it
@@ -308,6 +316,8 @@ ordering_key = types.define_table(
     Column("fence", types.Number, nullable=False, server_default="0"),
     # The last position that was assigned within this key.
     Column("ordering_sequence", types.Number, nullable=False, server_default="0"),
+    # The highest position whose event was completed.
+    Column("completed_sequence", types.Number, nullable=False, server_default="0"),
 )
 
 # An event that waits behind the head of its ordering key. Lock the key's row to change these rows.

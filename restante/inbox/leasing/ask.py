@@ -1,0 +1,84 @@
+"""Release an event with a question, so that it waits for the answer without a lease.
+
+Both inboxes are locked first, in ascending order. Two agents that ask each other therefore take
+turns. `inbox.asks` describes what is stored, and the lock order at the end of the wait.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from datetime import timedelta
+
+from restante.errors import RestanteError, ValidationFailed
+from restante.inbox import asks, transitions
+from restante.inbox.envelope import EventOptions
+from restante.inbox.leasing import fence
+from restante.inbox.leasing.settle import Release, SettleResult, settle_one
+from restante.inbox.publishing.append import lock_inboxes
+from restante.inbox.publishing.publication import Publication
+from restante.inbox.publishing.publish import prepare_batch, write_batches
+from restante.lifecycle import State, check_fence
+from restante.permissions.principal import Principal
+from restante.permissions.scopes import ScopeAction
+from restante.session import Session
+from restante.storage.clock import database_now
+from restante.storage.ids import Prefix, encode_id
+from restante.storage.types import not_null
+
+DEFAULT_EXPIRY = timedelta(days=7)
+
+
+def ask_and_wait(
+    session: Session, agent: Principal, release: Release, *, replay: bool = True
+) -> SettleResult:
+    """Publish `release.ask`, and keep the released event pending until that question has ended.
+
+    Returns:
+        The release's result. It has a `question_id` unless the event has ended instead, as after
+        any release. A repeat asks nothing. It gets the same ID, or StaleClaim without `replay`.
+
+    Raises:
+        RestanteError: An error of `settle_one` or `publish`. The caller must roll back.
+    """
+    agent.require_any(ScopeAction.CLAIM)
+    event = fence.find_own_event(session, agent, release.event_id)
+    now = database_now(session)
+    if event.state is not State.CLAIMED or check_fence(event.row, release.claim_generation, now):
+        return settle_one(session, agent, release, replay_acks=replay)
+    with point_to_ask():
+        batch = prepare_batch(session, agent, [_add_defaults(agent, release, event.project_id)])
+    (question,) = batch.events
+    question.options = replace(EventOptions.load(question.options), has_asker=True).dump()
+    lock_inboxes(session, {agent.id, question.recipient_id})
+    release = replace(release, question_id=question.event_id)
+    result = settle_one(session, agent, release, replay_acks=replay)
+    if result.get("question_id") == encode_id(Prefix.EVENT, question.event_id):
+        asks.save_question(session, event.row, question.payload)
+        write_batches(session, [batch], lock_inboxes(session, [question.recipient_id]))
+        if question.quarantined:  # It has too many hops.
+            transitions.end_wait(session, question.event_id, question.envelope, State.QUARANTINED)
+    return result
+
+
+@contextmanager
+def point_to_ask() -> Iterator[None]:
+    """Make the JSON pointers in the errors of a single publication start with `/ask`."""
+    try:
+        yield
+    except RestanteError as error:
+        for item in (error.members, *error.members.get("errors", ())):
+            if "pointer" in item:
+                item["pointer"] = "/ask" + item["pointer"].removeprefix("/events/0")
+        if isinstance(error, ValidationFailed):  # Its message repeats the pointers.
+            raise ValidationFailed(errors=error.members["errors"]) from None
+        raise
+
+
+def _add_defaults(agent: Principal, release: Release, project_id: bytes) -> Publication:
+    ask = replace(not_null(release.ask), causation_id=encode_id(Prefix.EVENT, release.event_id))
+    ask.project = ask.project or next(p.slug for p in agent.projects.values() if p.id == project_id)
+    if ask.expires_at is None and ask.expires_in_seconds is None:
+        ask.expires_in_seconds = DEFAULT_EXPIRY.total_seconds()
+    return ask

@@ -1,0 +1,325 @@
+"""A release with `ask` makes its event wait for the answer."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from restante import lifecycle
+from restante.context import PAGE_BYTES
+from restante.inbox import timers
+from restante.permissions.scopes import TenantScope
+from restante.storage.ids import Prefix, parse_id
+from tests.blueprints.support.administration import administrator, change, faults
+from tests.blueprints.support.asks import (
+    QUESTION,
+    WHY,
+    ask,
+    build_ask,
+    redrive,
+    run_timers,
+    settle,
+    start,
+)
+from tests.blueprints.support.world import Caller, World, verbs
+
+pytestmark = pytest.mark.usefixtures("database")
+DAY = 86400
+ERROR = {"code": "broken", "message": "It broke."}
+
+
+@pytest.fixture
+def admin(world: World) -> Caller:
+    return administrator(world, "acme", "admin", *TenantScope)
+
+
+def answer(agent: Caller, result: Any = "yes") -> None:
+    for question in agent.claim(limit=100):
+        assert settle(agent, "ack", question, result=result).status_code == 200
+
+
+def test_event_waits_at_the_head_of_its_key_without_lease_or_attempt(
+    alice: Caller, bob: Caller, ci: Caller
+) -> None:
+    event = start(ci, alice, ordering_key="k", max_attempts=1)
+    ci.publish(alice, ordering_key="k")
+    question_id = ask(alice, event, bob, recipients=["bob"])
+    receipt = ci.get(f"events/{event['event_id']}").json
+    assert (receipt["status"], receipt["attempts"]) == ("pending", 0)
+    assert "answer" not in event
+    assert alice.claim() == []
+    assert settle(alice, "ack", event).json["reason"] == "released"
+    (question,) = bob.claim()
+    assert (question["causation_id"], question["hops"]) == (event["event_id"], 1)
+    settle(bob, "ack", question, result={"result": 1})
+    (again,) = alice.claim(claim_id="first-claim")
+    assert (again["event_id"], again["attempts"]) == (event["event_id"], 1)
+    assert again["answer"] == {
+        "event_id": question_id,
+        "status": "completed",
+        "result": {"result": 1},
+        "answered_by": None,
+        "question": QUESTION,
+        "redriven": False,
+    }
+    assert alice.claim(claim_id="first-claim")[0]["answer"] == again["answer"]
+
+
+def test_repeated_release_asks_nothing_however_late(alice: Caller, bob: Caller, ci: Caller) -> None:
+    event = start(ci, alice)
+    question_id = ask(alice, event, bob)
+    assert ask(alice, event, bob) == question_id
+    answer(bob)
+    (again,) = alice.claim()
+    assert ask(alice, event, bob) == question_id
+    assert settle(alice, "ack", again).status_code == 200
+    assert ask(alice, event, bob) == question_id
+    assert bob.claim() == []
+
+
+@pytest.mark.parametrize("status", ["quarantined", "cancelled", "expired"])
+def test_every_end_of_the_question_ends_the_wait(
+    world: World, alice: Caller, bob: Caller, ci: Caller, status: str
+) -> None:
+    question_id = ask(alice, start(ci, alice), bob)
+    run_timers(world, 7 * DAY - 600)
+    assert alice.claim() == []
+    if status == "quarantined":
+        settle(bob, "reject", bob.claim()[0], **WHY)
+    elif status == "cancelled":
+        alice.post(f"events/{question_id}/cancel", WHY)
+    else:
+        run_timers(world, 600)
+    assert alice.claim()[0]["answer"]["status"] == status
+
+
+def test_quarantine_that_a_sleeping_worker_can_undo_does_not_end_the_wait(
+    world: World, alice: Caller, bob: Caller, ci: Caller
+) -> None:
+    question_id = ask(alice, start(ci, alice), bob, max_attempts=1)
+    bob.claim(claim_id="sleepy-claim", resumable=True)
+    run_timers(world, 3600)
+    assert alice.claim() == []
+    (resumed,) = bob.claim(
+        resume={
+            "claim_id": "sleepy-claim",
+            "events": [{"event_id": question_id, "claim_generation": 1}],
+        }
+    )
+    settle(bob, "ack", resumed)
+    assert alice.claim()[0]["answer"]["status"] == "completed"
+
+
+def test_answer_stays_through_retry_takeover_and_redrive_until_the_next_question(
+    world: World, alice: Caller, bob: Caller, ci: Caller, admin: Caller
+) -> None:
+    ask(alice, start(ci, alice), bob)
+    answer(bob)
+    (event,) = alice.claim()
+    settle(alice, "release", event, error=ERROR, delay_seconds=0)
+    assert alice.claim()[0]["answer"] == event["answer"]
+    run_timers(world, 3600)
+    (taken_over,) = alice.claim()
+    assert taken_over["answer"] == event["answer"]
+    settle(alice, "reject", taken_over, **WHY)
+    redrive(world, admin, event["event_id"])
+    (redriven,) = alice.claim()
+    assert redriven["answer"] == event["answer"] | {"redriven": True}
+    second_id = ask(alice, redriven, bob)
+    answer(bob, "no")
+    assert alice.claim()[0]["answer"] == event["answer"] | {"event_id": second_id, "result": "no"}
+
+
+def test_late_end_of_an_earlier_question_does_not_end_the_wait(
+    world: World, alice: Caller, bob: Caller, ci: Caller, admin: Caller
+) -> None:
+    first_id = ask(alice, start(ci, alice), bob)
+    settle(bob, "reject", bob.claim()[0], **WHY)
+    ask(alice, alice.claim()[0], bob, delay_seconds=3600)
+    redrive(world, admin, first_id)
+    answer(bob)
+    assert alice.get(f"events/{first_id}").json["status"] == "completed"
+    assert alice.claim() == []
+
+
+@pytest.mark.parametrize("fields", [{}, {"delay_seconds": DAY}, {"ordering_key": "q"}])
+@pytest.mark.parametrize("end", ["cancelled", "superseded", "expired", "erased"])
+def test_end_of_the_event_cancels_its_question(
+    world: World,
+    alice: Caller,
+    bob: Caller,
+    ci: Caller,
+    admin: Caller,
+    end: str,
+    fields: dict[str, Any],
+) -> None:
+    event = start(ci, alice, supersedes_key="pull", expires_in_seconds=3600)
+    question_id = ask(alice, event, bob, **fields)
+    {
+        "cancelled": lambda: ci.post(f"events/{event['event_id']}/cancel", WHY),
+        "superseded": lambda: ci.publish(alice, supersedes_key="pull"),
+        "expired": lambda: run_timers(world, 3600),
+        "erased": lambda: admin.post(f"admin/events/{event['event_id']}/erase", WHY),
+    }[end]()
+    receipt = alice.get(f"events/{question_id}").json
+    assert receipt["status"] == "cancelled"
+    assert end in receipt["cancel_reason"]
+
+
+def test_cancellation_follows_a_chain_of_questions(alice: Caller, bob: Caller, ci: Caller) -> None:
+    event = start(ci, alice)
+    ask(alice, event, bob)
+    ask(bob, bob.claim()[0], alice)
+    (last,) = alice.claim()
+    ci.post(f"events/{event['event_id']}/cancel", WHY)
+    assert settle(alice, "renew", last).json["cancel_requested"]
+
+
+@pytest.mark.parametrize("is_superseded", [True, False])
+def test_unwanted_event_asks_nothing(
+    alice: Caller, bob: Caller, ci: Caller, *, is_superseded: bool
+) -> None:
+    event = start(ci, alice, supersedes_key="pull")
+    if is_superseded:
+        ci.publish(alice, supersedes_key="pull")
+    else:
+        ci.post(f"events/{event['event_id']}/cancel", WHY)
+    released = settle(alice, "release", event, ask=build_ask(bob)).json
+    assert released == {"event_id": event["event_id"], "status": "cancelled", "not_before": None}
+    assert bob.claim() == []
+
+
+def test_event_that_asks_too_often_is_quarantined(
+    alice: Caller, bob: Caller, ci: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lifecycle, "MAX_ASKS", 2)
+    ci.publish(alice)
+    for _ in range(2):
+        ask(alice, alice.claim()[0], bob)
+        answer(bob)
+    released = settle(alice, "release", alice.claim()[0], ask=build_ask(bob)).json
+    assert released["status"] == "quarantined"
+    assert "questions" in ci.get(f"events/{released['event_id']}").json["last_error"]["message"]
+    assert bob.claim() == []
+
+
+def test_hop_limit_ends_a_chain_of_questions(alice: Caller, ci: Caller) -> None:
+    event = start(ci, alice)
+    while "answer" not in event:
+        assert event["hops"] < 200
+        ask(alice, event, alice)
+        (event,) = alice.claim()
+    assert event["answer"]["status"] == "quarantined"
+
+
+@pytest.mark.parametrize("is_answered", [True, False])
+def test_erasing_a_question_erases_the_askers_copy(
+    alice: Caller, bob: Caller, ci: Caller, admin: Caller, *, is_answered: bool
+) -> None:
+    question_id = ask(alice, start(ci, alice), bob)
+    if is_answered:
+        answer(bob)
+    admin.post(f"admin/events/{question_id}/erase", WHY)
+    erased = alice.claim()[0]["answer"]
+    assert (erased["event_id"], erased["question"], erased["result"]) == (question_id, None, None)
+
+
+def test_only_its_own_question_ends_a_wait(
+    world: World, alice: Caller, bob: Caller, ci: Caller
+) -> None:
+    event = start(ci, alice)
+    ask(alice, event, bob, delay_seconds=DAY)
+    bob.publish(bob, causation_id=event["event_id"])
+    answer(bob)
+    event_id = parse_id(Prefix.EVENT, event["event_id"])
+    assert world.state.database.run(lambda s: timers.end_retry_delays(s, [event_id])) == 0
+    assert alice.claim() == []
+
+
+@pytest.mark.parametrize(
+    ("fields", "pointer"),
+    [
+        ({"recipients": ["alice", "bob"]}, "/ask/recipients"),
+        ({"payload": {}}, "/ask/type"),
+        ({"type": "delivery_report"}, "/ask/type"),
+        ({"expires_at": "2020-01-01T00:00:00Z"}, "/ask/expires_at"),
+        ({"idempotency_key": "k"}, "/ask/idempotency_key"),
+        ({"causation_id": "other"}, "/ask/causation_id"),
+    ],
+)
+def test_invalid_question_names_its_field(
+    alice: Caller, bob: Caller, ci: Caller, fields: dict[str, Any], pointer: str
+) -> None:
+    event = start(ci, alice)
+    assert faults(settle(alice, "release", event, ask=build_ask(bob, **fields))) == [pointer]
+    assert faults(settle(alice, "release", event, ask=build_ask(bob), error=ERROR)) == ["/ask"]
+    assert settle(alice, "ack", event).status_code == 200
+
+
+@pytest.mark.parametrize("scope", ["claim", "publish"])
+def test_asking_needs_both_scopes(
+    world: World, alice: Caller, bob: Caller, ci: Caller, scope: str
+) -> None:
+    narrowed = world.narrowed(alice, verbs("main", scope))
+    assert settle(narrowed, "release", start(ci, alice), ask=build_ask(bob)).status_code == 403
+    assert bob.claim() == []
+
+
+def test_question_that_fails_in_a_batch_changes_nothing_else(
+    alice: Caller, bob: Caller, ci: Caller, admin: Caller
+) -> None:
+    change(admin, bob, max_pending=1)
+    asks = [
+        build_ask(bob),
+        build_ask(bob),
+        None,
+        build_ask(bob, recipients=["nobody"]),
+        build_ask(bob, payload=QUESTION | {"text": "x" * 300_000}),
+    ]
+    events = [start(ci, alice) for _ in asks]
+    items = [
+        {"event_id": e["event_id"], "claim_generation": 1, "ask": a}
+        for e, a in zip(events, asks, strict=True)
+    ]
+    results = alice.post("A/inbox/settle", {"release": items}).json["results"]
+    assert [r.get("status") or r["problem"]["type"].split("/")[-1] for r in results] == [
+        "pending",
+        "inbox-full",
+        "pending",
+        "recipient-refused",
+        "payload-too-large",
+    ]
+    assert results[3]["problem"]["recipients"] == ["nobody"]
+    assert [settle(alice, "ack", e).status_code for e in events] == [409, 200, 409, 200, 200]
+
+
+def test_claim_follows_a_question_in_the_same_request(alice: Caller, ci: Caller) -> None:
+    item = {
+        "event_id": start(ci, alice)["event_id"],
+        "claim_generation": 1,
+        "ask": build_ask(alice),
+    }
+    assert [event["payload"] for event in alice.claim(release=[item])] == [QUESTION]
+
+
+def test_turn_asks_together_with_its_other_parts(alice: Caller, bob: Caller, ci: Caller) -> None:
+    item = {"event_id": start(ci, alice)["event_id"], "claim_generation": 1, "ask": build_ask(bob)}
+    statuses = []
+    for key, version in enumerate([7, 0, 1]):
+        memory = [{"project": "main", "key": "step", "value": 1, "if_version": version}]
+        response = alice.post(
+            "A/inbox/turn",
+            {"release": item, "memory": memory},
+            headers={"Idempotency-Key": f"turn-{key}"},
+        )
+        statuses.append((response.status_code, len(bob.claim())))
+    assert statuses == [(409, 0), (200, 1), (409, 0)]
+
+
+def test_answers_count_towards_the_size_of_a_claim(alice: Caller, bob: Caller, ci: Caller) -> None:
+    text, count = "x" * 250_000, PAGE_BYTES // 500_000 + 2
+    for _ in range(count):
+        ask(alice, start(ci, alice), bob, payload=QUESTION | {"text": text})
+    answer(bob, text)
+    assert [len(alice.claim(limit=count)) for _ in range(2)] == [count - 2, 2]
