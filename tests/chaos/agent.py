@@ -26,6 +26,7 @@ def _claimed(answer: dict[str, Any]) -> dict[str, Any]:
                 "attempts": event["attempts"],
                 "max_attempts": event["max_attempts"],
                 "remaining_ms": event["lease_remaining_ms"],
+                "answer": event.get("answer"),
             }
             for event in answer["events"]
         ],
@@ -154,6 +155,8 @@ class Consumer:
             self._settle(verb, named, **more)
         elif chance < 0.15 and event["type"] == "chaos.mail":
             self._turn(named)
+        elif chance < 0.25:
+            self._ask(named)
         else:
             self._settle("ack", named)
         self._again(named)
@@ -183,6 +186,16 @@ class Consumer:
         }
         if self._send("turn", asked, ("POST", f"{self._path}/turn", body), key=name) == 429:
             self._settle("ack", named)  # A recipient's inbox is full.
+
+    def _ask(self, named: tuple[str, int]) -> None:
+        """Let an event wait for any agent, whose handler may ask in turn."""
+        name = "question-{}-{}".format(*named)
+        question = draw_publication(name, [self._draw.choice(self._agents)], 0, self._draw)
+        question.pop("supersedes_key", None)
+        if "ordering_key" in question:  # It may be queued behind an event that waits for it.
+            question.setdefault("expires_in_seconds", 2)
+        for _ in range(self._draw.choice((1, 1, 2))):
+            self._settle("release", named, ask=question)
 
     def _again(self, named: tuple[str, int]) -> None:
         """Sometimes send a late, duplicate or wrong-generation ack."""

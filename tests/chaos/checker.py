@@ -41,6 +41,12 @@ class Run:
         self.items: dict[str, dict[str, Any]] = {
             item["name"]: item for call in self.of("publish") for item in call.asked["items"]
         }
+        by_name = {row.name: row for row in self.published}
+        self.questions: dict[tuple[str, int], Row] = {  # By the claim that asked.
+            (call.asked["event_id"], call.asked["generation"]): row
+            for call in self.possible("release")
+            if "ask" in call.asked and (row := by_name.get(call.asked["ask"]["correlation_id"]))
+        }
 
     def of(self, *verbs: str) -> list[Call]:
         """The calls of these verbs, as they were sent."""
@@ -202,15 +208,15 @@ def no_stale_settle(run: Run) -> Iterator[str]:
         for call in run.of("delivery")
         if call.outcome is Outcome.OK  # The relay acknowledges what its receiver has accepted.
     }
+    first_asked: dict[tuple[str, int], int] = {}
     for call in run.of("ack", "release", "reject"):
         event, generation = call.asked["event_id"], call.asked["generation"]
         row = run.rows.get(event)
-        if call.verb == "ack":
-            tried.setdefault((event, generation), call.sent_at)
+        repeats = tried if call.verb == "ack" else first_asked if "ask" in call.asked else {}
+        since = repeats.setdefault((event, generation), call.sent_at)
         if call.outcome is not Outcome.OK or row is None:
             continue
         claim = run.claims.get((event, generation))
-        since = tried[event, generation] if call.verb == "ack" else call.sent_at
         if claim is None or since > claim.over_at:
             yield (
                 f"The server accepted a request to {call.verb} {event} from claim {generation}, "
@@ -402,6 +408,11 @@ def no_unrequested_changes(run: Run) -> Iterator[str]:
     """Only a request or an option of the event cancels, expires or redrives it, and a cancel holds."""
     cancelled = {call.asked["event_id"] for call in run.possible("cancel")}
     cancelled.update(one for call in run.possible("discard") for one in call.asked["event_ids"])
+    cancelled.update(
+        question.event_id
+        for (asker, _), question in run.questions.items()
+        if run.rows[asker].status in ("cancelled", "expired")
+    )
     redriven = {one for call in run.possible("redrive") for one in call.asked["event_ids"]}
     for row in run.state.rows:
         may_be_cancelled = row.event_id in cancelled or run.option(row, "supersedes_key")
@@ -454,6 +465,30 @@ def turns_atomic(run: Run) -> Iterator[str]:
                 yield (
                     f"Turns {name} and {other} both got memory revision {entry['memory_revision']}."
                 )
+
+
+def answers_match_questions(run: Run) -> Iterator[str]:
+    """An event that has asked is claimed only after its question has ended, and with that outcome."""
+    asked: dict[str, list[tuple[int, Row]]] = defaultdict(list)
+    for (event_id, generation), question in sorted(run.questions.items()):
+        asked[event_id].append((generation, question))
+    for call in run.of("claim", "resume"):
+        for event in call.told.get("events", ()):
+            earlier = [row for at, row in asked[event["event_id"]] if at < event["generation"]]
+            if not _is_true_answer(
+                run, call, event.get("answer"), earlier[-1] if earlier else None
+            ):
+                yield f"A claim returned {event}, but its questions are {earlier}."
+
+
+def _is_true_answer(run: Run, claim: Call, answer: Any, question: Row | None) -> bool:
+    if not answer or not question or answer["event_id"] != question.event_id:
+        return not answer and not question
+    if answer["status"] == "quarantined":  # A redrive or a resumption may have followed.
+        return question.generation > 0
+    holder = run.claims.get((question.event_id, question.generation))
+    acked_at = holder.acked_at if holder and question.status == "completed" else None
+    return answer["status"] == question.status and (acked_at or 0) < (claim.answered_at or 0)
 
 
 def within_attempts(run: Run) -> Iterator[str]:
@@ -555,6 +590,7 @@ RULES: dict[str, Callable[[Run], Iterator[str]]] = {
     "no_unrequested_changes": no_unrequested_changes,
     "reported_once": reported_once,
     "turns_atomic": turns_atomic,
+    "answers_match_questions": answers_match_questions,
     "within_attempts": within_attempts,
     "failed_runs_counted": failed_runs_counted,
     "webhooks_delivered": webhooks_delivered,

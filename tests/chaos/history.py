@@ -62,6 +62,13 @@ def single_steps(history: Iterable[Call]) -> Iterator[Call]:
                 {"events": call.told["publish"]} if call.outcome is Outcome.OK else call.told
             )
             yield replace(call, verb="publish", asked=call.asked["publish"], told=published)
+        elif (question := call.asked.get("ask")) and call.outcome is not Outcome.REJECTED:
+            name, question_id = question["correlation_id"], call.told.get("question_id")
+            event = {"event_id": question_id, "recipient_id": question["recipients"][0]}
+            told = {"events": [event | {"sequence_number": None}]} if question_id else call.told
+            asked = {"key": name, "items": [question | {"name": name}]}
+            if question_id or call.outcome is Outcome.AMBIGUOUS:
+                yield replace(call, verb="publish", asked=asked, told=told)
         elif call.verb in ("settle", "claim"):
             problems = {one["event_id"]: one.get("problem") for one in call.told.get("results", ())}
             for ack in call.asked.get("ack", ()):

@@ -78,6 +78,12 @@ class Report:
     unfinished: list[str] = field(default_factory=list)
     """The faults that failed to start or to end by themselves, each with its error."""
 
+    @property
+    def answers(self) -> Counter[str]:
+        """The claimed events that had an answer, by its status."""
+        claimed = (e for c in self.calls if c.verb == "claim" for e in c.told.get("events", ()))
+        return Counter(event["answer"]["status"] for event in claimed if event.get("answer"))
+
     def lines(self) -> list[str]:
         """Return the report as lines of text."""
         outcomes = Counter(call.outcome.value for call in self.calls)
@@ -92,6 +98,7 @@ class Report:
             *self._outages(),
             *(f"Unfinished fault: {fault}" for fault in self.unfinished),
             f"Lapsed leases: {_format_counts(count_resumptions(self.calls))}",
+            f"Claims with an answer: {_format_counts(self.answers)}",
             f"Events: {self.events}",
             f"Violations: {_format_counts(Counter(v.rule for v in self.found))}",
             *(f"  {v.rule}: {v.detail}" for v in self.found[:SHOWN]),
@@ -349,6 +356,8 @@ def _run_fault_phase(args: argparse.Namespace, seed: int) -> Report:
             else for_seconds(names, args.seconds, seed),
             keep_going=True,
         )
+    if not report.answers:
+        report.found.append(Violation("enough_work", "No event got the answer to a question."))
     for line in report.lines():
         say(line)
     return report

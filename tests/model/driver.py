@@ -24,6 +24,7 @@ from restante.erasure.events import erase_event
 from restante.errors import StaleClaim
 from restante.inbox.cancel import cancel
 from restante.inbox.failures import Failure
+from restante.inbox.leasing.ask import ask_and_wait
 from restante.inbox.leasing.claim import ClaimOptions
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.exchange import ExchangeRequest, settle_and_claim
@@ -49,6 +50,7 @@ from testkit.serving import SECRET_KEY
 from tests.blueprints.support.a2a import build_message
 from tests.model.messages import (
     AGENTS,
+    MAX_ASKS,
     MAX_ATTEMPTS,
     MAX_RELEASES,
     MAX_RETURNED_ATTEMPTS,
@@ -160,6 +162,14 @@ class Driver:
     def settle(self, agent: str, *settlements: Settle) -> list[str]:
         return list(map(_describe_result, self._exchange(agent, settlements).settled))
 
+    def ask_and_wait(self, name: str, generation: int, message: Message) -> tuple[str, str | None]:
+        agent = self.agents[name.rpartition("@")[2].rstrip("+")]
+        release = Release(self.ids[name], generation, ask=self._build_publication(message))
+        with patch("restante.lifecycle.MAX_ASKS", MAX_ASKS):
+            result = self._run(ask_and_wait, agent, release)
+        self.database.run(self.load_events)
+        return result["status"], result.get("question_id") and self._get_name(result["question_id"])
+
     def claim(self, agent: str, claim: Claim, *settlements: Settle) -> dict[str, Any]:
         request = self._build_options(
             claim, limit=claim.limit, prefetch=claim.prefetch, resumable=claim.resumable
@@ -218,9 +228,10 @@ class Driver:
             last = self.fences.get(key, (0,))
             assert lease == last or lease[0] > last[0], f"The fence of {name} did not grow."
             self.fences[key] = lease
-        return Claimed(
-            name, event["claim_generation"], event["attempts"], event["ordering_sequence"]
-        )
+        if answer := event.get("answer"):
+            answer = self._get_name(answer["event_id"]), answer["status"], answer["redriven"]
+        numbers = (event[field] for field in ("claim_generation", "attempts", "ordering_sequence"))
+        return Claimed(name, *numbers, event.get("ordering_gap", 0), answer)
 
     def _exchange(
         self, agent: str, settlements: Sequence[Settle], claim: ClaimOptions | None = None

@@ -13,6 +13,7 @@ AGENTS = ("ann", "bob", "cy")
 PROJECTS = ("p", "q")
 MAX_ATTEMPTS = 2
 MAX_RELEASES = 2
+MAX_ASKS = 2
 MAX_RETURNED_ATTEMPTS = 2
 DAY = 86_400
 TICK = 1000
@@ -114,6 +115,10 @@ class Claimed(NamedTuple):
     generation: int
     attempts: int
     ordering_sequence: int | None
+    ordering_gap: int
+    answer: (
+        tuple[str, str, bool] | None
+    )  # The question, its status, and whether a redrive followed.
 
 
 def name_event(label: str, agent: str, taken: Container[str]) -> str:

@@ -181,6 +181,17 @@ def settle_stale(choose: Chooser) -> Call:
     return "settle", event.agent, choose.settlement(event, action, choose.pick(0, 0, -1, 1))
 
 
+def ask_and_wait(choose: Chooser) -> Call:
+    """Ask a question, or sometimes repeat an earlier request."""
+    leases = [(event, event.generation) for event in choose.model.find("claimed")]
+    repeats = [(event, number) for event in choose.model.events.values() for number in event.asked]
+    event, generation = choose.pick(*choose.pick(*[leases] * 9, repeats))
+    if event.agent not in choose.agents:
+        raise NotApplicable
+    message = choose.message()
+    return "ask_and_wait", event.name, generation, replace(message, to=message.to[-1:])
+
+
 def take_turn(choose: Chooser) -> Call:
     agent = choose.owner("claimed")
     memory = choose.vary("memory", {}, {"a": choose.pick(*MEMORY_VALUES)})
@@ -329,6 +340,7 @@ FEATURES: dict[str, Weights] = {
     "expiry": {pass_time: 1},
     "keys": {set_on_quarantine: 3},
     "resuming": {sleep: 10, resume: 8, repeat_claim: 1, stay_away: 3},
+    "asking": {ask_and_wait: 8, claim: 3},
     "turns": {take_turn: 3},
     "cursors": {commit: 1},
     "cancelling": {cancel: 3, cancel_waiting: 1, cancel_assignment: 1, cancel_task: 1},

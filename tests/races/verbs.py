@@ -12,6 +12,7 @@ from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.inbox import cancel, retention, timers
 from restante.inbox.deliver_now import deliver_now
 from restante.inbox.failures import Failure
+from restante.inbox.leasing.ask import ask_and_wait
 from restante.inbox.leasing.claim import ClaimOptions, ClaimResult, claim
 from restante.inbox.leasing.operator_release import release_leases
 from restante.inbox.leasing.resume import ClaimRuns, resume_claim
@@ -23,6 +24,7 @@ from restante.permissions.roles import Role
 from restante.permissions.scopes import ScopeAction
 from restante.quarantine import redrive
 from restante.session import Session
+from restante.storage.ids import Prefix, decode_id
 from restante.storage.transaction import Database
 from testkit.factories import AgentInbox, Event
 
@@ -50,6 +52,14 @@ def acking(inbox: AgentInbox, event: Event) -> Work:
 def releasing(inbox: AgentInbox, event: Event, error: Failure | None = None) -> Work:
     order = Release(event.id, event.generation, None, error)
     return lambda session: settle_one(session, inbox.agent, order)
+
+
+def asking(inbox: AgentInbox, event: Event, recipient: AgentInbox, **fields: Any) -> Work:
+    """Release an event with a question, and return the question's raw ID, or None."""
+    release = Release(event.id, event.generation, ask=recipient.publication(**fields))
+    return lambda session: decode_id(
+        Prefix.EVENT, ask_and_wait(session, inbox.agent, release).get("question_id", "")
+    )
 
 
 def renewing(inbox: AgentInbox, event: Event, seconds: int = 60) -> Work:

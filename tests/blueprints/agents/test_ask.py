@@ -26,6 +26,7 @@ from tests.blueprints.support.world import Caller, World, verbs
 
 pytestmark = pytest.mark.usefixtures("database")
 DAY = 86400
+CLAIM_ID = "a-claim-to-repeat"
 ERROR = {"code": "broken", "message": "It broke."}
 
 
@@ -53,7 +54,7 @@ def test_event_waits_at_the_head_of_its_key_without_lease_or_attempt(
     (question,) = bob.claim()
     assert (question["causation_id"], question["hops"]) == (event["event_id"], 1)
     settle(bob, "ack", question, result={"result": 1})
-    (again,) = alice.claim(claim_id="first-claim")
+    (again,) = alice.claim(claim_id=CLAIM_ID)
     assert (again["event_id"], again["attempts"]) == (event["event_id"], 1)
     assert again["answer"] == {
         "event_id": question_id,
@@ -63,7 +64,7 @@ def test_event_waits_at_the_head_of_its_key_without_lease_or_attempt(
         "question": QUESTION,
         "redriven": False,
     }
-    assert alice.claim(claim_id="first-claim")[0]["answer"] == again["answer"]
+    assert alice.claim(claim_id=CLAIM_ID)[0]["answer"] == again["answer"]
 
 
 def test_repeated_release_asks_nothing_however_late(alice: Caller, bob: Caller, ci: Caller) -> None:
@@ -98,12 +99,12 @@ def test_quarantine_that_a_sleeping_worker_can_undo_does_not_end_the_wait(
     world: World, alice: Caller, bob: Caller, ci: Caller
 ) -> None:
     question_id = ask(alice, start(ci, alice), bob, max_attempts=1)
-    bob.claim(claim_id="sleepy-claim", resumable=True)
+    bob.claim(claim_id=CLAIM_ID, resumable=True)
     run_timers(world, 3600)
     assert alice.claim() == []
     (resumed,) = bob.claim(
         resume={
-            "claim_id": "sleepy-claim",
+            "claim_id": CLAIM_ID,
             "events": [{"event_id": question_id, "claim_generation": 1}],
         }
     )

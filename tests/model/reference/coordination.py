@@ -65,6 +65,7 @@ class Coordination(Resuming):
     def follow_changes(self) -> None:
         while self.changed:
             changed, self.changed = self.changed, []
+            self.follow_questions(changed)
             for assignment in self.assignments.values():
                 if assignment.event in changed:
                     self._update_assignment(assignment, assignment.event)

@@ -6,7 +6,15 @@ from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from tests.model.messages import AGENTS, DAY, MAX_RELEASES, Message, label_report, name_event
+from tests.model.messages import (
+    AGENTS,
+    DAY,
+    MAX_ASKS,
+    MAX_RELEASES,
+    Message,
+    label_report,
+    name_event,
+)
 
 FINAL = ("completed", "cancelled", "expired")
 ACTIVE = ("scheduled", "pending", "claimed")
@@ -29,6 +37,9 @@ class Event:
         is_overtaken: Another event of its ordering key was claimed after its own last claim.
         report: The report of its quarantine.
         report_at: When the sender will learn of a quarantine that is being held back.
+        question: The question that the event waits for.
+        asked: The name of the question with which each generation ended.
+        answer: The name and the status of the last question that has ended.
     """
 
     name: str
@@ -64,6 +75,10 @@ class Event:
     is_overtaken: bool = False
     report: Event | None = None
     report_at: int | None = None
+    question: Event | None = None
+    asked: dict[int, str] = field(default_factory=dict)
+    asks: int = 0
+    answer: tuple[str, str] | None = None
 
 
 @dataclass(eq=False)
@@ -72,6 +87,7 @@ class Key:
 
     head: Event | None = None
     positions: list[int] = field(default_factory=list)
+    completed: int = 0
 
 
 @dataclass
@@ -82,6 +98,7 @@ class Agent:
     oldest_cursor: int = 0
     skipped: int = 0
     removed: bool = False
+    paused: bool = False
     max_pending: int | None = None
     max_in_flight: int | None = None
     max_claims_per_hour: int | None = None
@@ -123,7 +140,7 @@ class Events:
             return event.status
         if event.key and event.key.head is not event:
             return "waiting"
-        return "claimable" if event.until is None else "delayed"
+        return "claimable" if event.until is None and not event.question else "delayed"
 
     def create(self, message: Message, agent: str) -> Event:
         """Create an event that has no sequence number yet."""
@@ -139,6 +156,8 @@ class Events:
         if event.message.key and not event.key and not event.erased:
             event.key = self.keys[event.agent, event.message.project, event.message.key]
             event.position = self.agents[event.agent].skipped + len(event.key.positions) + 1
+            if not event.key.positions:
+                event.key.completed = agent.skipped
             event.key.positions.append(event.position)
             event.key.head = event.key.head or event
 
@@ -155,6 +174,8 @@ class Events:
         if event.status == "quarantined":
             self.report_quarantine(event)
         event.status, event.reason, event.until = status, reason, None
+        if status == "completed" and event.key:
+            event.key.completed = max(event.key.completed, event.position)
         holds_key = status == "quarantined" and self.on_quarantine == "hold"
         if event.key and event.key.head is event and not holds_key:
             waiting = [other for other in self.find("pending") if other.key is event.key]
@@ -181,15 +202,16 @@ class Events:
                 event.report = report
 
     def end_lease(self, event: Event, action: str, delay: int = 0) -> None:
-        """End a lease without an ack. `action` is `release`, `fail`, `reject` or `timeout`."""
+        """End a lease without an ack. `action` is `release`, `ask`, `fail`, `reject` or `timeout`."""
+        is_free = action in ("release", "ask")
         event.was_released = action != "timeout"
-        event.runs -= action == "release"
+        event.runs -= is_free
         event.releases = event.releases + 1 if action == "release" and not delay else 0
         if event.cancel_requested:
             self.end(event, "cancelled")
         elif action == "reject":
             self.end(event, "quarantined", "rejected")
-        elif action != "release" and event.attempts >= event.message.max_attempts:
+        elif not is_free and event.attempts >= event.message.max_attempts:
             if action == "timeout" and event.resumable:
                 event.report_at = min(self.now + DAY, event.expires or self.now + DAY)
             self.end(event, "quarantined", "attempts_exhausted")
@@ -199,9 +221,11 @@ class Events:
             self.end(event, "quarantined", "release_loop")
         elif event.superseded:
             self.end(event, "cancelled", "superseded")
+        elif action == "ask" and event.asks >= MAX_ASKS:
+            self.end(event, "quarantined", "release_loop")
         else:
             event.status, event.until = "pending", self.now + delay if delay else None
-            event.attempts -= action == "release"
+            event.attempts -= is_free
             self.changed.append(event)
 
     def withdraw(self, event: Event) -> None:
@@ -235,6 +259,17 @@ class Events:
                 event.lapses[event.claim_id] = event.generation
                 self.end_lease(event, "timeout")
         self.follow_changes()
+
+    def follow_questions(self, changed: Iterable[Event]) -> None:
+        """Cancel the questions of events that have ended, and end the waits for those events."""
+        for event in [event for event in changed if event.status not in ACTIVE]:
+            if question := event.question:
+                event.question = None
+                self.withdraw(question)
+            for asker in [other for other in self.find("pending") if other.question is event]:
+                if not event.report_at and not self.has_passed(asker.expires):
+                    asker.question, asker.answer = None, (event.name, event.status)
+                    self.changed.append(asker)
 
     def follow_changes(self) -> None:
         """Update the assignments and tasks of the events in `changed`."""

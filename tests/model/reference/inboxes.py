@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import takewhile
 from typing import Any
 
-from tests.model.messages import PROJECTS, Claim, Claimed, Message, Refused, Settle
+from tests.model.messages import DAY, PROJECTS, Claim, Claimed, Message, Refused, Settle
 from tests.model.reference.events import ACTIVE, FINAL, Event, Events
 
 HOUR = 3600
@@ -82,6 +83,46 @@ class Inboxes(Events):
         self.follow_changes()
         return results
 
+    def ask_and_wait(self, name: str, generation: int, message: Message) -> tuple[str, str | None]:
+        """Return the event's status, and the name of the question if there is one."""
+        event = self.events[name]
+        if generation in event.asked and not event.erased:
+            return "pending", event.asked[generation]
+        if self.find_stale_reason(Settle("release", name, generation)):
+            raise Refused("StaleClaim")
+        if self.agents[message.to[0]].removed:
+            raise Refused("RecipientRefused")
+        self.end_lease(event, "ask")
+        self.follow_changes()
+        if event.status != "pending":
+            return event.status, None
+        message = replace(message, expires_in=message.expires_in or 7 * DAY)
+        (event.question,) = self.add_events(event.agent, [message])
+        event.asks, event.asked[generation] = event.asks + 1, event.question.name
+        return "pending", event.question.name
+
+    def explain(self, agent: str) -> dict[str, str]:
+        """Return the `waiting_for` of each of an agent's scheduled and pending events."""
+        self.run_timers(agent)
+        self.append_follow_ups(self.arrival_order)
+        by_state = {"scheduled": "schedule", "delayed": "retry", "waiting": "ordering_key"}
+        by_state["claimable"] = self._find_limit(agent) or "agent"
+        return {
+            event.name: "answer" if event.question else by_state[self.get_state(event)]
+            for event in self.find("scheduled", "pending", agent=agent)
+        }
+
+    def _find_limit(self, name: str) -> str | None:
+        """Return why an agent can claim nothing."""
+        agent, claimed = self.agents[name], self.find("claimed", agent=name)
+        limits = {
+            "access": agent.removed,
+            "paused": agent.paused,
+            "throttled": self._get_allowance(name) <= 0,
+            "in_flight": len(claimed) >= (agent.max_in_flight or UNLIMITED),
+        }
+        return next((reason for reason, applies in limits.items() if applies), None)
+
     def apply_settlement(self, settlement: Settle) -> str:
         event = self.events[settlement.event]
         if reason := self.find_stale_reason(settlement):
@@ -118,8 +159,7 @@ class Inboxes(Events):
             return {"results": results, "events": events, "reason": None}
         limits, allowance = self.agents[agent], self._get_allowance(agent)
         room = (limits.max_in_flight or UNLIMITED) - len(self.find("claimed", agent=agent))
-        if allowance <= 0 or room <= 0:
-            reason = "throttled" if allowance <= 0 else "in_flight"
+        if reason := self._find_limit(agent):
             return {"results": results, "events": [], "reason": reason}
         queue = self.list_claimable(agent, claim.projects)[: min(room, allowance)]
         taken, rest = queue[: claim.limit], queue[claim.limit :]
@@ -209,7 +249,9 @@ def in_claim_order(events: Sequence[Event], projects: Sequence[str]) -> list[Eve
 
 
 def _describe_lease(event: Event) -> Claimed:
-    return Claimed(event.name, event.generation, event.attempts, event.position)
+    gap = max(0, event.position - event.key.completed - 1) if event.key else 0
+    answer = event.answer and (*event.answer, not event.asks)
+    return Claimed(event.name, event.generation, event.attempts, event.position, gap, answer)
 
 
 def _is_at_risk(event: Event) -> bool:

@@ -29,6 +29,7 @@ class Model(Coordination):
             return
         event.status, event.reason, event.redriven = "pending", None, True
         event.attempts, event.releases, event.superseded = 0, 0, False
+        event.asks = 0
         event.lapses, event.returned, event.runs, event.report_at = {}, 0, 0, None
         self.changed.append(event)
         if self.has_passed(event.expires):
@@ -121,6 +122,8 @@ class Model(Coordination):
         for agent in self.agents.values():
             agent.head = agent.oldest_cursor = agent.head + RESTORE_SKIP
             agent.skipped += RESTORE_SKIP
+        for (agent, *_), key in self.keys.items():
+            key.completed = self.agents[agent].skipped + len(key.positions)
         for event in self.events.values():
             if event.status not in FINAL:
                 event.generation += RESTORE_SKIP
