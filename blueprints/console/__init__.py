@@ -12,7 +12,6 @@ from blueprints.console import (
     errors,
     filter_bar,
     filters,
-    incident,
     layout,
     overview,
     responses,
@@ -75,7 +74,7 @@ blueprint.after_request(responses.add_security_headers)
 blueprint.after_request(responses.redirect_whole_page)
 blueprint.register_error_handler(Exception, errors.render_error)
 for _module in (
-    *(overview, search, event_list, layout, incident),
+    *(overview, search, event_list, layout),
     *(sign_in, oidc, sudo, account, passkeys, notifications, device, consent),
     *(inboxes, agent, credentials, a2a, agent_settings, events, assignments, rooms),
     *(new_agent, connect, send_event, checklist, metrics),

@@ -32,7 +32,6 @@ _GAP = re.compile(_BLANK + "{5,}")
 _UNUSUAL_BLANK = re.compile(r"(?![ \n\t]|(?<=[\u2139-\u27ff\U0001f300-\U0001faff])\ufe0f)" + _BLANK)
 """A blank other than a space, a line feed, a tab or the selector that completes an emoji."""
 _TERMS = {
-    "callback": "webhook",
     "claimed": "in progress",
     "operator": "member",
     "source": "inbound webhook",

@@ -69,8 +69,8 @@ class Chart:
 
     @property
     def is_empty(self) -> bool:
-        """Whether no line has a value."""
-        return all(value is None for series in self.series for value in series.values)
+        """Whether no line has a value other than zero."""
+        return not any(value for series in self.series for value in series.values)
 
     def format(self, value: float | None) -> str:
         """Format one of the chart's values."""

@@ -23,14 +23,12 @@ from blueprints.console.cookies import (
 )
 from blueprints.console.forms import new_form_key
 from blueprints.console.guard import login_required
-from blueprints.console.incident import is_acknowledged
 from blueprints.console.login.passkey_forms import needs_passkey
 from blueprints.console.user import current_user, is_local_demo
 from restante.auth.login.sessions import LoginMethod
 from restante.coordination.assignment_listing import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.coordination.assignment_listing import count_unroutable
 from restante.permissions.roles import Permission
-from restante.quarantine.causes import find_spike
 from restante.quarantine.listing import COUNT_CAP, count_quarantined
 from restante.questions.listing import COUNT_CAP as QUESTION_COUNT_CAP
 from restante.questions.listing import count_open
@@ -168,14 +166,14 @@ def _current_url() -> str:
 
 
 def load_badges(session: Session) -> dict[str, Any]:
-    """Return the template variables of the badges and the incident banner.
+    """Return the template variables of the badges.
 
     Platform administrators belong to no tenant, so they get no badges.
     """
     if not current_user.can(Permission.EVENTS_READ):
-        return {"badges": {}, "quarantined_count": 0, "quarantined_capped": False, "spike": None}
+        return {"badges": {}, "quarantined_count": 0, "quarantined_capped": False}
     admin = current_user.admin
-    spike, quarantined = find_spike(session, admin), count_quarantined(session, admin)
+    quarantined = count_quarantined(session, admin)
     can_approve = current_user.can(Permission.CALLBACKS_WRITE)
     to_approve = count_callbacks(session, admin) if can_approve else 0
     return {
@@ -192,8 +190,6 @@ def load_badges(session: Session) -> dict[str, Any]:
         "quarantined_count": min(quarantined, COUNT_CAP),
         "quarantined_capped": quarantined > COUNT_CAP,
         "unused_features": list_unused_features(session, admin.tenant_id),
-        "spike": spike,
-        "is_spike_acknowledged": spike is not None and is_acknowledged(session, spike),
     }
 
 

@@ -6,7 +6,6 @@ from collections.abc import Iterable
 
 from blueprints.console.user import current_user
 from restante.accounts.clients import Client, ClientStatus, read_client
-from restante.accounts.grants import AgentGrants, get_grants
 from restante.accounts.names import display_names
 from restante.accounts.projects import load_projects
 from restante.errors import NotFound
@@ -30,8 +29,3 @@ def load_live_agent(session: Session, agent_id: str) -> Client:
     if agent.status is ClientStatus.REMOVED:
         raise NotFound
     return agent
-
-
-def load_grants(session: Session, agent: Client) -> AgentGrants:
-    """Return the agent together with its grants."""
-    return AgentGrants(agent.id, agent.name, agent.status, get_grants(session, agent.id))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -12,13 +11,10 @@ from flask.typing import ResponseReturnValue
 from blueprints.console.guard import login_required
 from blueprints.console.history_charts import ChartSet, find_obstacle, load_charts
 from blueprints.console.layout import load_badges
-from blueprints.console.sparklines import sparkline
 from blueprints.console.user import current_user
 from restante.coordination.assignment_listing import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.lifecycle import Status
 from restante.permissions.roles import Permission
-from restante.quarantine.causes import load_trends
-from restante.quarantine.selection import FailureFilter
 from restante.reporting.alerts import (
     MAX_INBOXES,
     MAX_PRODUCERS,
@@ -26,11 +22,10 @@ from restante.reporting.alerts import (
     load_alerts,
 )
 from restante.reporting.alerts import MAX_NEARLY_FULL as NEARLY_FULL_COUNT_CAP
-from restante.reporting.attention import Alert, build_alerts
+from restante.reporting.attention import build_alerts
 from restante.reporting.checklist import load_checklist
 from restante.reporting.inboxes import INBOX_COUNT_CAP
 from restante.reporting.stats.depths import EMPTY, sum_depths
-from restante.reporting.stats.inbox_history import load_pending_history
 from restante.reporting.stats.series import read_slots, sum_counts
 from restante.reporting.stats.slots import MINUTE
 from restante.session import Session
@@ -78,9 +73,7 @@ def index(session: Session) -> ResponseReturnValue:
         inbox_count_cap=INBOX_COUNT_CAP,
         day=timedelta(days=1),
         history=history,
-        trends=_load_alert_trends(session, summary, alerts),
         has_blocked_inboxes=any(find_obstacle(inbox, now) for inbox in summary.inboxes),
-        sparkline=sparkline,
     )
 
 
@@ -97,26 +90,3 @@ def _load_figures(
     )
     counts = {status: f"{getattr(depth, status):,}" for status in statuses}
     return {"counts": counts, "oldest_at": depth.oldest_at, "hour": hour}
-
-
-def _load_alert_trends(
-    session: Session, summary: Alerts, alerts: Sequence[Alert]
-) -> dict[str, str]:
-    """Return the sparklines of the last day, by the alert's kind or its failure signature."""
-    admin = current_user.admin
-    signatures = [cause.failure_signature for cause in summary.causes]
-    failures = load_trends(session, admin, FailureFilter(), signatures) if signatures else {}
-    trends = {signature: sparkline(hours, bars=True) for signature, hours in failures.items()}
-    ids_by_kind = {
-        kind: [(item.inbox if kind == "untaken" else item).agent.id for item in subject]
-        for kind, subject in alerts
-        if kind in ("filling", "growing", "untaken", "away", "paused", "disabled")
-    }
-    if ids := sorted(set().union(*ids_by_kind.values())):
-        pending = load_pending_history(session, admin.tenant_id, ids)
-        for kind, agent_ids in ids_by_kind.items():
-            slots = zip(*(pending[id_] for id_ in agent_ids), strict=True)
-            totals = [None if None in slot else sum(filter(None, slot)) for slot in slots]
-            # A single sample shows no trend.
-            trends[kind] = sparkline(totals) if len(totals) - totals.count(None) > 1 else ""
-    return trends

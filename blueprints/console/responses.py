@@ -142,7 +142,7 @@ def safe_next_url(url: str | None, *, max_length: int = _MAX_STORED_URL_LENGTH) 
         return None
     get_rule, post_rule = match_rule(path, "GET"), match_rule(path, "POST")
     if get_rule is None or (post_rule is not None and post_rule.rule != get_rule.rule):
-        return None  # For example, a GET of /scopes/preview would match /scopes/<agent_id>.
+        return None  # A GET of a form's action can match another route's variable.
     access = get_access(current_app.view_functions[get_rule.endpoint])
     return url if access is not None and access.session else None
 

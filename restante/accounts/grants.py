@@ -31,7 +31,7 @@ from restante.permissions.scopes import (
 )
 from restante.permissions.token_scopes import effective_scopes
 from restante.session import Session
-from restante.storage.ids import Prefix, PublicIdProperty, decode_id
+from restante.storage.ids import Prefix, PublicIdProperty
 from restante.storage.pagination import Page, fetch_page
 from restante.storage.tables.accounts import granted_scope, principal
 from restante.storage.text import contains_text
@@ -194,80 +194,24 @@ def _format_audit_reasons(label: str, scopes: Iterable[Scope]) -> Iterator[str]:
         yield text
 
 
-MAX_CHANGES = 200
 MAX_REASON_LENGTH = 480
 """The limit leaves room for the prefix that the audit entry adds."""
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class ScopeChange:
-    """A scope to grant to an agent or to withdraw from it. Its text form is `+agt_….agent:p:read`."""
-
-    agent: str
-    project: str
-    verb: str
-    given: bool
-
-    @property
-    def scope(self) -> ProjectScope:
-        """Return the scope, or raise ValidationFailed if it is not a project scope."""
-        scope = parse_scope(f"agent:{self.project}:{self.verb}")
-        if not isinstance(scope, ProjectScope):
-            raise ValidationFailed.at("/change", "must be a project scope, such as agent:shop:read")
-        return scope
-
-    def __str__(self) -> str:
-        return f"{'+' if self.given else '-'}{self.agent}.agent:{self.project}:{self.verb}"
-
-
-def parse_grant_change(text: str) -> ScopeChange | None:
-    """Parse the text form of a grant change, or return None if it is invalid."""
-    agent, _, name = text[1:].partition(".")
-    scope = parse_scope(name)
-    if text[:1] not in ("+", "-") or not isinstance(scope, ProjectScope):
-        return None
-    if decode_id(Prefix.AGENT, agent) is None:
-        return None
-    return ScopeChange(agent, scope.project, scope.action.value, text[0] == "+")
-
-
 def change_grants(
-    session: Session, admin: Administrator, changes: Sequence[ScopeChange], *, reason: str
-) -> list[ScopeChange]:
-    """Apply grant changes to several agents, either all of them or none.
-
-    Agents are locked in the order of their ids.
-
-    Returns:
-        The changes that conflict with the current grants. If there are any, nothing was changed.
-
-    Raises:
-        NotFound: An agent does not exist or is removed.
-        ValidationFailed: The reason, the number of changes or a scope is invalid.
-    """
+    session: Session,
+    admin: Administrator,
+    public_id: str,
+    *,
+    added: Iterable[Scope] = (),
+    removed: Iterable[Scope] = (),
+    reason: str | None = None,
+) -> list[str]:
+    """Add and remove some of an agent's grants, and keep the others. See `replace_grants`."""
     admin.require(Permission.GRANTS_REVOKE)
-    if not reason.strip() or len(reason) > MAX_REASON_LENGTH:
-        raise ValidationFailed.at("/reason", f"must be 1 to {MAX_REASON_LENGTH} characters long")
-    if not 1 <= len(changes) <= MAX_CHANGES:
-        raise ValidationFailed.at(
-            "/changes", f"must have 1 to {MAX_CHANGES} items, but has {len(changes)}"
-        )
-    by_agent: defaultdict[str, set[ScopeChange]] = defaultdict(set)
-    for change in changes:
-        by_agent[change.agent].add(change)
-    conflicts: list[ScopeChange] = []
-    new_grants: dict[str, list[str]] = {}
-    for agent in sorted(by_agent):
-        client = lock_live_client(session, admin.tenant_id, PrincipalKind.AGENT, agent)
-        current = get_grants(session, client.id)
-        conflicts += [item for item in by_agent[agent] if (item.scope in current) is item.given]
-        given = {item.scope for item in by_agent[agent] if item.given}
-        withdrawn = {item.scope for item in by_agent[agent] if not item.given}
-        new_grants[agent] = sorted(map(str, current - withdrawn | given))
-    if not conflicts:
-        for agent, grants in new_grants.items():
-            replace_grants(session, admin, agent, grants, reason=reason)
-    return sorted(conflicts)
+    agent = lock_live_client(session, admin.tenant_id, PrincipalKind.AGENT, public_id)
+    wanted = get_grants(session, agent.id).difference(removed).union(added)
+    return replace_grants(session, admin, public_id, sorted(map(str, wanted)), reason=reason)
 
 
 ALL_PROJECTS = "*"
@@ -284,13 +228,14 @@ class AgentGrants:
 
     public_id = PublicIdProperty(Prefix.AGENT)
 
-    def verbs(self, project: str) -> frozenset[ScopeAction]:
-        """Return the actions granted for exactly this slug. `*` counts as a slug of its own."""
-        return frozenset(
-            scope.action
-            for scope in self.grants
-            if isinstance(scope, ProjectScope) and scope.project == project
-        )
+
+def group_by_project(scopes: Collection[Scope]) -> dict[str, list[ScopeAction]]:
+    """Return the actions of the project scopes, ordered by slug. `*` counts as a slug of its own."""
+    slugs = sorted({scope.project for scope in scopes if isinstance(scope, ProjectScope)})
+    return {
+        slug: [action for action in ScopeAction if ProjectScope(slug, action) in scopes]
+        for slug in slugs
+    }
 
 
 def list_agent_grants(

@@ -38,6 +38,16 @@ RESUME_GRACE = timedelta(days=1)
 """How long the agents of a resumed tenant have to claim the events that grew old meanwhile."""
 
 
+def find_expiry(session: Session, row: Any) -> datetime | None:
+    """Return when an event expires if it stays pending: at its deadline, or else by retention."""
+    limits = context(session).limits
+    deadline: datetime | None = row.expires_at
+    if limits.retention_keeps_unsettled or getattr(row, "redriven", False):
+        return deadline
+    retained_until: datetime = row.available_at + timedelta(seconds=limits.retention_seconds)
+    return min(retained_until, deadline or retained_until)
+
+
 def list_used_inboxes(session: Session, *, after: bytes, limit: int) -> list[bytes]:
     """Return the ids of up to `limit` inboxes that ever had an event, starting after `after`.
 

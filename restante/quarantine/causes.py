@@ -1,4 +1,4 @@
-"""Group quarantined events by cause, report hourly trends and detect spikes.
+"""Group quarantined events by cause.
 
 A cause is a failure signature. Every matching event is counted, so a rare cause is listed however
 large the quarantine is.
@@ -9,19 +9,17 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Select, String, cast, func, select
+from sqlalchemy import Select, func
 
 from restante.accounts.operators import Administrator
 from restante.permissions.roles import Permission
 from restante.quarantine.listing import select_failures
 from restante.quarantine.selection import EVENT_SENDER, EVENT_TYPE, FailureFilter
 from restante.session import Session
-from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
-from restante.storage.loading import count_rows
 from restante.storage.tables.quarantine import event_failure
 
 MAX_GROUPS = 100
@@ -142,100 +140,3 @@ def load_breakdown(
     inboxes = Counter(encode_id(Prefix.AGENT, recipient_id) for recipient_id, _ in rows)
     senders = Counter(sender for _, sender in rows)
     return CauseBreakdown(len(rows), inboxes.most_common(), senders.most_common())
-
-
-TREND_HOURS = 24
-
-_HOUR_KEY_LENGTH = len("2026-11-30 12")
-
-
-def load_trends(
-    session: Session,
-    administrator: Administrator,
-    filters: FailureFilter,
-    signatures: Sequence[str],
-) -> dict[str, list[int]]:
-    """Count the events of each failure signature in each of the last 24 hours, oldest hour first.
-
-    Signatures without events in that time are left out.
-    """
-    administrator.require(Permission.QUARANTINE_READ)
-    this_hour = database_now(session).replace(minute=0, second=0, microsecond=0)
-    hours = [this_hour - timedelta(hours=ago) for ago in reversed(range(TREND_HOURS))]
-    signature, at = event_failure.c["failure_signature", "quarantined_at"]
-    hour = func.substr(cast(at, String(32)), 1, _HOUR_KEY_LENGTH).label("hour")
-    query = (
-        select_failures(administrator.tenant_id, filters, signature, hour, func.count())
-        .where(signature.in_(signatures), at >= hours[0], at < this_hour + timedelta(hours=1))
-        .group_by(signature, hour)
-    )
-    trends: dict[str, list[int]] = {}
-    for name, start, count in session.execute(query):
-        trends.setdefault(name, [0] * TREND_HOURS)[hours.index(datetime.fromisoformat(start))] = (
-            count
-        )
-    return trends
-
-
-SPIKE_WINDOW = timedelta(minutes=15)
-"""The period in which events count towards a spike."""
-SPIKE_THRESHOLD = 10
-"""The number of events of one cause, within SPIKE_WINDOW, that makes a spike."""
-SPIKE_SCAN_LIMIT = 300
-"""The number of recent events to scan. It is small because every console page checks."""
-RISING_WINDOW = timedelta(minutes=1)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class QuarantineSpike:
-    """A cause that is putting many events into quarantine right now.
-
-    Attributes:
-        cause: The cause with the most recent events. Its count includes its older events.
-        rising: Whether its latest event is less than a minute old.
-        signatures: The failure signatures of all causes that are spiking, largest first.
-    """
-
-    cause: FailureCause
-    rising: bool
-    signatures: Sequence[str]
-
-
-def find_spike(session: Session, administrator: Administrator) -> QuarantineSpike | None:
-    """Return the largest spike of the last 15 minutes, or None if there is none."""
-    administrator.require(Permission.QUARANTINE_READ)
-    now, failure = database_now(session), event_failure.c
-    latest = _select_latest(administrator, FailureFilter(), SPIKE_SCAN_LIMIT)
-    recent = latest.where(failure.quarantined_at > now - SPIKE_WINDOW).subquery()
-    spiking = (
-        select(recent.c.failure_signature)
-        .group_by(recent.c.failure_signature)
-        .having(func.count() >= SPIKE_THRESHOLD)
-        .order_by(func.count().desc(), recent.c.failure_signature)
-    )
-    if not (signatures := session.scalars(spiking).all()):
-        return None
-    largest = FailureFilter(failure_signature=signatures[0])
-    for cause in list_groups(session, administrator, largest):
-        rising = now - cause.last_at < RISING_WINDOW
-        return QuarantineSpike(cause=cause, rising=rising, signatures=signatures)
-    return None
-
-
-def has_kept_spiking(
-    session: Session, administrator: Administrator, signature: str, since: datetime
-) -> bool:
-    """Return whether a cause reached SPIKE_THRESHOLD in every whole SPIKE_WINDOW after a time.
-
-    If it did not, a spike that it has now is a new one. This runs one small query per window.
-    """
-    administrator.require(Permission.QUARANTINE_READ)
-    for number in range((database_now(session) - since) // SPIKE_WINDOW):
-        start = since + number * SPIKE_WINDOW
-        window = FailureFilter(failure_signature=signature, since=start, until=start + SPIKE_WINDOW)
-        if (
-            count_rows(session, _select_latest(administrator, window, SPIKE_THRESHOLD))
-            < SPIKE_THRESHOLD
-        ):
-            return False
-    return True

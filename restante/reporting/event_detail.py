@@ -50,6 +50,7 @@ class EventDetail(EventSummary):
     """All metadata of an event. Times are in UTC.
 
     Attributes:
+        waits_until: When a scheduled or pending event expires, by its deadline or by retention.
         payload_bytes: The payload's size, or None if it was dropped when the event completed.
         last_error: The last failure, as the API represents it.
         assigned: The event belongs to an assignment.
@@ -65,6 +66,7 @@ class EventDetail(EventSummary):
     first_claimed_at: datetime | None
     claim_expires_at: datetime | None
     expires_at: datetime | None
+    waits_until: datetime | None
     finished_at: datetime | None
     redriven: bool
     cancel_requested: bool
@@ -95,6 +97,7 @@ def inspect_event(
     failure = failures.load_last_failure(session, found.event_id)
     summary = summarize_event(found, database_now(session))
     is_claimed = summary.status is Status.CLAIMED
+    is_waiting = summary.status in (Status.SCHEDULED, Status.PENDING)
     payload, progress = _load_payload(session, found), getattr(row, "progress", None)
     copy_id, envelope = getattr(row, "republished_as", None), orjson.loads(row.envelope)
     return EventDetail(
@@ -108,6 +111,7 @@ def inspect_event(
         first_claimed_at=getattr(row, "first_claimed_at", None),
         claim_expires_at=getattr(row, "claim_expires_at", None) if is_claimed else None,
         expires_at=row.expires_at,
+        waits_until=retention.find_expiry(session, row) if is_waiting else None,
         finished_at=row.finished_at,
         redriven=bool(getattr(row, "redriven", False)),
         cancel_requested=bool(getattr(row, "cancel_requested", False)),

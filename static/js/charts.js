@@ -38,7 +38,7 @@
   const toSeconds = (text) => Date.parse(text) / 1000;
   const readTable = (table) => {
     const rows = [...table.tBodies[0].rows].reverse();
-    const { start, step, now, spike } = table.dataset;
+    const { start, step, now } = table.dataset;
     const columns = [...table.tHead.rows[0].cells].map((_, column) => rows.map((row, index) => {
       if (!column) return toSeconds(start) + index * step;
       const { dataset, textContent } = row.cells[column];
@@ -46,7 +46,7 @@
       const value = number * (UNIT_SECONDS[unit] ?? 1);
       return Number.isNaN(value) ? null : value;
     }));
-    return { rows, columns, step: Number(step), now: toSeconds(now), spike: toSeconds(spike) };
+    return { rows, columns, step: Number(step), now: toSeconds(now) };
   };
 
   class Chart {
@@ -180,7 +180,7 @@
           // A value between two gaps has no line, so it gets a dot.
           points: { show: false, size: 4, fill: () => this.theme.lines[line].color, filter: () => this.findIsolated(line + 1) },
         }))],
-        hooks: { draw: [(self) => { this.drawMarks(self); queueMicrotask(() => this.showCursor()); }] },
+        hooks: { draw: [(self) => { this.fadeLastStep(self); queueMicrotask(() => this.showCursor()); }] },
       }, this.data.columns, this.host);
       this.listenToPointer(plot);
       return plot;
@@ -194,30 +194,17 @@
 
     isInProgress(time) { return this.kind === "count" && time + this.data.step > this.data.now; }
 
-    /* Fade the step whose counts are incomplete, and mark the start of a quarantine spike. */
-    drawMarks(plot) {
+    /* Fade the step whose counts are incomplete. */
+    fadeLastStep(plot) {
       const { ctx, bbox } = plot;
       const toPixel = (time) => plot.valToPos(time, "x", true);
-      const [from, until] = this.timeRange;
+      const until = this.timeRange[1];
       const last = this.times.at(-1);
       ctx.save();
       if (this.isInProgress(last) && until === last && this.times.length > 10) {
         const left = toPixel(last - this.data.step);
         Object.assign(ctx, { fillStyle: this.theme.background, globalAlpha: 0.6 });
         ctx.fillRect(left, bbox.top - 2, toPixel(last) - left + 2, bbox.height + 4);
-      }
-      const spike = Math.min(this.data.spike, last);
-      if (spike > from && spike <= until) {
-        const x = toPixel(spike);
-        const isLeft = x < bbox.left + bbox.width / 2;
-        Object.assign(ctx, { globalAlpha: 1, strokeStyle: this.theme.text, fillStyle: this.theme.text, lineWidth: devicePixelRatio });
-        Object.assign(ctx, { font: plot.axes[0].font[0], textAlign: isLeft ? "left" : "right", textBaseline: "bottom" });
-        ctx.setLineDash([2 * devicePixelRatio, 3 * devicePixelRatio]);
-        ctx.beginPath();
-        ctx.moveTo(x, bbox.top);
-        ctx.lineTo(x, bbox.top + bbox.height);
-        ctx.stroke();
-        ctx.fillText(`Quarantine spike ${formatTime(this.data.spike, "clock")}`, x, bbox.top - devicePixelRatio);
       }
       ctx.restore();
     }

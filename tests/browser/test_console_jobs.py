@@ -113,22 +113,22 @@ def test_changing_scopes_closes_the_agents_stream(server: SeededServer, page: Pa
     stream.request("GET", f"/api/v1/agents/{planner.id}/subscribe", headers=headers)
     lines = stream.getresponse()
     assert lines.status == 200
-    page.goto(f"/scopes/{planner.id}")
-    row = page.get_by_role("row").filter(has_text="dispatch")
+    page.goto(f"/inboxes/{planner.id}/grants")
+    row = page.get_by_role("group", name="dispatch")
     for box in row.get_by_role("checkbox").all():
         box.uncheck()
-    page.get_by_role("row").filter(has_text="research").get_by_role("checkbox").first.check()
+    page.get_by_role("group", name="research").get_by_role("checkbox").first.check()
     page.get_by_role("button", name="Preview changes").click()
     page.get_by_label("Reason").fill("another team plans routes")
-    page.get_by_role("button", name="Apply selected changes").click()
-    page.wait_for_url("**/scopes?applied=*")
+    page.get_by_role("button", name="Apply changes").click()
+    page.wait_for_url("**/grants?applied=*")
     while (line := lines.readline()) and b"revoked" not in line:
         assert b"reconnect" not in line
     assert line, "the stream ended without a word"
     stream.close()
-    page.goto(f"/inboxes/{planner.id}/grants")
-    expect(page.locator("main")).to_contain_text("research")
-    expect(page.locator("main")).not_to_contain_text("dispatch")
+    page.goto("/scopes?name=route-planner")
+    expect(page.locator(".granted")).to_contain_text("research")
+    expect(page.locator(".granted")).not_to_contain_text("dispatch")
 
 
 def test_agent_approved_by_device_code_can_claim(server: SeededServer, page: Page) -> None:

@@ -79,25 +79,6 @@ def test_list_is_not_replaced_during_a_selection(
     expect(page.locator("#live")).to_be_visible()
 
 
-def test_preset_keeps_other_edits_and_back_returns_to_the_form(
-    server: SeededServer, page: Page
-) -> None:
-    agent = server.world.agent(TENANT, "preset-user", ["agent:research:read"])
-    page.goto(f"/scopes/{agent.id}")
-    page.locator("[name=grant][value='agent:research:claim']").check()
-    page.locator("select[name=project]").select_option("dispatch")
-    page.locator("select[name=preset]").select_option("webhook_consumer")
-    page.get_by_role("button", name="Apply preset").click()
-    expect(page.locator("[name=grant][value='agent:dispatch:callback']")).to_be_checked()
-    page.get_by_role("button", name="Preview changes").click()
-    expect(page.get_by_role("heading", level=1)).to_contain_text("5 changes")
-    page.get_by_label("Reason").fill("It receives webhooks now.")
-    page.get_by_role("button", name="Apply selected changes").click()
-    page.wait_for_url("**/scopes?applied=5")
-    page.go_back()
-    expect(page.get_by_role("heading", level=1)).to_contain_text("Scopes for preset-user")
-
-
 def test_replaced_region_keeps_focus_scroll_and_open_details(page: Page) -> None:
     open_paused(page, "/inboxes")
     region = (

@@ -1,4 +1,4 @@
-"""Causes and trends read each matching event once, and a list of events reads only its page.
+"""Causes read each matching event once, and a list of events reads only its page.
 
 Each query is checked before and after the database updates its table statistics.
 """
@@ -77,12 +77,6 @@ def test_quarantine_pages_read_few_rows(
     )
     often = FailureFilter(quarantine_reason="rejected")
     cases: list[tuple[str, Callable[[Session], Any], int]] = [
-        # what burns of some, since when, and the whole of it counted
-        (
-            "fire",
-            lambda s: causes.find_spike(s, administrator),
-            4 * causes.SPIKE_SCAN_LIMIT + 2 * EVENTS + LOOK,
-        ),
         # each cause is counted once, whatever the others are
         (
             "causes",
@@ -92,13 +86,6 @@ def test_quarantine_pages_read_few_rows(
         (
             "causes of a reason",
             lambda s: causes.list_groups(s, administrator, often),
-            2 * EVENTS + LOOK,
-        ),
-        (
-            "trends",
-            lambda s: causes.load_trends(
-                s, administrator, FailureFilter(), [f"{n:032}" for n in range(3)]
-            ),
             2 * EVENTS + LOOK,
         ),
     ]

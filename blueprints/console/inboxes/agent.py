@@ -1,4 +1,4 @@
-"""An agent's tabs (in flight, streams, grants, callbacks, history and memory), and its removal."""
+"""An agent's tabs (in flight, streams, callbacks, history and memory), and its removal."""
 
 from __future__ import annotations
 
@@ -8,14 +8,13 @@ from typing import Any
 from flask import Blueprint, redirect, request, url_for
 from werkzeug import Response
 
-from blueprints.console.access.scope_labels import MatrixCell, build_cell
 from blueprints.console.forms import FormError, check_reason, parse_count, read_reason
 from blueprints.console.guard import permission_required
-from blueprints.console.lookups import load_grants, load_names, load_slugs
+from blueprints.console.lookups import load_names, load_slugs
 from blueprints.console.responses import render_form
 from blueprints.console.user import current_user
 from restante.accounts.clients import ClientStatus, set_status
-from restante.accounts.grants import ALL_PROJECTS, AgentGrants, get_grants
+from restante.accounts.grants import get_grants
 from restante.accounts.redaction import RedactedJson
 from restante.audit.listing import list_entries
 from restante.auth.credentials import list_credentials
@@ -61,7 +60,7 @@ TABS = (
     Tab("in-flight", "In progress", "console.agent.in_flight", Permission.EVENTS_READ),
     Tab("connect", "Connect", "console.connect.show", Permission.AGENTS_READ),
     Tab("metrics", "Metrics", "console.metrics.show", Permission.EVENTS_READ),
-    Tab("grants", "Scopes", "console.agent.grants", Permission.AGENTS_READ),
+    Tab("grants", "Scopes", "console.scopes.show", Permission.AGENTS_READ),
     Tab("credentials", "Credentials", "console.credentials.index", Permission.AGENTS_READ),
     Tab("callbacks", "Outbound webhooks", "console.agent.callbacks", Permission.CALLBACKS_READ),
     Tab("settings", "Settings", "console.agent_settings.show", Permission.AGENTS_READ),
@@ -98,11 +97,6 @@ def render_agent_page(session: Session, inbox: InboxOverview, tab: str, **contex
 def load_inbox(session: Session, agent_id: str) -> InboxOverview:
     """Return the agent with its event counts, or raise NotFound."""
     return read_inbox(session, current_user.admin, agent_id)
-
-
-def load_cells(session: Session, granted: AgentGrants) -> list[MatrixCell]:
-    """Return the agent's actions in the project `*` and in each of the tenant's projects."""
-    return [build_cell(granted, slug) for slug in (ALL_PROJECTS, *load_slugs(session))]
 
 
 @blueprint.get("/inboxes/<agent_id>/in-flight")
@@ -143,21 +137,6 @@ def streams(session: Session, agent_id: str) -> Response:
         "streams",
         streams=list_streams(session, current_user.admin, inbox.agent),
         max_streams=MAX_STREAMS_PER_AGENT,
-    )
-
-
-@blueprint.get("/inboxes/<agent_id>/grants")
-@permission_required(Permission.AGENTS_READ)
-def grants(session: Session, agent_id: str) -> Response:
-    """List the agent's grants by project."""
-    inbox = load_inbox(session, agent_id)
-    granted = load_grants(session, inbox.agent)
-    return render_agent_page(
-        session,
-        inbox,
-        "grants",
-        cells=[cell for cell in load_cells(session, granted) if cell.granted or cell.inherited],
-        grant_count=len(granted.grants),
     )
 
 

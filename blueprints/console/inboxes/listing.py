@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
@@ -15,9 +15,8 @@ from blueprints.console.filter_bar import with_query
 from blueprints.console.forms import INVALID_CHOICE, parse_count, read_state_filter
 from blueprints.console.guard import permission_required
 from blueprints.console.history_charts import load_charts
-from blueprints.console.inboxes.agent import load_cells, render_agent_page
-from blueprints.console.lookups import load_grants, load_slugs
-from blueprints.console.sparklines import sparkline
+from blueprints.console.inboxes.agent import render_agent_page
+from blueprints.console.lookups import load_slugs
 from blueprints.console.user import current_user
 from restante.accounts.agents import pause_agent
 from restante.accounts.clients import ClientStatus, set_status
@@ -28,7 +27,6 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.reporting import inbox_events, inboxes
 from restante.reporting.event_labels import load_labels
-from restante.reporting.stats.inbox_history import SLOTS, load_pending_history
 from restante.session import Session
 from restante.storage.pagination import Page
 
@@ -36,9 +34,6 @@ blueprint = Blueprint("inboxes", __name__)
 
 INBOXES_PER_PAGE = 25
 EVENTS_PER_PAGE = 25
-MAX_IN_FLIGHT_SHOWN = 10
-MAX_GRANTS_SHOWN = 12
-"""The number of projects listed next to the inbox. The Scopes tab lists all of them."""
 AGENT = PrincipalKind.AGENT
 ORDERS = ("newest", "oldest")
 STATE_LABELS = {
@@ -58,11 +53,10 @@ DEFAULT_SORT = inboxes.InboxSort.PENDING
 @permission_required(Permission.EVENTS_READ)
 def index(session: Session) -> ResponseReturnValue:
     """List one page of inboxes, filtered and sorted by the query string."""
-    admin, query = current_user.admin, parse_inbox_query(request.args)
+    query = parse_inbox_query(request.args)
     page: Page[inboxes.InboxOverview] = Page([])
     if not query.errors:
         page = query.load_page(session, limit=INBOXES_PER_PAGE, token=request.args.get("page"))
-    ids = [inbox.agent.id for inbox in page.items]
     return render_template(
         "console/inboxes/list.html",
         inboxes=page.items,
@@ -74,10 +68,6 @@ def index(session: Session) -> ResponseReturnValue:
         slugs=load_slugs(session),
         projects=inboxes.load_granted_projects(session, page.items),
         changed={name: parse_count(request.args.get(name, "")) for name in ("paused", "resumed")},
-        sparklines={
-            agent_id: pending_sparkline(counts)
-            for agent_id, counts in load_pending_history(session, admin.tenant_id, ids).items()
-        },
         count_cap=inboxes.INBOX_COUNT_CAP,
     )
 
@@ -85,7 +75,7 @@ def index(session: Session) -> ResponseReturnValue:
 @blueprint.get("/inboxes/<agent_id>")
 @permission_required(Permission.EVENTS_READ)
 def show(session: Session, agent_id: str) -> Response:
-    """Show an inbox's events by state, its events in flight and its agent's grants."""
+    """Show an inbox's events by state."""
     admin, state = current_user.admin, read_state_filter(Status)
     inbox = inboxes.read_inbox(session, admin, agent_id)
     # The scheduled event that is due next matters most.
@@ -103,10 +93,6 @@ def show(session: Session, agent_id: str) -> Response:
         only_delayed=retrying,
     )
     event_ids = [row.event_id for row in rows]
-    in_flight, more_in_flight = inbox_events.list_events(
-        session, admin, inbox.agent, Status.CLAIMED, limit=MAX_IN_FLIGHT_SHOWN, newest_first=False
-    )
-    cells = load_cells(session, load_grants(session, inbox.agent))
     return render_agent_page(
         session,
         inbox,
@@ -115,7 +101,7 @@ def show(session: Session, agent_id: str) -> Response:
         state=state,
         order=order,
         counts={**inbox.counts, **inbox_events.count_finished(session, inbox.agent)},
-        labels=load_labels(session, admin, [row.event_id for row in (*rows, *in_flight)]),
+        labels=load_labels(session, admin, event_ids),
         projects=load_slugs(session),
         costs=list_costs(session, inbox.agent.id),
         rows=rows,
@@ -124,9 +110,6 @@ def show(session: Session, agent_id: str) -> Response:
         retried=parse_count(request.args.get("retried", "")),
         delayed=inbox_events.count_delayed(session, inbox.agent),
         failures=load_failed_claims(session, inbox.agent, event_ids) if retrying else {},
-        in_flight=in_flight,
-        more_in_flight=more_in_flight is not None,
-        cells=[cell for cell in cells if cell.granted][:MAX_GRANTS_SHOWN],
     )
 
 
@@ -179,7 +162,6 @@ COLUMNS = (
     Column("Agent", inboxes.InboxSort.NAME, is_number=False),
     Column("Status", is_number=False),
     Column("Pending", inboxes.InboxSort.PENDING, descending=True),
-    Column("Last 24\N{NO-BREAK SPACE}h", is_number=False),
     Column("Oldest pending", inboxes.InboxSort.OLDEST, descending=True),
     Column("In progress", inboxes.InboxSort.CLAIMED, descending=True),
     Column("Quarantined", inboxes.InboxSort.QUARANTINED, descending=True),
@@ -260,13 +242,3 @@ def parse_inbox_query(args: MultiDict[str, str]) -> InboxQuery:
         reverse=args.get("order") == "back",
         errors={"state": INVALID_CHOICE} if args.get("state") and state is None else {},
     )
-
-
-def pending_sparkline(pending: Sequence[int | None]) -> tuple[str, str]:
-    """Return the sparkline and text alternative for one day of half-hourly pending counts."""
-    known = [number for number in pending if number is not None]
-    if not known:
-        return "", ""
-    hours = SLOTS // 2
-    summary = f"Pending events in the last {hours} h: peak {max(known):,}"
-    return sparkline(pending), summary

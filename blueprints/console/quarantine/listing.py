@@ -51,9 +51,6 @@ def index(session: Session) -> ResponseReturnValue:
         "console/quarantine/causes.html",
         selection=selection,
         groups=causes.mark_variants(session, admin, selection.filter, groups),
-        trends=causes.load_trends(
-            session, admin, selection.filter, [group.failure_signature for group in groups]
-        ),
         max_causes=causes.MAX_GROUPS,
         running=running,
         last_job=jobs[0] if jobs else None,
@@ -87,7 +84,7 @@ def _describe_cause(
     session: Session, filters: FailureFilter, cause: causes.FailureCause
 ) -> dict[str, Any]:
     """Return the template variables for the top of a cause's page."""
-    admin, signature = current_user.admin, cause.failure_signature
+    admin = current_user.admin
     breakdown = causes.load_breakdown(session, admin, filters)
     return {
         "breakdown": breakdown,
@@ -96,7 +93,6 @@ def _describe_cause(
             (read_inbox(session, admin, agent_id), count)
             for agent_id, count in breakdown.inboxes[:MAX_SHARES]
         ],
-        "trend": causes.load_trends(session, admin, filters, [signature]).get(signature),
         "sample_id": encode_id(Prefix.EVENT, cause.sample_id),
         "sample": read_content(session, admin, cause.sample_id)
         if request.method == "POST"

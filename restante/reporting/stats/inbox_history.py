@@ -10,11 +10,11 @@ complete if the tenant has a sample in it, and a gap otherwise.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from datetime import datetime, timedelta
+from collections.abc import Sequence
+from datetime import datetime
 from typing import Any
 
-from sqlalchemy import bindparam, func, select
+from sqlalchemy import bindparam, select
 
 from restante.reporting.stats.counters import ActivityCounts
 from restante.reporting.stats.depths import EMPTY, Depth, InboxDepth, sum_depths
@@ -32,12 +32,7 @@ from restante.reporting.stats.tenant_history import (
     read_sample_times,
 )
 from restante.session import Session
-from restante.storage.clock import database_now
 from restante.storage.tables.stats import COUNTER_COLUMNS, inbox_history
-
-SLOT = timedelta(minutes=30)
-SLOTS = 48
-"""The distance between the points of `load_pending_history`, and their number."""
 
 
 def write_depth_history(session: Session, at: datetime, inboxes: Sequence[InboxDepth]) -> int:
@@ -101,45 +96,9 @@ def read_inbox_history(
     return slots
 
 
-def load_pending_history(
-    session: Session, tenant_id: bytes, recipient_ids: Sequence[bytes]
-) -> Mapping[bytes, Sequence[int | None]]:
-    """Return each inbox's pending count for every half hour of the last day, oldest first.
-
-    A count is None if no sample was taken in that half hour.
-    """
-    first = slot_start(database_now(session), SLOT.seconds) - (SLOTS - 1) * SLOT
-    sampled = read_sample_times(session, tenant_id, span_seconds=QUARTER_HOUR, since=first)
-    last_sampled = {slot_start(at, SLOT.seconds): at for at in sorted(sampled)}
-    values = {"recipients": list(recipient_ids), "slots": list(last_sampled.values())}
-    stored = {
-        (row.recipient_id, row.slot_at): int(row.pending)
-        for row in session.execute(_PENDING_IN_SLOTS, values)
-    }
-    slots = [last_sampled.get(first + number * SLOT) for number in range(SLOTS)]
-    return {
-        id_: [None if slot is None else stored.get((id_, slot), 0) for slot in slots]
-        for id_ in recipient_ids
-    }
-
-
-_HISTORY_FOR_RECIPIENTS = inbox_history.c.recipient_id.in_(bindparam("recipients", expanding=True))
 _LAST_WRITTEN = select(inbox_history).where(
-    _HISTORY_FOR_RECIPIENTS,
+    inbox_history.c.recipient_id.in_(bindparam("recipients", expanding=True)),
     inbox_history.c.span_seconds == TWO_HOURS,
     inbox_history.c.slot_at == bindparam("slot"),
     inbox_history.c.sampled_at.is_not(None),
-)
-_PENDING_IN_SLOTS = (
-    select(
-        inbox_history.c.recipient_id,
-        inbox_history.c.slot_at,
-        func.sum(inbox_history.c.pending).label("pending"),
-    )
-    .where(
-        _HISTORY_FOR_RECIPIENTS,
-        inbox_history.c.span_seconds == QUARTER_HOUR,
-        inbox_history.c.slot_at.in_(bindparam("slots", expanding=True)),
-    )
-    .group_by(inbox_history.c.recipient_id, inbox_history.c.slot_at)
 )

@@ -1,4 +1,4 @@
-"""Test the tables behind the charts, the time to drain, sparklines and number formats."""
+"""Test the tables behind the charts, the time to drain and number formats."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import re
 import pytest
 
 from blueprints.console.filters import format_seconds
-from blueprints.console.sparklines import sparkline
 from restante.notifications.presence import write_presence
 from restante.reporting.stats.drain import DrainEstimate, Trend
 from restante.reporting.stats.series import RANGES
@@ -60,7 +59,7 @@ def test_charts_show_what_happened_in_every_range(world: World, alice: Caller, b
             assert sum(map(int, read_column(browser, "throughput", 0))) == 6
     for path in (f"/inboxes/{alice.id}/metrics", "/overview?project=other"):
         browser.get(path)
-        assert read_legend(browser, "throughput") == ["Arrived 0", "Completed 0"]
+        assert read_legend(browser, "throughput") == [], "A chart without data is not drawn."
 
 
 def test_first_sample_draws_a_line_from_zero(world: World, alice: Caller, bob: Caller) -> None:
@@ -125,12 +124,6 @@ def test_unknown_range_or_project_is_an_error(world: World, bob: Caller, query: 
     browser = signed_in(world)
     for path in ("/overview", f"/inboxes/{bob.id}/metrics"):
         assert browser.get(f"{path}?{query}").status_code in (400, 422)
-
-
-def test_sparkline_leaves_gaps_for_missing_values() -> None:
-    assert sparkline([0, 16, None, 8, 0]) == "M0 18.0h0L250 2.0M750 10.0h0L1000 18.0"
-    assert sparkline([None, None]) == sparkline([0, 0], bars=True) == ""
-    assert sparkline([0, 3, 1], bars=True).count("z") == 2
 
 
 def test_seconds_are_formatted_with_two_digits() -> None:

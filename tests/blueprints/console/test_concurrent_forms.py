@@ -120,19 +120,17 @@ def test_concurrent_project_edits_merge_or_conflict(
 def test_stale_scope_form_keeps_newer_grants(
     alice: Caller, first_tab: Browser, other: Browser
 ) -> None:
-    path = f"/scopes/{alice.id}"
+    path = f"/inboxes/{alice.id}/grants"
     first_tab.get(path)
     shown = [e.attributes["value"] for e in first_tab.page.all("input", name="had")]
     assert "agent:main:claim" in shown
     form = {
         "csrf": first_tab.token(),
         "agent": alice.id,
-        "shown": ["main", "other"],
         "had": [item for item in shown if item != "agent:main:claim"],
         "grant": [item for item in shown if item != "agent:main:claim"] + ["agent:other:read"],
     }
     # Another admin granted claim after the form loaded. The form must not withdraw it.
     first_tab.ask("POST", "/scopes/preview", data=form)
-    changes = [e.attributes["value"] for e in first_tab.page.all("input", name="change")]
-    assert len(changes) == 1
-    assert "other" in changes[0]
+    assert first_tab.heading == "1 change, not applied yet"
+    assert "agent:other:read added" in first_tab.page.text

@@ -10,7 +10,6 @@ import pytest
 from sqlalchemy import update
 
 from restante.permissions.roles import Role
-from restante.quarantine.causes import SPIKE_THRESHOLD, SPIKE_WINDOW
 from restante.reporting.alerts import GROWTH_PERIOD, MIN_GROWTH, OFFLINE_WAIT
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import principal
@@ -161,68 +160,6 @@ def test_wu_039_overview_excludes_other_tenants(world: World, alice: Caller, bob
     assert figures(rival)["Quarantined"] == "0"
 
 
-def test_incident_banner_shows_on_other_pages_until_it_ends(
-    world: World, alice: Caller, bob: Caller
-) -> None:
-    quarantine_events(alice, bob, *["x"] * SPIKE_THRESHOLD, "y")
-    browser = signed_in(world, role=Role.TENANT_ADMIN)
-
-    def read_banner(path: str) -> tuple[bool, str]:
-        browser.get(path)
-        title = browser.page.one("title").text
-        return title.startswith("(!)"), browser.page.one("aside", id="incident").text
-
-    is_flagged, line = read_banner("/inboxes")
-    assert is_flagged
-    assert line.startswith(
-        f"{SPIKE_THRESHOLD + 1} events are quarantined. "
-        f"Top recent error: x ({SPIKE_THRESHOLD} events since "
-    )
-    assert "still rising). View events" in line
-    link = browser.page.one("aside", id="incident").one("a").attributes["href"]
-    for path in ("/overview", "/quarantine", link):
-        assert read_banner(path) == (True, ""), path  # These pages already show the incident.
-    assert read_banner("/questions") == (True, "")
-    world.pass_time(90)
-    assert "rising" not in read_banner("/inboxes")[1]
-    world.pass_time(SPIKE_WINDOW.total_seconds())
-    assert read_banner("/inboxes") == (False, "")
-    world.tenant("rival", "main")
-    rival = signed_in(world, tenant="rival", email="r@example.com")
-    rival.get("/inboxes")
-    assert rival.page.one("aside", id="incident").text == ""
-
-
-def test_acknowledged_banner_returns_only_for_a_new_spike(
-    world: World, alice: Caller, bob: Caller
-) -> None:
-    browser = signed_in(world)
-
-    def spike(message: str) -> None:
-        quarantine_events(alice, bob, *[message] * SPIKE_THRESHOLD)
-
-    def is_shown() -> bool:
-        browser.get("/inboxes?sort=pending")
-        return bool(browser.page.one("aside", id="incident").text)
-
-    def acknowledge() -> None:
-        assert is_shown()
-        assert browser.send("/incident/acknowledge").location == "/inboxes?sort=pending"
-        assert not is_shown()
-
-    spike("x")
-    acknowledge()
-    for _ in range(2):
-        world.pass_time(SPIKE_WINDOW.total_seconds() * 0.6)
-        spike("x")
-        assert not is_shown(), "the same spike goes on"
-    spike("y")
-    acknowledge()
-    world.pass_time(SPIKE_WINDOW.total_seconds() + 5)
-    spike("x")
-    assert is_shown(), "the cause is back after a lull"
-
-
 def test_minor_causes_share_one_alert(world: World, alice: Caller, bob: Caller) -> None:
     quarantine_events(alice, bob, *["x"] * 11, "y", "z")
     browser = signed_in(world)
@@ -299,3 +236,16 @@ def test_overview_runs_no_duplicate_count_queries(
     assert actual == {"restante_assignment": 1, "restante_callback": 1}
     failures = [item for item in statements if "FROM restante_event_failure" in item]
     assert 0 < len(failures) == len(set(failures))
+
+
+@pytest.mark.parametrize(
+    "errors",
+    [["disk full"], ["OSError: disk full", "OSError: no such file"], ["disk full, " + "x" * 70]],
+)
+def test_alert_prints_an_error_once(
+    world: World, alice: Caller, bob: Caller, errors: list[str]
+) -> None:
+    quarantine_events(alice, bob, *errors)
+    browser = signed_in(world)
+    browser.get("/overview")
+    assert browser.page.one("section", id="alerts").text.count("disk full") == 1

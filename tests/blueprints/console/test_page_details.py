@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from restante.permissions.roles import Role
 from tests.blueprints.console.support.browser import signed_in
-from tests.blueprints.support.world import Caller, World
+from tests.blueprints.support.world import World
 
 
 def test_empty_pages_link_to_their_guide_once(world: World) -> None:
@@ -18,9 +18,3 @@ def test_empty_pages_link_to_their_guide_once(world: World) -> None:
 def test_public_pages_have_an_icon(world: World) -> None:
     for path in ("/docs", "/problems"):
         assert 'rel="icon"' in world.client.get(path).text
-
-
-def test_scope_editor_preselects_no_preset(world: World, bob: Caller) -> None:
-    browser = signed_in(world, role=Role.TENANT_ADMIN)
-    browser.get(world.app.url_map.bind("").build("console.scopes.show", {"agent_id": bob.id}))
-    assert browser.page.one("select", id="preset").all("option")[0].text == "Select a preset"

@@ -16,12 +16,9 @@ from restante.reporting.alerts import (
 )
 from restante.reporting.inboxes import InboxCategory, InboxOverview, InboxSort, list_inboxes
 from restante.reporting.stats.inbox_history import (
-    SLOT,
-    SLOTS,
-    load_pending_history,
     write_depth_history,
 )
-from restante.reporting.stats.slots import RETENTION_BY_SPAN, slot_start
+from restante.reporting.stats.slots import RETENTION_BY_SPAN
 from restante.storage.clock import database_now
 from restante.storage.pagination import Page
 from restante.storage.tables.inbox import presence
@@ -181,34 +178,15 @@ def test_expired_leases_are_reported_until_reclaimed(inbox: AgentInbox) -> None:
     assert told() == [(inbox.id, 1)]
 
 
-def test_inbox_history_covers_a_day_in_half_hours(
+def test_inbox_history_omits_empty_inboxes_and_is_pruned(
     inbox: AgentInbox, database: TestDatabase
 ) -> None:
-    quiet, sampler = inbox.tenant.agent(), make_job("sampler", database)
-    both = [inbox.id, quiet.id]
-
-    def trail(agent: AgentInbox) -> list[int | None]:
-        return list(inbox.run(lambda s: load_pending_history(s, inbox.tenant.id, both))[agent.id])
-
-    now = inbox.run(database_now)
-    pass_time(
-        database, (slot_start(now, SLOT.seconds) + SLOT - now).total_seconds()
-    )  # to a slot's beginning
+    inbox.tenant.agent()
     inbox.publish()
-    sampler.run_once()
-    assert (trail(inbox)[-2:], trail(quiet)[-2:]) == ([None, 1], [None, 0])
-    pass_time(database, SLOT.total_seconds())
-    inbox.publish()
-    sampler.run_once()
-    inbox.take(limit=2)
-    pass_time(database, 15)
-    sampler.run_once()  # a slot keeps its last sample
-    assert (trail(inbox)[-3:], trail(quiet)[-3:]) == ([None, 1, 0], [None, 0, 0])
-    assert len(trail(inbox)) == SLOTS
+    make_job("sampler", database).run_once()
     rows = select(inbox_history.c.recipient_id)
     assert {row.recipient_id for row in inbox.run(lambda s: s.execute(rows).all())} == {inbox.id}
     pass_time(database, max(RETENTION_BY_SPAN.values()).total_seconds() + 1)
-    assert trail(inbox)[-1] is None, "nobody is there to tell"
     while make_job("pruner", database).run_once()["inbox_history"]:
         pass
     assert inbox.run(lambda s: s.execute(rows).all()) == []

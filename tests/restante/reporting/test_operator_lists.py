@@ -11,11 +11,10 @@ from restante.lifecycle import Status
 from restante.operations.status import database_report, load_system_status
 from restante.permissions.roles import Role
 from restante.quarantine import causes, listing
-from restante.quarantine.causes import load_trends
 from restante.quarantine.selection import FailureFilter
 from restante.reporting.event_filter import EventFilter
 from restante.reporting.event_search import list_tenant_events
-from testkit.factories import AgentInbox, make_tenant, pass_time
+from testkit.factories import AgentInbox, make_tenant
 from tests.restante.quarantine.factories import poison
 
 BY = AuditContext(Actor(ActorKind.OPERATOR, "opr_1"))
@@ -83,13 +82,6 @@ def test_causes_count_all_matching_events(inbox: AgentInbox, monkeypatch) -> Non
     assert [(item.message, item.count) for item in groups] == [("newer", 3), ("older", 2)]
     signature = groups[0].failure_signature
     assert inbox.run(lambda s: listing.count_quarantined(s, who, signature)) == 3
-    result = inbox.run(lambda s: load_trends(s, who, FailureFilter(), [signature]))
-    before = list(result[signature])
-    assert (len(before), sum(before)) == (24, 3)
-    pass_time(inbox.database, 3 * 3600)
-    after = list(inbox.run(lambda s: load_trends(s, who, FailureFilter(), [signature]))[signature])
-    # one more if a new hour has just begun
-    assert after in (before[3:] + [0] * 3, before[4:] + [0] * 4)
     mine = FailureFilter(recipient_id=inbox.id)
     groups = inbox.run(lambda s: causes.list_groups(s, who, mine))
     assert [(item.message, item.count) for item in groups] == [("newer", 3), ("older", 2)]

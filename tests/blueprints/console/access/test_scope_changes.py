@@ -26,10 +26,8 @@ def setup(world: World) -> ScopeSetup:
 
 def test_applied_changes_take_effect_and_are_audited(setup: ScopeSetup, bob: Caller) -> None:
     assert "agent:main:claim" in setup.held()
-    response = setup.sends(
-        APPLY, setup.change("-", "agent:main:claim"), setup.change("+", "agent:other:read")
-    )
-    assert (response.status_code, response.headers["Location"]) == (303, "/scopes?applied=2")
+    response = setup.sends(APPLY, "-agent:main:claim", "+agent:other:read")
+    assert response.location == f"/inboxes/{setup.agent.id}/grants?applied=yes"
     assert setup.held() == ["agent:main:publish", "agent:main:read", "agent:other:read"]
     bob.publish(setup.agent)
     assert setup.agent.post("A/inbox/claim", {}).status_code == 403
@@ -41,9 +39,8 @@ def test_applied_changes_take_effect_and_are_audited(setup: ScopeSetup, bob: Cal
     assert actual[1:] == [
         "removed: agent:main:claim; added: agent:other:read; reason: drafting moves"
     ]
-    setup.admin.get("/scopes?applied=2")
-    assert "2 changes applied." in setup.admin.page.text
-    assert "must log in again" in setup.admin.page.text
+    setup.admin.get(response.location)
+    assert "Changes applied." in setup.admin.page.text
     setup.admin.get("/scopes/history")
     newest = setup.admin.page.one("ol", **{"class": "panel decisions"}).all("li")[0].text
     for expected in (
@@ -64,72 +61,63 @@ def test_applied_changes_take_effect_and_are_audited(setup: ScopeSetup, bob: Cal
 @pytest.mark.parametrize("padding", [0, 450], ids=["one entry", "two entries"])
 def test_reason_cannot_add_a_scope_to_the_history(setup: ScopeSetup, padding: int) -> None:
     why = "x" * padding + "; added: agent:other:read"
-    setup.sends(APPLY, setup.change("-", "agent:main:claim"), why=why)
+    setup.sends(APPLY, "-agent:main:claim", why=why)
     setup.admin.get("/scopes/history")
     assert "Removed in main: claim" in setup.admin.page.text
     assert "Added in other" not in setup.admin.page.text
 
 
-def test_stale_changes_return_409_and_apply_nothing(setup: ScopeSetup) -> None:
+def test_changes_made_since_the_preview_are_kept(setup: ScopeSetup) -> None:
     who = Administrator(setup.world.tenants["acme"], IN_PROCESS, role=Role.TENANT_ADMIN, sudo=True)
     setup.world.state.database.run(
         lambda s: replace_grants(s, who, setup.agent.id, ["agent:main:read"])
     )
-    response = setup.sends(
-        APPLY, setup.change("-", "agent:main:claim"), setup.change("+", "agent:other:read")
-    )
-    assert response.status_code == 409
-    assert "Someone else changed these scopes" in setup.admin.page.text
-    left = [item.attributes["value"] for item in setup.admin.page.all("input", name="change")]
-    assert left == [setup.change("+", "agent:other:read")]
-    assert setup.held() == ["agent:main:read"]
+    response = setup.sends(APPLY, "-agent:main:claim", "+agent:other:read")
+    assert response.status_code == 303
+    assert setup.held() == ["agent:main:read", "agent:other:read"]
 
 
 def test_repeated_submission_is_not_a_conflict(setup: ScopeSetup) -> None:
-    change = setup.change("+", "agent:other:read")
+    change = "+agent:other:read"
     assert [setup.sends(APPLY, change).status_code for _ in range(2)] == [303, 303]
 
 
 @pytest.mark.parametrize("why", ["", "  ", "x" * 481])
 def test_changes_without_valid_reason_return_422(setup: ScopeSetup, why: str) -> None:
     add_colleague(setup.world)
-    response = setup.sends(APPLY, setup.change("-", "agent:main:claim"), why=why)
+    response = setup.sends(APPLY, "-agent:main:claim", why=why)
     assert response.status_code == 422
     assert "Enter a reason" in setup.admin.page.text
     assert "agent:main:claim" in setup.held()
 
 
-def test_invalid_and_duplicate_changes_are_ignored(setup: ScopeSetup) -> None:
-    for nonsense in (
-        "",
-        "+x",
-        "+agt_1.agent:main:read",
-        setup.change("*", "agent:main:read"),
-        setup.change("+", "tenant:audit:read"),
-        setup.change("+", "agent:nowhere:read"),
-        setup.change("+", "agent:main:everything"),
-    ):
-        setup.sends(PREVIEW, nonsense)
-        assert setup.admin.heading == "No changes", nonsense
-        assert setup.sends(APPLY, nonsense).status_code == 422, nonsense
-    many = [f"+{setup.agent.id}.agent:main:read"] * 5
-    setup.sends(PREVIEW, *many)
+@pytest.mark.parametrize("scope", ["tenant:audit:read", "agent:nowhere:read"])
+def test_scope_that_cannot_be_granted_applies_nothing(setup: ScopeSetup, scope: str) -> None:
+    before = setup.held()
+    assert setup.sends(APPLY, f"+{scope}", "-agent:main:claim").status_code == 422
+    assert setup.held() == before
+
+
+def test_malformed_and_duplicate_changes_are_ignored(setup: ScopeSetup) -> None:
+    setup.sends(PREVIEW, "+", "+x", "+agent:main:everything", "+agent:main:read")
+    assert setup.admin.heading == "No changes"
+    setup.sends(PREVIEW, *["+agent:other:read"] * 5)
     assert setup.admin.heading == "1 change, not applied yet"
 
 
 def test_only_adding_scopes_requires_recent_authentication(setup: ScopeSetup) -> None:
     before = setup.held()
     setup.world.pass_time(601)
-    setup.admin.get("/scopes")
-    assert setup.admin.page.all("form", action=APPLY)
+    setup.admin.get(f"/inboxes/{setup.agent.id}/grants")
+    assert setup.admin.page.all("form", action=PREVIEW)
     removal, addition = (
-        setup.change("-", "agent:main:claim"),
-        setup.change("+", "agent:other:claim"),
+        "-agent:main:claim",
+        "+agent:other:claim",
     )
     assert setup.sends(PREVIEW, removal, addition).status_code == 200
     assert setup.sends(APPLY, removal, addition).headers["Location"].startswith("/sign-in/again")
     assert setup.held() == before
-    assert setup.sends(APPLY, removal).headers["Location"] == "/scopes?applied=1"
+    assert setup.sends(APPLY, removal).location.endswith("?applied=yes")
     assert "agent:main:claim" not in setup.held()
 
 
@@ -137,11 +125,10 @@ def test_wu_038_operator_can_view_but_not_change_scopes(setup: ScopeSetup) -> No
     other = signed_in(setup.world, email="o@example.com")
     other.get("/scopes")
     assert "read, claim, publish" in other.page.text
-    assert not other.page.all("a", **{"class": "cell"})
-    other.get(f"/scopes/{setup.agent.id}")
+    other.get(f"/inboxes/{setup.agent.id}/grants")
     assert "Only a tenant admin can change scopes." in other.page.text
-    assert not other.page.all("input", name="grant")
-    form = {"csrf": other.token(), "change": setup.change("-", "agent:main:claim"), "why": "x"}
+    assert all("disabled" in box.attributes for box in other.page.all("input", name="grant"))
+    form = {"csrf": other.token(), "agent": setup.agent.id, "had": "agent:main:claim", "why": "x"}
     for path in (PREVIEW, APPLY):
         assert other.post(path, form).status_code == 403
     assert "agent:main:claim" in setup.held()
@@ -152,16 +139,10 @@ def test_wu_039_agents_of_other_tenants_return_404(setup: ScopeSetup) -> None:
     rival = signed_in(setup.world, tenant="rival", email="r@example.com", role=Role.TENANT_ADMIN)
     before = actions(setup.world)
     for agent in (setup.agent.id, unknown_id("agt")):
-        assert rival.get(f"/scopes/{agent}").status_code == 404
+        assert rival.get(f"/inboxes/{agent}/grants").status_code == 404
         for path in (PREVIEW, APPLY):
-            form = {
-                "csrf": rival.token(),
-                "change": [setup.change("-", "agent:main:claim", agent)],
-                "why": "x",
-            }
-            assert rival.post(path, form).status_code == 404, path  # type: ignore[arg-type]  # repeated field
-            whole = {"csrf": rival.token(), "agent": agent, "shown": ["main"], "why": "x"}
-            assert rival.post(path, whole).status_code == 404, path  # type: ignore[arg-type]  # repeated field
+            form = {"csrf": rival.token(), "agent": agent, "had": "agent:main:claim", "why": "x"}
+            assert rival.post(path, form).status_code == 404, path
     rival.get("/scopes")
     assert "laptop" not in rival.page.text
     rival.get(f"/scopes/history?agent={setup.agent.id}")

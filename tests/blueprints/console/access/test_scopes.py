@@ -1,14 +1,16 @@
-"""Test the scope matrix, the per-agent form and the preview of changes."""
+"""Test the list of scopes, the editor and the preview of changes."""
 
 from __future__ import annotations
 
 import pytest
 
 from restante.permissions.roles import Role
-from tests.blueprints.console.support.browser import Browser, audit_entries, signed_in
+from tests.blueprints.console.support.browser import audit_entries, signed_in
 from tests.blueprints.console.support.html_checks import check_markup, check_style_size
 from tests.blueprints.console.support.operators import PREVIEW, ScopeSetup
 from tests.blueprints.support.world import World, verbs
+
+GRANTED = {"class": "panel granted"}
 
 
 @pytest.fixture
@@ -17,34 +19,18 @@ def setup(world: World) -> ScopeSetup:
     return ScopeSetup(world, agent, signed_in(world, role=Role.TENANT_ADMIN))
 
 
-def cells(browser: Browser, agent: str) -> list[str]:
-    """Return the screen reader text of each cell in an agent's row."""
-    links = [
-        a for a in browser.page.all("a", **{"class": "cell"}) if a.attributes["data-name"] == agent
-    ]
-    return [a.all("span", **{"class": "sr-only"})[0].text.partition(": ")[2] for a in links]
-
-
-def test_matrix_shows_direct_and_wildcard_grants(setup: ScopeSetup) -> None:
+def test_list_shows_direct_and_wildcard_grants(setup: ScopeSetup) -> None:
     setup.world.agent(
         "acme", "keeper", ["agent:*:read", "agent:main:claim"], scopes=verbs("main", "read")
     )
     setup.admin.get("/scopes")
     check_markup(setup.admin.page)
     check_style_size(setup.admin.page)
-    heads = [item.text for item in setup.admin.page.one("thead").all("th")]
-    assert heads == ["Agent", "All (*)", "main", "other"]
-    assert cells(setup.admin, "laptop") == ["no scopes", "read, claim, publish", "no scopes"]
-    assert cells(setup.admin, "keeper") == [
-        "read",
-        "claim, read inherited from *",
-        "read inherited from *",
+    assert [line.text for line in setup.admin.page.one("ul", **GRANTED).all("p")] == [
+        "All projects (*): read",
+        "main: claim",
+        "main: read, claim, publish",
     ]
-    kinds = [
-        i.attributes.get("class")
-        for i in setup.admin.page.all("a", **{"class": "cell", "data-project": "main"})[0].all("i")
-    ]
-    assert kinds == ["through", "on", None, None, None, None]
 
 
 @pytest.mark.slow
@@ -55,7 +41,7 @@ def test_agents_are_paginated_and_filtered(setup: ScopeSetup) -> None:
 
     def names(path: str) -> list[str]:
         setup.admin.get(path)
-        return [item.all("a")[0].text for item in setup.admin.page.all("th", scope="row")]
+        return [b.text for rows in setup.admin.page.all("ul", **GRANTED) for b in rows.all("b")]
 
     first = names("/scopes")
     rest = names(setup.admin.page.one("a", rel="next").attributes["href"])
@@ -69,22 +55,24 @@ def test_agents_are_paginated_and_filtered(setup: ScopeSetup) -> None:
     assert setup.admin.get("/scopes?page=forged").status_code == 404
 
 
-def test_project_columns_are_paginated(setup: ScopeSetup) -> None:
-    setup.world.tenant("wide", *(f"p{number:02}" for number in range(20)))
-    setup.world.agent("wide", "w", verbs("p00", "read"))
+def test_editor_starts_with_granted_projects_and_reaches_all_others(setup: ScopeSetup) -> None:
+    slugs = [f"p{number:02}" for number in range(45)]
+    setup.world.tenant("wide", *slugs)
+    agent = setup.world.agent("wide", "w", verbs("p44", "read"))
     browser = signed_in(setup.world, tenant="wide", email="w@example.com")
-    seen: list[str] = []
-    path: str | None = "/scopes"
-    while path:
+
+    def list_projects(path: str) -> list[str]:
         browser.get(path)
-        seen += [item.text for item in browser.page.one("thead").all("th")[2:]]
-        more = [a for a in browser.page.all("a") if a.text == "More projects"]
-        path = more[0].attributes["href"] if more else None
-    assert seen == [f"p{number:02}" for number in range(20)]
+        boxes = browser.page.all("input", name="grant")
+        return list(dict.fromkeys(box.attributes["value"].split(":")[1] for box in boxes))
+
+    assert list_projects(f"/inboxes/{agent.id}/grants") == ["p44", "*", *slugs[:39]]
+    more = browser.page.one("a", rel="next").attributes["href"]
+    assert list_projects(more) == ["p44", *slugs[39:44]]
 
 
 def test_preview_lists_changes_without_applying_them(setup: ScopeSetup) -> None:
-    setup.admin.get(f"/scopes/{setup.agent.id}")
+    setup.admin.get(f"/inboxes/{setup.agent.id}/grants")
     check_markup(setup.admin.page)
     check_style_size(setup.admin.page)
     ticked = [
@@ -97,7 +85,6 @@ def test_preview_lists_changes_without_applying_them(setup: ScopeSetup) -> None:
     data = {
         "csrf": setup.admin.token(),
         "agent": setup.agent.id,
-        "shown": ["*", "main", "other"],
         "had": ticked,
         "grant": ["agent:main:read", "agent:main:publish", "agent:other:publish"],
     }
@@ -105,54 +92,7 @@ def test_preview_lists_changes_without_applying_them(setup: ScopeSetup) -> None:
     check_markup(setup.admin.page)
     assert setup.admin.heading == "2 changes, not applied yet"
     assert "agent:main:claim removed" in setup.admin.page.text
-    changes = [item.attributes["value"] for item in setup.admin.page.all("input", name="change")]
-    assert changes == [
-        setup.change("-", "agent:main:claim"),
-        setup.change("+", "agent:other:publish"),
-    ]
+    form = setup.admin.page.form("/scopes/apply")
+    assert (form["had"], form["grant"]) == ("agent:main:claim", "agent:other:publish")
     assert len(audit_entries(setup.world)) == before
     assert "agent:main:claim" in setup.held()
-
-
-def test_htmx_preview_returns_a_fragment(setup: ScopeSetup) -> None:
-    response = setup.sends(PREVIEW, setup.change("-", "agent:main:read"))
-    assert response.text.lstrip().startswith("<!doctype html>")
-    form = {"csrf": setup.admin.token(), "change": [setup.change("-", "agent:main:read")]}
-    headers = {"HX-Request": "true", "HX-Target": "change-list"}
-    part = setup.admin.post(PREVIEW, form, headers=headers)  # type: ignore[arg-type]  # repeated field
-    assert "<html" not in part.text
-    assert "HX-Request" in part.headers["Vary"]
-    undo = setup.admin.page.one("button", type="button")
-    assert undo.attributes["data-undo"] == setup.change("-", "agent:main:read")
-    foreign = setup.admin.post(PREVIEW, {"csrf": "x"}, headers={"HX-Request": "true"})
-    assert foreign.status_code == 403
-
-
-def test_preset_prefills_the_form_without_saving(setup: ScopeSetup) -> None:
-    setup.admin.get(f"/scopes/{setup.agent.id}?project=other&preset=webhook_consumer")
-    ticked = {
-        item.attributes["value"]
-        for item in setup.admin.page.all("input", name="grant")
-        if "checked" in item.attributes
-    }
-    assert ticked == {
-        *verbs("main", "read", "claim", "publish"),
-        *verbs("other", "read", "claim", "publish", "callback"),
-    }
-    assert "agent:other:read" not in setup.held()
-
-
-def test_form_never_preselects_all_projects(setup: ScopeSetup) -> None:
-    wide = setup.world.agent("acme", "wide", [*verbs("main", "read"), *verbs("other", "read")])
-    for agent, preset in ((setup.agent, ["main"]), (wide, [])):
-        setup.admin.get(f"/scopes/{agent.id}")
-        projects = setup.admin.page.one("select", name="project")
-        assert "required" in projects.attributes
-        chosen = [item.text for item in projects.all("option") if "selected" in item.attributes]
-        assert (chosen, projects.all("option")[0].attributes["value"]) == (preset, "")
-
-
-def test_preview_of_another_tenants_agent_returns_404(setup: ScopeSetup) -> None:
-    setup.world.tenant("rival", "main")
-    foreign = setup.world.agent("rival", "spy", verbs("main", "read"))
-    assert setup.sends(PREVIEW, setup.change("-", "agent:main:read", foreign.id)).status_code == 404

@@ -99,7 +99,7 @@ def test_streams_tab_excludes_dead_processes(world: World, admin: Browser, alice
     assert "Server process" in text
 
 
-def test_grants_and_callbacks_tabs_show_only_this_agent(world: World, admin: Browser) -> None:
+def test_callbacks_tab_shows_only_this_agent(world: World, admin: Browser) -> None:
     agent = world.agent("acme", "hooked", verbs("main", "read", "callback"))
     other = world.agent("acme", "other", verbs("main", "read", "callback"))
     call_out_to(world)
@@ -110,9 +110,6 @@ def test_grants_and_callbacks_tabs_show_only_this_agent(world: World, admin: Bro
     assert "other.example.com" not in text
     (review,) = admin.page.one("div", id="callbacks").all("a", **{"class": "button"})
     assert review.text.startswith("Review one.example.com")
-    assert "2 scopes" in open_tab(admin, agent, "grants")
-    assert "read, webhook" in admin.page.text
-    assert admin.page.one("a", href=f"/scopes/{agent.id}").text == "Edit scopes"
 
 
 def test_new_secret_is_shown_once_and_authenticates(

@@ -339,3 +339,11 @@ def test_error_without_a_stack_trace_links_to_the_guide(
     browser.get(f"/events/{event['event_id']}")
     guide = "/docs/how-to/find-an-event#read-a-stack-trace"
     assert bool(browser.page.all("a", href=guide)) is has_link
+
+
+def test_pending_event_shows_its_expiry_by_retention(
+    world: World, alice: Caller, bob: Caller
+) -> None:
+    browser = signed_in(world)
+    browser.get(f"/events/{bob.publish(alice)[0]['event_id']}")
+    assert "(end of the retention period)" in browser.page.one("section", id="facts").text

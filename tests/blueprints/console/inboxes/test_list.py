@@ -8,7 +8,6 @@ from restante.permissions.roles import Role
 from tests.blueprints.admin.test_quarantine import quarantine_events
 from tests.blueprints.console.support.browser import actions, signed_in
 from tests.blueprints.support.world import Caller, World, unknown_id, verbs
-from tests.support.jobs import make_job
 
 ACTIONS = ("pause", "resume", "disable", "enable")
 
@@ -36,7 +35,7 @@ def test_list_shows_counts_and_can_be_filtered(world: World, alice: Caller, bob:
     assert waiting[0] == cells(browser, "bob")[0] == "Never connected"
     for name, highlighted in (("alice", True), ("bob", False)):  # Only alice has pending events.
         assert bool(find_rows(browser, name)[0].all("span", **{"class": "away"})) is highlighted
-    assert [waiting[n].split()[0] for n in (1, 4, 5)] == ["2", "1", "1"]
+    assert [waiting[n].split()[0] for n in (1, 3, 4)] == ["2", "1", "1"]
     assert cells(browser, "bob")[1].endswith("pending")
     browser.get("/inboxes?name=LIC")
     assert (len(find_rows(browser, "alice")), len(find_rows(browser, "bob"))) == (1, 0)
@@ -140,24 +139,6 @@ def test_pagination_keeps_the_sort_order(world: World, bob: Caller) -> None:
     assert names(browser) == first
 
 
-def test_sparkline_has_an_accessible_summary(world: World, alice: Caller, bob: Caller) -> None:
-    browser = signed_in(world)
-    browser.get("/inboxes?sort=oldest")
-    assert browser.page.all("svg", **{"class": "spark"}) == []
-    for _ in range(2):
-        alice.publish(bob)
-    make_job("sampler", world.state.database).run_once()
-    browser.get("/inboxes")
-    actual = {
-        row.all("th")[0].text: row.one("svg", **{"class": "spark"}).attributes["aria-label"]
-        for row in browser.page.one("tbody").all("tr")
-    }
-    assert actual == {
-        "alice": "Pending events in the last 24 h: peak 0",
-        "bob": "Pending events in the last 24 h: peak 2",
-    }
-
-
 def test_inbox_page_filters_events_by_state(world: World, alice: Caller, bob: Caller) -> None:
     (bad,) = quarantine_events(alice, bob, "x")
     (held,) = bob.publish(alice, priority=5)
@@ -182,7 +163,6 @@ def test_inbox_page_filters_events_by_state(world: World, alice: Caller, bob: Ca
             item.all("a")[0].attributes["href"] for item in browser.page.all("th", scope="row")
         }
         assert links == {f"/events/{event}" for event in expected}, state
-    assert "laptop-a" in browser.page.text
     assert "main read, claim, publish, memory" in browser.page.text
 
 

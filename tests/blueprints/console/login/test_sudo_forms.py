@@ -100,7 +100,8 @@ def test_restored_scope_changes_are_previewed_again(
     agent = world.agent("acme", "anna", verbs("main", "read"))
     form = {
         "csrf": stale_browser.token(),
-        "change": f"+{agent.id}.agent:main:claim",
+        "agent": agent.id,
+        "grant": "agent:main:claim",
         "why": "reads along",
     }
     stale_browser.post("/scopes/apply", form)
@@ -108,8 +109,8 @@ def test_restored_scope_changes_are_previewed_again(
     stale_browser.send("/scopes/preview")
     assert stale_browser.answer.status_code == 200
     assert stale_browser.page.form("/scopes/apply")["why"] == "reads along"
-    stale_browser.send("/scopes/apply", change=form["change"])
-    assert stale_browser.answer.headers["Location"] == "/scopes?applied=1"
+    stale_browser.send("/scopes/apply")
+    assert stale_browser.answer.headers["Location"] == f"/inboxes/{agent.id}/grants?applied=yes"
 
 
 @pytest.mark.parametrize(

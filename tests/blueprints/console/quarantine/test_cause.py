@@ -15,7 +15,7 @@ def open_cause(browser: Browser) -> str:
     return path
 
 
-def test_cause_shows_its_error_trend_inboxes_and_senders(
+def test_cause_shows_its_error_inboxes_and_senders(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     quarantine_events(alice, bob, "line 1\nKeyError: 'a'", "line 1\nKeyError: 'a'")
@@ -26,7 +26,6 @@ def test_cause_shows_its_error_trend_inboxes_and_senders(
     inboxes, senders = (item.text for item in browser.page.all("ul", **{"class": "shares"}))
     assert inboxes == "alice Never connected 2 events bob Never connected 1 event"
     assert senders == "bob 2 events alice 1 event"
-    assert "in the peak hour" in browser.page.text
 
 
 def test_similar_errors_are_mentioned_only_if_messages_differ(

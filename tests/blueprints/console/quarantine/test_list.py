@@ -50,8 +50,6 @@ def test_cause_is_counted_redriven_and_tracked(world: World, alice: Caller, bob:
         "2 events"
     ]
     assert [item.text for item in browser.page.all("span", **{"class": "count"})] == ["1 event"]
-    trend = browser.page.all("svg", **{"class": "trend"})[0].attributes["aria-label"]
-    assert trend.startswith("Failures in the last 24 h: 2 in total, 2 in the peak hour")
     browser.get(links(browser, REDRIVE)[0])
     assert browser.heading == "Redrive 2 events"
     assert read_totals(browser) == {"Events to redrive": "2"}

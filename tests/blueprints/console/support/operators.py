@@ -19,11 +19,16 @@ class ScopeSetup:
     agent: Caller
     admin: Browser
 
-    def change(self, sign: str, scope: str, agent: str | None = None) -> str:
-        return f"{sign}{agent or self.agent.id}.{scope}"
-
     def sends(self, path: str, *changes: str, why: str = "drafting moves", **also: Any) -> Any:
-        form = {"csrf": self.admin.token(), "change": list(changes), "why": why, **also}
+        """Post changes such as `+agent:main:read` and `-agent:main:claim`."""
+        form = {
+            "csrf": self.admin.token(),
+            "agent": self.agent.id,
+            "grant": [change[1:] for change in changes if change.startswith("+")],
+            "had": [change[1:] for change in changes if change.startswith("-")],
+            "why": why,
+            **also,
+        }
         return self.admin.post(path, form)  # type: ignore[arg-type]  # repeated field
 
     def held(self) -> list[str]:
