@@ -68,6 +68,7 @@ class _TokenGrant:
     name: str
     audience: Audience
     refresh_token: str | None = field(default=None, repr=False)
+    follows_grants: bool = False
 
     def check_client(self, client: clients.OAuthClient) -> bool:
         # The operation that loaded the grant has already checked the client.
@@ -94,7 +95,11 @@ class IssueTokenMixin:
             server.current_session(), granted.client.tenant_id, granted.client.public_id
         )
         issued = app_state().token_keys.issue(
-            server.current_session(), granted.client, granted.scopes, granted.audience
+            server.current_session(),
+            granted.client,
+            granted.scopes,
+            granted.audience,
+            follows_grants=granted.follows_grants,
         )
         fields = {
             "access_token": issued.access_token,
@@ -115,7 +120,12 @@ class IssueTokenMixin:
         )
         name = self.request.client.name
         self.granted = _TokenGrant(
-            client, result.scopes, name, result.audience, result.refresh_token
+            client,
+            result.scopes,
+            name,
+            result.audience,
+            result.refresh_token,
+            result.follows_grants,
         )
         return self.granted
 

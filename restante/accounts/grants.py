@@ -29,7 +29,7 @@ from restante.permissions.scopes import (
     parse_scope,
     parse_scopes,
 )
-from restante.permissions.token_scopes import effective_scopes
+from restante.permissions.token_scopes import resolve_login_scopes
 from restante.session import Session
 from restante.storage.ids import Prefix, PublicIdProperty
 from restante.storage.pagination import Page, fetch_page
@@ -93,12 +93,12 @@ def get_grants(session: Session, principal_id: bytes) -> frozenset[Scope]:
     return parse_scopes(texts.scalars())
 
 
-def filter_granted(
-    session: Session, tenant_id: bytes, principal_id: bytes, scopes: Iterable[Scope]
+def load_login_scopes(
+    session: Session, tenant_id: bytes, principal_id: bytes, approved: str
 ) -> frozenset[Scope]:
-    """Return those of the scopes that are still granted and whose project still exists."""
+    """Return those of a login's approved scopes that are granted now, in projects that exist."""
     grants = get_grants(session, principal_id)
-    return effective_scopes(scopes, grants=grants, slugs=load_projects(session, tenant_id))
+    return resolve_login_scopes(approved, grants=grants, slugs=load_projects(session, tenant_id))
 
 
 def list_granted_projects(
@@ -142,8 +142,8 @@ def replace_grants(
     """Replace all of an agent's grants, and return the new ones sorted and without duplicates.
 
     A withdrawn scope stops working on every node at once, even in tokens that are already
-    issued. An added scope appears only in new tokens. A service's scopes cannot be changed after
-    creation, so a service that assigns grants cannot escalate its own privileges.
+    issued. An added scope appears in new tokens, and in logins that follow the grants. A service's
+    scopes cannot be changed, so a service that assigns grants cannot escalate its own privileges.
 
     Args:
         reason: An explanation for the audit log.

@@ -22,6 +22,7 @@ from restante.auth.audiences import Audience
 from restante.errors import Unauthenticated
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope, parse_scopes
+from restante.permissions.token_scopes import GRANTED
 from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.tokens import decode_base64url
 
@@ -77,7 +78,10 @@ _REGISTRY = _EdDsaRegistry()
 
 @dataclass(frozen=True, slots=True)
 class Claims:
-    """The verified claims of an access token. Times are Unix times in seconds."""
+    """The verified claims of an access token. Times are Unix times in seconds.
+
+    A token that `follows_grants` lists no scopes. It has whatever its agent is granted.
+    """
 
     token_id: str
     kid: str
@@ -88,6 +92,12 @@ class Claims:
     issued_at: int
     expires_at: int
     audience: Audience = Audience.API
+    follows_grants: bool = False
+
+    @property
+    def scope(self) -> str:
+        """The text of the `scope` claim."""
+        return GRANTED if self.follows_grants else " ".join(sorted(map(str, self.scopes)))
 
     @property
     def public_id(self) -> str:
@@ -106,7 +116,7 @@ def sign(claims: Claims, *, issuer: str, key: OKPKey) -> str:
         "jti": claims.token_id,
         "iat": claims.issued_at,
         "exp": claims.expires_at,
-        "scope": " ".join(sorted(map(str, claims.scopes))),
+        "scope": claims.scope,
         # Revoking the credential also invalidates the tokens that were issued for it.
         "credential": encode_id(Prefix.KEY, claims.credential_id),
     }
@@ -195,6 +205,7 @@ def _parse_claims(kid: str, payload: dict[str, Any], issuer: str) -> Claims:
         issued_at=issued_at,
         expires_at=expires_at,
         audience=audience,
+        follows_grants=payload["scope"] == GRANTED,
     )
 
 

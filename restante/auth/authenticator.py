@@ -12,13 +12,14 @@ from __future__ import annotations
 
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from math import inf
 
 from joserfc.jwk import OKPKey
-from sqlalchemy import bindparam, select
+from sqlalchemy import select
 
 from restante.accounts.approved_logins import DEVICE
 from restante.accounts.projects import load_projects
@@ -33,7 +34,8 @@ from restante.cache import LRUCache
 from restante.errors import TenantSuspended, Unauthenticated
 from restante.permissions.principal import Principal, PrincipalKind, Project
 from restante.permissions.protocols import parse_protocols
-from restante.permissions.scopes import ProjectScope, ScopeAction, TenantScope
+from restante.permissions.scopes import ProjectScope, ScopeAction
+from restante.permissions.token_scopes import expand_grants
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.tables.accounts import project
@@ -304,11 +306,7 @@ class Authenticator:
             kind=claims.kind,
             id=claims.principal_id,
             name=account.name,
-            scopes=frozenset(
-                scope
-                for scope in lookup.find_granted_scopes(state)
-                if isinstance(scope, TenantScope) or scope.project in projects
-            ),
+            scopes=frozenset(expand_grants(lookup.find_granted_scopes(state), projects)),
             projects=projects,
             must_sign=bool(account.require_signatures)
             and claims.kind is PrincipalKind.AGENT
@@ -385,18 +383,17 @@ def reauthorize_streams(
         if lookup.find_invalid_reason(state := snapshot.get_state(lookup)) is None
     }
     project_keys = {key for keys in readable.values() for key in keys}
-    ids: dict[tuple[bytes, str], bytes] = {}
+    ids: defaultdict[tuple[bytes, str], list[bytes]] = defaultdict(list)
     if project_keys:
         tenants, slugs = (sorted(set(column)) for column in zip(*project_keys, strict=True))
-        rows = session.execute(_PROJECT_IDS, {"tenants": tenants, "slugs": slugs}).all()
-        ids = {(row.tenant_id, row.slug): row.project_id for row in rows}
+        query = _PROJECTS if "*" in slugs else _PROJECTS.where(project.c.slug.in_(slugs))
+        for row in session.execute(query.where(project.c.tenant_id.in_(tenants))):
+            for slug in (row.slug, "*"):
+                ids[row.tenant_id, slug].append(row.project_id)
     return {
-        claims: frozenset(ids[key] for key in readable.get(claims, ()) if key in ids)
+        claims: frozenset(id_ for key in readable.get(claims, ()) for id_ in ids[key])
         for claims in tokens
     }
 
 
-_PROJECT_IDS = select(project.c.tenant_id, project.c.slug, project.c.project_id).where(
-    project.c.tenant_id.in_(bindparam("tenants", expanding=True)),
-    project.c.slug.in_(bindparam("slugs", expanding=True)),
-)
+_PROJECTS = select(project.c.tenant_id, project.c.slug, project.c.project_id)

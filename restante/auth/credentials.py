@@ -8,7 +8,7 @@ take an `Administrator` also raise the errors of `Administrator.require`.
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any
@@ -31,6 +31,7 @@ from restante.auth.signatures.jwk import (
 from restante.errors import TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
+from restante.permissions.token_scopes import GRANTED
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, PublicIdProperty, decode_id, encode_id, new_id
@@ -88,7 +89,7 @@ MAX_PUBLIC_KEYS = 4
 class Credential:
     """A credential. `kind` is client_secret, public_jwk or device.
 
-    A device login has a `host` and an `expires_at`.
+    A device login has a `host`, an `expires_at` and its approved `scopes`.
     A browser login is a device login whose `description` names its MCP or A2A client.
     """
 
@@ -99,10 +100,24 @@ class Credential:
     host: str | None = None
     expires_at: datetime | None = None
     description: str | None = None
+    scopes: str | None = None
     # Set only on a client secret that has just been created.
     secret: str | None = field(default=None, repr=False)
 
     public_id = PublicIdProperty(Prefix.KEY)
+
+    @property
+    def has_fixed_scopes(self) -> bool:
+        """Whether this is a login that does not follow its agent's grants."""
+        return self.scopes not in (None, GRANTED)
+
+    @property
+    def label(self) -> str:
+        """A name for people, such as "Device login on laptop". It contains a client's text."""
+        if self.description:
+            return f"Browser login ({self.description})"
+        name = {CLIENT_SECRET: "Client secret", PUBLIC_JWK: "Public key"}.get(self.kind)
+        return name or ("Device login" + (f" on {self.host}" if self.host else ""))
 
 
 def list_credentials(
@@ -118,11 +133,22 @@ def list_credentials(
     admin.require(Permission.AGENTS_READ)
     client = find_client(session, admin.tenant_id, kind, public_id)
     list_key = ("credentials", admin.tenant_id.hex(), client.public_id)
-    query = _select_live(session, client)
+    query = _select_live(session, client.id)
     page = fetch_page(
         session, query, list_key, by=credential.c.credential_id, limit=limit, token=token
     )
     return page.map(_CREDENTIALS.build)
+
+
+def load_usable_credentials(
+    session: Session, agent_ids: Collection[bytes]
+) -> dict[bytes, list[Credential]]:
+    """Return each agent's live credentials, except for logins that their device has lost."""
+    query = _select_live(session, *agent_ids).where(refresh_family.c.lost_at.is_(None))
+    found: dict[bytes, list[Credential]] = {agent_id: [] for agent_id in agent_ids}
+    for row in session.execute(query.add_columns(credential.c.principal_id)):
+        found[row.principal_id].append(_CREDENTIALS.build(row))
+    return found
 
 
 def read_credential(
@@ -147,7 +173,7 @@ def add_secret(
         TooManyKeys: The client already has `MAX_SECRETS` live secrets.
     """
     client = _lock_for_new_credential(session, admin, kind, public_id)
-    live = _select_live(session, client).where(credential.c.kind == CLIENT_SECRET)
+    live = _select_live(session, client.id).where(credential.c.kind == CLIENT_SECRET)
     if count_rows(session, live) >= MAX_SECRETS:
         raise _limit_error(client, MAX_SECRETS, "client secrets")
     raw_id = new_id()
@@ -177,7 +203,7 @@ def revoke_old_secrets(
     """Revoke all client secrets but the `keep` newest, and return their public ids."""
     admin.require(Permission.CREDENTIALS_WRITE)
     client = lock_live_client(session, admin.tenant_id, kind, public_id)
-    query = _select_live(session, client).where(credential.c.kind == CLIENT_SECRET)
+    query = _select_live(session, client.id).where(credential.c.kind == CLIENT_SECRET)
     # Ids come from the clocks of different hosts, but `created_at` comes from the database.
     query = query.order_by(credential.c.created_at.desc(), credential.c.credential_id.desc())
     revoked = [old.public_id for old in _CREDENTIALS.all(session, query)[keep:]]
@@ -205,7 +231,7 @@ def add_key(
         ValidationFailed: The key is weak, a published test key or already registered.
     """
     client = _lock_for_new_credential(session, admin, kind, public_id)
-    live = _select_live(session, client).where(credential.c.kind == PUBLIC_JWK)
+    live = _select_live(session, client.id).where(credential.c.kind == PUBLIC_JWK)
     keys = _CREDENTIALS.all(session, live)
     by_thumbprint = {thumbprint(key.public_jwk or {}): key for key in keys}
     duplicate = by_thumbprint.get(thumbprint(normalize_public_key(public_jwk)))
@@ -294,7 +320,13 @@ def _audit_and_load(
 
 
 _EXPIRES_AT = refresh_family.c.expires_at
-_CREDENTIALS = RowLoader(Credential, credential, host=refresh_family.c.host, expires_at=_EXPIRES_AT)
+_CREDENTIALS = RowLoader(
+    Credential,
+    credential,
+    host=refresh_family.c.host,
+    expires_at=_EXPIRES_AT,
+    scopes=refresh_family.c.scopes,
+)
 _SELECT = _CREDENTIALS.select().outerjoin(
     refresh_family, refresh_family.c.family_id == credential.c.credential_id
 )
@@ -306,9 +338,9 @@ def _select_by_id(client: Client, raw_id: bytes | None) -> Select[Any]:
     )
 
 
-def _select_live(session: Session, client: Client) -> Select[Any]:
+def _select_live(session: Session, *client_ids: bytes) -> Select[Any]:
     return _SELECT.where(
-        credential.c.principal_id == client.id,
+        credential.c.principal_id.in_(client_ids),
         credential.c.revoked_at.is_(None),
         or_(_EXPIRES_AT.is_(None), database_now(session) < _EXPIRES_AT),
     )

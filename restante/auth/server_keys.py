@@ -300,6 +300,8 @@ class TokenKeys:
         client: AuthenticatedClient,
         scopes: Iterable[Scope],
         audience: Audience = Audience.API,
+        *,
+        follows_grants: bool = False,
     ) -> IssuedToken:
         """Issue an access token. The caller must have checked that the client may have the scopes."""
         now = database_now(session)
@@ -316,6 +318,7 @@ class TokenKeys:
             issued_at=issued_at,
             expires_at=issued_at + LIFETIME_SECONDS,
             audience=audience,
+            follows_grants=follows_grants,
         )
         token = sign(claims, issuer=self.issuer, key=key)
         return IssuedToken(token, LIFETIME_SECONDS, sorted_scopes)

@@ -15,6 +15,7 @@ from sqlalchemy import delete, select
 from restante.auth.access_tokens import Claims
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import parse_scopes
+from restante.permissions.token_scopes import GRANTED
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.tables.notifications import subscribe_ticket
@@ -34,7 +35,7 @@ def issue_ticket(session: Session, claims: Claims) -> str:
         credential_id=claims.credential_id,
         token_id=claims.token_id,
         kid=claims.kid,
-        scopes=" ".join(sorted(map(str, claims.scopes))),
+        scopes=claims.scope,
         issued_at=claims.issued_at,
         token_expires_at=claims.expires_at,
         expires_at=database_now(session) + timedelta(seconds=TICKET_SECONDS),
@@ -62,6 +63,7 @@ def find_ticket(session: Session, recipient_id: bytes | None, ticket: str) -> Cl
         kind=PrincipalKind.AGENT,
         credential_id=row.credential_id,
         scopes=parse_scopes(row.scopes.split(" ")),
+        follows_grants=row.scopes == GRANTED,
         issued_at=row.issued_at,
         expires_at=row.token_expires_at,
     )

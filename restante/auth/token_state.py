@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from sqlalchemy import Select, bindparam, func, literal_column, null, or_, select, union_all
 
 from restante.auth.access_tokens import Claims
-from restante.permissions.scopes import ProjectScope, Scope
+from restante.permissions.scopes import ProjectScope, Scope, parse_scopes
 from restante.session import Session
 from restante.storage.clock import clock_offset, to_unix_time, utc_now, utc_now_plus
 from restante.storage.statements import CompiledStatement
@@ -70,7 +70,7 @@ class TokenState(NamedTuple):
 
     Attributes:
         account: The account, or None if the credential has been deleted.
-        rows: Those of the token's `row_keys` that exist.
+        rows: Those of the token's `row_keys` that exist, and all grants if it follows them.
     """
 
     account: Account | None
@@ -105,7 +105,13 @@ class TokenLookup:
         return None if account.tenant_status == TenantStatus.ACTIVE else TENANT_SUSPENDED
 
     def find_granted_scopes(self, state: TokenState) -> list[Scope]:
-        """Return the token's scopes that the principal's grants still cover."""
+        """Return the token's scopes that the principal's grants still cover.
+
+        For a token that follows the grants, these are the grants, whose project may be `*`.
+        """
+        if self.claims.follows_grants:
+            names = (name for kind, _, name in state.rows if name and kind == RowKind.GRANT)
+            return list(parse_scopes(names))
         return [
             scope
             for scope in self.claims.scopes
@@ -118,7 +124,7 @@ class TokenLookup:
 
 def _covering_grants(scope: Scope) -> tuple[str, ...]:
     if isinstance(scope, ProjectScope):
-        return str(scope), f"agent:*:{scope.action}"
+        return () if scope.project == "*" else (str(scope), f"agent:*:{scope.action}")
     return (str(scope),)
 
 
@@ -131,11 +137,12 @@ class Snapshot:
         signing_keys: The start of the database's incarnation, by the id of each live signing key.
     """
 
-    __slots__ = ("_accounts", "_rows", "now", "projects_revisions", "signing_keys")
+    __slots__ = ("_accounts", "_grants", "_rows", "now", "projects_revisions", "signing_keys")
 
     def __init__(self, rows: Sequence[tuple[Any, ...]], offset: timedelta) -> None:
         self._accounts: dict[bytes, Account] = {}
         self._rows: set[RowKey] = set()
+        self._grants: dict[bytes, list[RowKey]] = {}
         self.now: float | None = None
         self.projects_revisions: dict[bytes, bytes | None] = {}
         self.signing_keys: dict[bytes, datetime | None] = {}
@@ -149,11 +156,16 @@ class Snapshot:
                 self.signing_keys[row[1]] = row[-1]
             else:
                 self._rows.add(row[:3])
+                if row[0] == RowKind.GRANT:
+                    self._grants.setdefault(row[1], []).append(row[:3])
 
     def get_state(self, token: TokenLookup) -> TokenState:
         """Return the state of one of the tokens that were looked up."""
         account = self._accounts.get(token.claims.credential_id)
-        return TokenState(account, token.row_keys & self._rows)
+        rows = token.row_keys & self._rows
+        if token.claims.follows_grants:
+            rows = rows.union(self._grants.get(token.claims.principal_id, ()))
+        return TokenState(account, rows)
 
 
 def load_snapshot(
@@ -187,6 +199,7 @@ def _bind(
         "token_ids": [each.token_id for each in claims],
         "kids": list({each.kid for each in claims}),
         "grants": list({name for token in tokens for name in token.grant_names}),
+        "all_grants": int(any(each.follows_grants for each in claims)),
         "offset": offset // _MICROSECOND,
     }
     if not signing_key_ids:
@@ -238,7 +251,10 @@ _TOKEN_ROWS = (
         _in(granted_scope.c.principal_id, "principal_ids"),
         # RTRIM changes no scope. It stops the optimiser from planning a lookup for every
         # combination of a principal and a scope, which costs more than the scan.
-        _in(func.rtrim(granted_scope.c.scope), "grants"),
+        or_(
+            bindparam("all_grants") == literal_column("1"),
+            _in(func.rtrim(granted_scope.c.scope), "grants"),
+        ),
     ),
     _select_row(
         RowKind.REVOKED_TOKEN, revoked_token.c.principal_id, revoked_token.c.token_id

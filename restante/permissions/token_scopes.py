@@ -13,9 +13,12 @@ from restante.permissions.scopes import (
     TenantScope,
     covers,
     parse_scope,
+    parse_scopes,
 )
 
 MAX_SCOPES = 50
+GRANTED = "granted"
+"""Stands for all of a client's grants. A login or token that stores it follows their changes."""
 
 
 class InvalidScope(RestanteError):
@@ -52,12 +55,12 @@ def replace_granted(
     Raises:
         InvalidScope: The parameter is blank, or no scope is left.
     """
-    if not requested or "granted" not in requested:
+    if not requested or GRANTED not in requested:
         return requested
     granted = expand_grants(grants, slugs)
     names: list[str] = []
     for name in split_scopes(requested):
-        if name == "granted":
+        if name == GRANTED:
             names += map(str, granted)
         elif name.startswith("granted:"):
             project = name.removeprefix("granted:")
@@ -167,6 +170,15 @@ def effective_scopes(
         if any(covers(grant, scope) for grant in grants)
         and (isinstance(scope, TenantScope) or scope.project in slugs)
     )
+
+
+def resolve_login_scopes(
+    approved: str, *, grants: Collection[Scope], slugs: Collection[str]
+) -> frozenset[Scope]:
+    """Return the scopes that a login has now. `approved` is `GRANTED` or a list with spaces."""
+    if approved == GRANTED:
+        return frozenset(expand_grants(grants, slugs))
+    return effective_scopes(parse_scopes(approved.split()), grants=grants, slugs=slugs)
 
 
 def _is_default(scope: Scope) -> bool:

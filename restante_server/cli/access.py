@@ -15,6 +15,7 @@ from restante.auth.credentials import revoke_old_secrets, rotate_secret
 from restante.errors import NotFound, TooManyKeys, ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import Scope, covers
+from restante.reporting.grant_effects import describe_effects
 from restante.session import Session
 from restante_server.cli import base
 from restante_server.cli.create import format_credentials
@@ -38,7 +39,7 @@ def grant(tenant: str, agent: str, scopes: tuple[str, ...], *, reason: str | Non
     """Add scopes to an agent.
 
     AGENT is a name or an ID. A SCOPE is agent:PROJECT:ACTION, with * for all projects. The agent
-    keeps its other scopes, and gets the new ones with its next access token.
+    keeps its other scopes. The output says when each of its credentials gets the new ones.
     """
     _change_grants(tenant, agent, scopes, set.union, reason=reason)
 
@@ -90,22 +91,26 @@ def _change_grants(
     *,
     reason: str | None,
 ) -> None:
-    def work(session: Session, admin: Administrator) -> tuple[Client, set[str], list[str]]:
+    def work(
+        session: Session, admin: Administrator
+    ) -> tuple[Client, set[str], list[str], list[str]]:
         client = _lock_client(session, admin, PrincipalKind.AGENT, agent)
         named = _check_scopes(session, admin, scopes)
         before = set(get_grants(session, client.id))
-        texts = [str(scope) for scope in combine(before, named)]
+        wanted = combine(before, named)
+        effects = describe_effects(session, admin.tenant_id, client.id, before=before, after=wanted)
+        texts = [str(scope) for scope in wanted]
         after = replace_grants(session, admin, client.public_id, texts, reason=reason)
-        return client, set(map(str, before)), after
+        return client, set(map(str, before)), after, effects
 
-    client, before, grants = run_as_admin(tenant, work)
+    client, before, grants, effects = run_as_admin(tenant, work)
     changes = {"added": sorted(set(grants) - before), "removed": sorted(before - set(grants))}
     lines = [
         f"{label.capitalize()}: {' '.join(texts)}" for label, texts in changes.items() if texts
     ]
     summary = f"Scopes of agent {client.name}: {' '.join(grants) or 'none'}"
     data = {"agent_id": client.public_id, "grants": grants, **changes, "changed": bool(lines)}
-    print_result(data, *(lines or ["Nothing changed."]), summary)
+    print_result(data, *(lines or ["Nothing changed."]), *effects, summary)
 
 
 def build_access_commands(kind: PrincipalKind) -> list[click.Command]:

@@ -86,7 +86,9 @@ class AgentHeartbeatJob(Job):
                 stream.end(EndReason.REVOKED)
                 revoked += 1
                 continue
-            stream.project_ids = project_ids
+            if project_ids != stream.project_ids:  # Events may wait in a newly granted project.
+                stream.project_ids = project_ids
+                stream.request_recheck()
             self._presence.record(stream.recipient_id, is_request=False)
             self._beat_and_reschedule(stream)
         return revoked

@@ -23,6 +23,7 @@ from restante.audit.listing import StoredEntry, list_entries
 from restante.errors import ValidationFailed
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import Scope, ScopeAction, parse_scopes
+from restante.reporting.grant_effects import describe_effects
 from restante.session import Session
 
 blueprint = Blueprint("scopes", __name__)
@@ -147,10 +148,13 @@ def apply(session: Session) -> Response:
 
 def _render_preview(session: Session, error: FormError | None = None) -> Response:
     agent, added, removed = _read_changes(session)
+    tenant_id, before = current_user.admin.tenant_id, grants.get_grants(session, agent.id)
+    after = before - removed | added
     return render_form(
         "console/access/scope_preview.html",
         error=error,
         agent=agent,
+        effects=describe_effects(session, tenant_id, agent.id, before=before, after=after),
         added=sorted(map(str, added)),
         removed=sorted(map(str, removed)),
         reason=request.form.get("why", "")[:MAX_ECHOED_LENGTH],

@@ -32,7 +32,6 @@ from restante.auth.oauth.refresh_tokens import FAMILY_LIFETIME
 from restante.egress.addresses import get_network
 from restante.errors import LimitReached, NotFound, ValidationFailed
 from restante.permissions.roles import Permission
-from restante.permissions.scopes import parse_scope
 from restante.permissions.token_scopes import MAX_SCOPES, InvalidScope
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
@@ -154,7 +153,7 @@ def _render_review(
         return _render_step(_PICKER, device, error, **load_agent_picker(session, tenant_id))
     scopes, selected = list(map(describe_scope, review.granted_scopes)), _selected_scopes()
     if selected is None:
-        selected = [label.scope for label in scopes[:MAX_SCOPES]]
+        selected = [label.scope for label in scopes]
     fields = {"review": review, "scopes": scopes, "selected": selected, "max_scopes": MAX_SCOPES}
     return _render_step(_REVIEW, device, error, **fields)
 
@@ -189,9 +188,7 @@ def _render_decision(device: DeviceRequest | None) -> ResponseReturnValue:
             "console/login/device_code.html", user_code=_user_code(), unknown=True
         )
         return html, 404
-    scopes = [parse_scope(text) for text in (device.granted_scopes or "").split()]
-    labels = [describe_scope(scope) for scope in scopes if scope is not None]
-    return render_template("console/login/device_result.html", device=device, granted_scopes=labels)
+    return render_template("console/login/device_result.html", device=device)
 
 
 def _user_code() -> str:

@@ -33,7 +33,7 @@ from restante.errors import NotFound
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission, require
 from restante.permissions.scopes import Scope
-from restante.permissions.token_scopes import MAX_SCOPES, InvalidScope, expand_grants
+from restante.permissions.token_scopes import GRANTED, MAX_SCOPES, InvalidScope, expand_grants
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id
@@ -122,7 +122,7 @@ class DeviceRequest:
         requested_agent: The agent name that the device sent, if any.
         requested_scopes: The requested scopes, or None for all of the agent's grants.
         decided: The decision that this same operator has already made, if any.
-        granted_scopes: The scopes that the device received, if it was approved.
+        granted_scopes: The scopes that the device received or `GRANTED`, if it was approved.
     """
 
     code_hash: bytes
@@ -218,6 +218,7 @@ def approve(
 
     An earlier decision is never changed; check `decided` on the result. A wrong code returns None
     and is counted, as in `find_device_request`, whose errors also apply. `scopes` narrows the login.
+    A login that neither the device nor the operator has narrowed follows the agent's grants.
 
     Raises:
         NotFound: The agent is not an active agent of this tenant, or is not the one that the device
@@ -236,10 +237,14 @@ def approve(
     if review.blocked_reason and scopes is None:
         raise InvalidScope(review.blocked_reason)
     selected = dict.fromkeys(map(str, review.granted_scopes) if scopes is None else scopes)
-    check_selected_scopes(selected, review.granted_scopes)
-    granted = " ".join(selected)
+    is_everything = selected.keys() == set(map(str, review.granted_scopes))
+    granted = listed = " ".join(selected)
+    if selected and is_everything and request.requested_scopes is None:
+        granted, listed = GRANTED, f"all current and future scopes, now {listed}"
+    else:
+        check_selected_scopes(selected, review.granted_scopes)
     target = encode_id(Prefix.AGENT, agent_id)
-    reason = f"{_describe_location(request)}: {granted}"
+    reason = f"{_describe_location(request)}: {listed}"
     record(session, operator.tenant_id, audit, Action.DEVICE_APPROVE, target, reason=reason)
     approved = replace(
         request, principal_id=agent_id, agent_name=agent_name, granted_scopes=granted

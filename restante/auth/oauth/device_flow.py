@@ -14,7 +14,7 @@ from typing import Any, Protocol
 
 from sqlalchemy import select, update
 
-from restante.accounts.grants import filter_granted
+from restante.accounts.grants import load_login_scopes
 from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.auth.denials import record_token_denial
@@ -26,8 +26,8 @@ from restante.auth.oauth.refresh_tokens import (
     recover_new_login,
 )
 from restante.permissions.principal import PrincipalKind
-from restante.permissions.scopes import ProjectScope, Scope, parse_scope, parse_scopes
-from restante.permissions.token_scopes import InvalidScope, check_scope_count, split_scopes
+from restante.permissions.scopes import ProjectScope, Scope, parse_scope
+from restante.permissions.token_scopes import GRANTED, InvalidScope, check_scope_count, split_scopes
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, encode_id
@@ -181,6 +181,7 @@ def poll_device_login(
         tenant_id=row.tenant_id,
         client=client,
         scopes=scopes,
+        follows_grants=row.granted_scopes == GRANTED,
         approved_by=row.decided_by,
         host=row.host,
         user_agent=row.user_agent,
@@ -199,8 +200,7 @@ def find_remaining_scopes(session: Session, row: ApprovedDeviceRow) -> frozenset
     """Return the approved scopes that are still granted, or none if the agent is not active."""
     if _find_active_agent(session, encode_id(Prefix.AGENT, row.principal_id)) is None:
         return frozenset()
-    approved = parse_scopes((row.granted_scopes or "").split())
-    return filter_granted(session, row.tenant_id, row.principal_id, approved)
+    return load_login_scopes(session, row.tenant_id, row.principal_id, row.granted_scopes or "")
 
 
 def _find_active_agent(session: Session, client: str) -> Any:

@@ -20,7 +20,7 @@ from typing import Any
 from sqlalchemy import delete, select, update
 
 from restante.accounts.approved_logins import DEVICE
-from restante.accounts.grants import filter_granted
+from restante.accounts.grants import load_login_scopes
 from restante.accounts.revocation import mark_revoked
 from restante.audit.chain import record, record_refusal
 from restante.audit.entries import Action, AuditContext
@@ -28,7 +28,13 @@ from restante.auth.audiences import Audience, check_login_audience
 from restante.auth.denials import record_token_denial
 from restante.crypto import derive_key
 from restante.permissions.scopes import Scope, parse_scope, parse_scopes
-from restante.permissions.token_scopes import InvalidScope, drop_foreign_scopes, split_scopes
+from restante.permissions.token_scopes import (
+    GRANTED,
+    InvalidScope,
+    check_scope_count,
+    drop_foreign_scopes,
+    split_scopes,
+)
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, encode_id, new_id
@@ -56,6 +62,7 @@ class ApprovedDevice:
     address: str | None = None
     audience: Audience = Audience.API
     description: str | None = None
+    follows_grants: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +75,7 @@ class LoginGrant:
     scopes: frozenset[Scope]
     refresh_token: str = field(repr=False)
     audience: Audience
+    follows_grants: bool
 
 
 class AgentDisabled(Exception):
@@ -105,7 +113,7 @@ def create_family(
         tenant_id=login.tenant_id,
         client=login.client,
         audience=login.audience.value,
-        scopes=" ".join(sorted(map(str, login.scopes))),
+        scopes=GRANTED if login.follows_grants else " ".join(sorted(map(str, login.scopes))),
         approved_by=login.approved_by,
         host=login.host,
         user_agent=login.user_agent,
@@ -124,7 +132,13 @@ def create_family(
     )
     scopes = frozenset(login.scopes)
     return LoginGrant(
-        login.principal_id, login.tenant_id, family_id, scopes, first_token, login.audience
+        login.principal_id,
+        login.tenant_id,
+        family_id,
+        scopes,
+        first_token,
+        login.audience,
+        login.follows_grants,
     )
 
 
@@ -140,9 +154,9 @@ def recover_new_login(
     scopes = _resolve_scopes(session, family, None)
     if family.client != client or family.status != "active" or not scopes:
         return None
-    audience = Audience(family.audience)
+    audience, follows = Audience(family.audience), family.scopes == GRANTED
     return LoginGrant(
-        family.principal_id, family.tenant_id, family.family_id, scopes, token, audience
+        family.principal_id, family.tenant_id, family.family_id, scopes, token, audience, follows
     )
 
 
@@ -250,7 +264,8 @@ def rotate_refresh_token(
             "None of the requested scopes is still granted. Omit the scope parameter to get the "
             "login's remaining scopes."
         )
-    if not scopes:
+    follows = is_active and family.scopes == GRANTED and not requested_scope
+    if not scopes and not follows:
         reason = "its scopes are no longer granted" if is_active else "the agent is not active"
         record_token_denial(
             session, target, f"the refresh token is invalid ({reason})", audit=audit
@@ -265,7 +280,7 @@ def rotate_refresh_token(
         reason = "a refresh was repeated late, after a lost response or by a copy of the login"
         record(session, family.tenant_id, audit, Action.REFRESH_REPEAT, target, reason=reason)
     return LoginGrant(
-        family.principal_id, family.tenant_id, family.family_id, scopes, child, audience
+        family.principal_id, family.tenant_id, family.family_id, scopes, child, audience, follows
     )
 
 
@@ -304,7 +319,8 @@ def _find_unused(session: Session, candidates: Sequence[str]) -> str | None:
 
 
 def _resolve_scopes(session: Session, family: Any, requested_scope: str | None) -> frozenset[Scope]:
-    approved = parse_scopes(family.scopes.split())
+    current = load_login_scopes(session, family.tenant_id, family.principal_id, family.scopes)
+    approved = current | parse_scopes(family.scopes.split())
     texts = split_scopes(requested_scope)
     if family.audience != Audience.API:
         texts = drop_foreign_scopes(texts)
@@ -313,8 +329,8 @@ def _resolve_scopes(session: Session, family: Any, requested_scope: str | None) 
             "A requested scope was not approved for this login. Omit the scope parameter, or "
             "start a new login with the scopes that you need."
         )
-    requested = parse_scopes(texts) if texts else approved
-    return filter_granted(session, family.tenant_id, family.principal_id, requested)
+    check_scope_count(texts)
+    return current & parse_scopes(texts) if texts else current
 
 
 def _replace_token(session: Session, token: Any, child: str, *, family: Any, now: datetime) -> bool:

@@ -15,7 +15,7 @@ from typing import Any
 from sqlalchemy import select
 
 from restante.accounts.enrollment import AuthenticatedClient
-from restante.accounts.grants import filter_granted
+from restante.accounts.grants import load_login_scopes
 from restante.accounts.names import find_client_tenant_id
 from restante.accounts.revocation import mark_revoked
 from restante.audit.chain import record
@@ -26,7 +26,8 @@ from restante.auth.authenticator import Authenticator
 from restante.auth.oauth.refresh_tokens import find_family
 from restante.auth.server_keys import TokenKeys
 from restante.errors import Unauthenticated
-from restante.permissions.scopes import Scope, parse_scopes
+from restante.permissions.scopes import Scope
+from restante.permissions.token_scopes import GRANTED
 from restante.session import Session
 from restante.storage.clock import database_now, from_unix_time, to_unix_time
 from restante.storage.ids import Prefix, encode_id
@@ -134,9 +135,8 @@ def _introspect_refresh_token(session: Session, stored: StoredRefreshToken) -> A
     until = family.expires_at
     if stored.used or family.revoked_at is not None or until <= now:
         return None
-    approved = parse_scopes(family.scopes.split())
-    scopes = filter_granted(session, family.tenant_id, family.principal_id, approved)
-    if not scopes:
+    scopes = load_login_scopes(session, family.tenant_id, family.principal_id, family.scopes)
+    if not scopes and family.scopes != GRANTED:
         return None
     subject = encode_id(Prefix.AGENT, family.principal_id)
     issued_at, expires_at = int(to_unix_time(stored.created_at)), int(to_unix_time(until))

@@ -22,7 +22,8 @@ refresh_family = types.define_table(
     Column("client", types.ascii_text(512), nullable=False),
     # Where the login's access tokens are valid: "api" or "mcp".
     Column("audience", types.ascii_text(8), nullable=False, server_default="api"),
-    # The scopes that were approved. A refresh cannot exceed them.
+    # The scopes that were approved. A refresh cannot exceed them. "granted" means that the login
+    # follows the agent's grants.
     Column("scopes", Text, nullable=False),
     # An operator's id.
     Column("approved_by", types.Id, nullable=True),

@@ -37,7 +37,7 @@ T = TypeVar("T")
     "scopes",
     multiple=True,
     help="Request only this scope, such as agent:demo:read. Can be repeated. Default: all of the"
-    " agent's scopes.",
+    " agent's scopes, including future ones.",
 )
 @click.option(
     "--no-keychain",

@@ -132,7 +132,7 @@ class Connection:
             )
         if not self.has_secret and isinstance(error, InsufficientScope) and error.required_scope:
             return (
-                f"A login keeps the scopes that were approved. Once the agent has {error.required_scope},"
+                f"Grant the agent {error.required_scope}. If this login has fixed scopes, then"
                 " run `restante-agent login` again without --scope."
             )
         return ""

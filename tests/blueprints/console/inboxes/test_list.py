@@ -163,7 +163,6 @@ def test_inbox_page_filters_events_by_state(world: World, alice: Caller, bob: Ca
             item.all("a")[0].attributes["href"] for item in browser.page.all("th", scope="row")
         }
         assert links == {f"/events/{event}" for event in expected}, state
-    assert "main read, claim, publish, memory" in browser.page.text
 
 
 @pytest.mark.slow

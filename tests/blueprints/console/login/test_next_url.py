@@ -96,7 +96,6 @@ def test_theme_change_on_post_response_redirects_to_get_page(
     assert browser.send("/theme", theme="dark").headers["Location"] == f"/events/{event}"
     agent = world.agent("acme", "anna", verbs("main"))
     form = {"csrf": browser.token(), "change": f"-{agent.id}.agent:main:publish"}
-    form["agent"] = world.agent("acme", "anna", ["agent:main:read"]).id
     browser.post("/scopes/preview", form, headers=referer(world, FORM_PAGE))
     assert browser.answer.status_code in (200, 422)
     assert browser.send("/theme", theme="dark").headers["Location"] == FORM_PAGE
