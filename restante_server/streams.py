@@ -12,7 +12,7 @@ from enum import StrEnum
 
 from restante.auth.access_tokens import Claims
 from restante.notifications.hub import Hub, Subscription
-from restante.notifications.notify import OUTCOME
+from restante.notifications.notify import NEW_GRANTS, OUTCOME, Notification
 from restante.notifications.registry import MAX_STREAMS_PER_AGENT
 from restante.storage.ids import new_id
 from restante_server.client_socket import ClientSocket
@@ -96,6 +96,13 @@ class Stream(Subscription):
     def follows_task(self) -> bool:
         """Whether the stream follows an A2A task. It then checks its own authorisation."""
         return OUTCOME in self.project_ids
+
+    def deliver(self, notification: Notification) -> bool:
+        """Handle a notification. New grants bring forward the heartbeat, which reads the scopes."""
+        if notification.project_id == NEW_GRANTS and self.subscriber.follows_grants:
+            self.heartbeat_at = min(self.heartbeat_at, time.monotonic())
+            self.request_recheck()
+        return super().deliver(notification)
 
     def is_gone(self) -> bool:
         """Return whether the client has closed the connection."""

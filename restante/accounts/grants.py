@@ -18,6 +18,7 @@ from restante.accounts.projects import load_projects
 from restante.audit.entries import MAX_REASON_CHARACTERS as AUDIT_REASON_CHARACTERS
 from restante.audit.entries import Action
 from restante.errors import ValidationFailed
+from restante.notifications.notify import NEW_GRANTS, notify
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Permission
 from restante.permissions.scopes import (
@@ -160,6 +161,7 @@ def replace_grants(
     given, withdrawn = wanted - current, current - wanted
     if given:
         admin.require(Permission.GRANTS_WRITE)
+        notify(session, agent.id, NEW_GRANTS)
     if withdrawn:
         session.execute(
             delete(granted_scope).where(

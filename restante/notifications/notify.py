@@ -23,6 +23,9 @@ OUTCOME = b"\xff" * 16
 """The `project_id` of a notification whose `recipient_id` is an event or assignment that has
 ended, or an A2A task that has changed."""
 
+NEW_GRANTS = b"\xfe" * 16
+"""The `project_id` of a notification that tells an agent's streams to check their scopes."""
+
 
 @dataclass(frozen=True, slots=True)
 class Notification:

@@ -102,7 +102,7 @@ def test_refresh_token_reuse_revokes_the_family(login: Login, seconds: int) -> N
 
 
 def test_refresh_returns_only_scopes_that_are_still_granted(login: Login) -> None:
-    first = login.log_in().refresh_token
+    first = login.log_in("agent:p1:read agent:p1:claim agent:p1:publish").refresh_token
     mine = granted_scope.c.principal_id == login.bob.id
     one = granted_scope.delete().where(mine, granted_scope.c.scope == "agent:p1:claim")
     login.run(lambda s: s.execute(one))

@@ -158,7 +158,7 @@ def test_approved_login_works_for_all_commands_until_logout(
     assert created["events"][0]["recipient_id"] == agent
     denied = machine.run("publish", '{"type": "n"}', "--to", agent, "--project", "other")
     assert denied.returncode == 5
-    assert "agent:other:publish, run `restante-agent login` again" in denied.stderr
+    assert "Grant the agent agent:other:publish." in denied.stderr
     before = path.read_bytes()
     assert machine.json("listen", "--until-empty", "--exec", "cat")["acked"] == 1
     assert machine.json("stats")["head"] == 1
@@ -288,3 +288,25 @@ def test_invalid_request_fails_before_a_code_is_shown(
     process = machine.run("login", "--url", url, *args)
     assert (process.returncode, process.stdout) == (code, "")
     assert message in process.stderr
+
+
+def test_running_listener_gets_events_of_a_newly_granted_project(tmp_path: Path) -> None:
+    # With this interval, only the grant's own notification can update the stream during the test.
+    server = Server(tmp_path, RESTANTE_HEARTBEAT_SECONDS="300")
+    with ExitStack() as stack:
+        stack.callback(server.served.stop)
+        machine, agent = Machine(server, tmp_path), server.agent().client_id
+        login = machine.start("--agent", agent)
+        admin = Operator(server, server.tenant, "ops@example.com")
+        admin.decide("/device/approve", machine.read_code(login))
+        assert machine.wait_for_exit(login) == 0
+        log = tmp_path / "listen.log"
+        listener = Process([*COMMAND, "listen", "--print", "-v"], log=log, env=machine.environment)
+        stack.callback(listener.kill_group)
+        wait_until(lambda: "Stream is ready" in log.read_text(), "the stream")
+        server.command.create_project(server.tenant, "code")
+        added = [f"agent:code:{action}" for action in ("read", "claim", "publish")]
+        output = server.command.text("agent", "grant", "--tenant", server.tenant, agent, *added)
+        assert "gains the added scopes at once" in output
+        machine.json("publish", '{"type": "newly.granted"}', "--to", agent, "--project", "code")
+        wait_until(lambda: "newly.granted" in log.read_text(), "the event")

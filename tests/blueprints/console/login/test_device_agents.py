@@ -108,9 +108,9 @@ def test_agent_with_more_grants_than_a_token_holds_can_log_in(world: World) -> N
     world.agent("wide", "all", verbs("*", "read", "claim", "publish"), scopes=["agent:p0:read"])
     waiting = device(world, agent_name="all")
     admin = submit_code(signed_in(world, tenant="wide", role=Role.TENANT_ADMIN), waiting.user_code)
-    assert "at most 50 scopes, so some are not selected" in admin.page.text
+    assert "only the selected ones (at most 50)" in admin.page.text
     admin.send("/device/approve", same="yes")
-    assert len(poll_device(world, waiting).scopes) == 50
+    assert len(poll_device(world, waiting).scopes) == 51
 
 
 def test_name_is_looked_up_only_in_the_admins_tenant(
