@@ -28,6 +28,7 @@ class EngineMetric(StrEnum):
     ATTEMPT_FAILED = "attempt_failed"  # cause: lease_expired | released | rejected
     QUARANTINED = "quarantined"  # reason
     DELIVERED_MS = "delivered_ms"  # from available_at to ack or cursor commit
+    END_TO_END_SECONDS = "end_to_end_seconds"  # from creation to ack or cursor commit
     COMPLETED_SECONDS = "completed_seconds"  # from first claim to ack
     STALE_SETTLE = "stale_settle"  # verb, reason
     CALLBACK_TRIED = "callback_tried"  # outcome

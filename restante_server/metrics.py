@@ -115,6 +115,11 @@ HISTOGRAMS = {
         "Milliseconds from when an event became available until it was completed.",
         buckets=_DELIVERY_BUCKETS_MS,
     ),
+    EngineMetric.END_TO_END_SECONDS: _histogram(
+        "end_to_end_seconds",
+        "Seconds from an event's creation until it was completed, including any scheduled delay.",
+        buckets=(*_COMPLETION_BUCKETS_SECONDS, 604_800, 2_592_000),
+    ),
     EngineMetric.COMPLETED_SECONDS: _histogram(
         "completion_seconds",
         "Seconds from an event's first claim until it was acknowledged.",

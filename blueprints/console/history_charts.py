@@ -221,7 +221,7 @@ def build_charts(points: Sequence[time_series.ChartPoint]) -> dict[str, Chart]:
         "throughput": Chart("Arrivals and completions", "count", "Total", throughput),
         "failures": Chart("Failures", "count", "Total", failures),
         "age": Chart("Oldest pending event", "age", "Latest", age),
-        "latency": Chart("Delivery latency", "latency", "Overall", latency),
+        "latency": Chart("End-to-end latency", "latency", "Overall", latency),
     }
 
 

@@ -47,7 +47,8 @@ from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.lifecycle import ENDED_STATES, FINAL_STATES, ClaimEnd, LockedEvent, State, Trigger
 from restante.notifications.notify import notify, record_change
 from restante.session import Session
-from restante.storage.clock import database_now
+from restante.storage.clock import database_now, to_unix_time
+from restante.storage.ids import read_id_time
 from restante.storage.mysql.rendering import as_range
 from restante.storage.statements import CompiledStatement
 from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
@@ -542,6 +543,13 @@ def _record_metrics(
     if trigger in (Trigger.ACK, Trigger.COMMIT):
         waited = _elapsed([e.available_at for e in events], source.at, timedelta(milliseconds=1))
         record_metric(session, EngineMetric.DELIVERED_MS, durations=waited, source=source)
+        # The id saves reading the envelope. `max` corrects for a host whose clock is ahead.
+        now = to_unix_time(source.at)
+        ages = [
+            max(now - read_id_time(event.event_id), milliseconds / 1000)
+            for event, milliseconds in zip(events, waited, strict=True)
+        ]
+        record_metric(session, EngineMetric.END_TO_END_SECONDS, durations=ages, source=source)
     if trigger is Trigger.ACK:
         handled = _elapsed([e.first_claimed_at for e in events], source.at, timedelta(seconds=1))
         record_metric(

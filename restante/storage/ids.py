@@ -92,6 +92,11 @@ def new_ids(count: int) -> list[bytes]:
     return _generator.next(count)
 
 
+def read_id_time(raw: bytes) -> float:
+    """Return the Unix time at which an id was created, by the clock of the host that created it."""
+    return int.from_bytes(raw[:6]) / 1000
+
+
 def encode_id(prefix: Prefix, raw: bytes) -> str:
     """Return the public form of an id, such as `evt_` followed by 32 hex digits."""
     return prefix + "_" + raw.hex()

@@ -31,7 +31,7 @@ LATENCY_BUCKETS_MS = tuple(digit * 10**power for power in range(1, 9) for digit 
 """The upper bounds of the latency buckets, from 10 ms to 3.5 days. One more bucket has no bound."""
 
 _COUNTER_BY_METRIC = {
-    EngineMetric.DELIVERED_MS: "completed",
+    EngineMetric.END_TO_END_SECONDS: "completed",
     EngineMetric.ATTEMPT_FAILED: "failed_attempts",
     EngineMetric.LEASE_EXPIRED: "lease_expirations",
     EngineMetric.QUARANTINED: "newly_quarantined",
@@ -50,7 +50,7 @@ class ActivityCounts:
         lease_expirations: The failed attempts whose lease expired.
         newly_quarantined: Events that entered quarantine.
         webhook_errors: Failed deliveries of events. Most of them use up no attempt.
-        latencies: The completed events in each latency bucket. Inbox history does not store them.
+        latencies: The completed events by the time since their creation. Only tenants store them.
     """
 
     arrived: int = 0
@@ -107,8 +107,8 @@ class CounterBuffer:
                 minute = source.at.replace(second=0, microsecond=0)
                 counts = self._counts[CounterKey(source.recipient_id, source.project_id, minute)]
                 setattr(counts, name, getattr(counts, name) + (len(durations) or occurrences))
-                for milliseconds in durations:
-                    counts.latencies[bisect_left(LATENCY_BUCKETS_MS, milliseconds)] += 1
+                for seconds in durations:
+                    counts.latencies[bisect_left(LATENCY_BUCKETS_MS, seconds * 1000)] += 1
 
     def drain(self) -> dict[CounterKey, ActivityCounts]:
         """Return the buffered counts and empty the buffer."""

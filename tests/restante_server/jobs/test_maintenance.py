@@ -198,6 +198,20 @@ def test_inbox_operations_update_metrics(database: TestDatabase, inbox: AgentInb
     assert grown["completion_seconds_count"] == 1
 
 
+def test_end_to_end_time_includes_a_scheduled_delay(
+    database: TestDatabase, inbox: AgentInbox
+) -> None:
+    metrics = Metrics()
+    before = _figures(metrics)
+    database.context.on_metrics = metrics.observe
+    inbox.publish(delay_seconds=7_200)
+    pass_time(database, 7_201)
+    inbox.run_due()
+    inbox.ack(inbox.take_one())
+    grown = {name: value - before.get(name, 0) for name, value in _figures(metrics).items()}
+    assert [grown[f'end_to_end_seconds_bucket{{le="{le}.0"}}'] for le in (3_600, 14_400)] == [0, 1]
+
+
 def _figures(metrics: Metrics) -> dict[str, float]:
     lines = metrics.render().decode().splitlines()
     return {

@@ -68,7 +68,13 @@ def test_old_samples_give_no_estimate() -> None:
 def count_latencies(milliseconds: list[float]) -> ActivityCounts:
     counters, source = CounterBuffer(), MetricSource(b"inbox", b"project", NOW)
     counters.observe(
-        [Measurement(EngineMetric.DELIVERED_MS, durations=milliseconds, source=source)]
+        [
+            Measurement(
+                EngineMetric.END_TO_END_SECONDS,
+                durations=[ms / 1000 for ms in milliseconds],
+                source=source,
+            )
+        ]
     )
     (counts,) = counters.drain().values()
     return counts
