@@ -56,6 +56,7 @@ from blueprints.console.login import (
     sign_in,
     sudo,
 )
+from blueprints.console.markdown import render_markdown
 from blueprints.console.onboarding import checklist, connect, new_agent, send_event
 from blueprints.console.publishing import schedules, source_secrets, sources
 from blueprints.console.quarantine import amend, jobs, redrive
@@ -101,7 +102,7 @@ def install(app: Flask) -> None:
         success_rate=callback_health.describe_success_rate,
         attempt_result=callback_health.describe_result,
         untrusted=filters.untrusted,
-        markdown=filters.markdown,
+        markdown=render_markdown,
         highlight=filters.highlight,
         untrusted_block=filters.untrusted_block,
         error_summary=summarize_error,

@@ -9,7 +9,6 @@ from collections.abc import Iterable
 from datetime import datetime, timedelta
 from itertools import groupby, pairwise
 
-from markdown_it import MarkdownIt
 from markupsafe import Markup, escape
 
 from restante.inbox.error_text import clean_error, parse_error
@@ -23,11 +22,6 @@ _BLANK = (
     r"\ufeff\uffa0\ufffc\U00013441\U00013442\U00016fe4\U0001d159\U000e0100-\U000e01ef]"
 )
 """White space, and the fillers, selectors and empty symbols that look like it."""
-_MAX_MARKDOWN_LENGTH = 20_000
-# No HTML, images or entities. No links, which hide their target, or tables, which can be huge.
-_MARKDOWN_RULES = "heading list blockquote fence code hr emphasis backticks newline escape"
-_MARKDOWN = MarkdownIt("zero", {"breaks": True}).enable(_MARKDOWN_RULES.split())
-_LANGUAGE = re.compile(r" ?[\w+#.-]{0,20} *")
 _GAP = re.compile(_BLANK + "{5,}")
 _UNUSUAL_BLANK = re.compile(r"(?![ \n\t]|(?<=[\u2139-\u27ff\U0001f300-\U0001faff])\ufe0f)" + _BLANK)
 """A blank other than a space, a line feed, a tab or the selector that completes an emoji."""
@@ -98,19 +92,6 @@ def untrusted_block(text: str, *, exact: bool = False, keep_gaps: bool = False) 
     if exact:
         text = _UNUSUAL_BLANK.sub(lambda blank: ascii(blank[0])[1:-1], text)
     return escape(escape_invisible(text.replace("\r\n", "\n"), keep="\n\t"))
-
-
-def markdown(text: str) -> Markup:
-    """Render untrusted Markdown. Text that is slow to parse or would lose a part stays plain."""
-    safe = untrusted_block(text)
-    tokens = _MARKDOWN.parse(safe.unescape()) if len(safe) <= _MAX_MARKDOWN_LENGTH else []
-    deepest = _MARKDOWN.options["maxNesting"] - 1
-    # The parser drops deeper blocks, and whatever follows a code fence in place of a language.
-    if not tokens or any(t.level >= deepest or not _LANGUAGE.fullmatch(t.info) for t in tokens):
-        return Markup('<p class="plain-text">{}</p>').format(safe)
-    for token in tokens:
-        token.tag = "h3" if token.type.startswith("heading") else token.tag
-    return Markup(_MARKDOWN.renderer.render(tokens, _MARKDOWN.options, {}))  # noqa: S704 - It escapes.
 
 
 def error_trace(message: str | None) -> Markup:

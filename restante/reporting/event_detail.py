@@ -5,7 +5,9 @@ Content is read separately from metadata, because reading it is audited.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 from typing import Any
@@ -26,7 +28,7 @@ from restante.permissions.roles import Permission
 from restante.session import Session
 from restante.sources.schemes import Scheme
 from restante.storage.clock import database_now
-from restante.storage.ids import Prefix, encode_id
+from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.tables.quarantine import event_failure
 
 
@@ -203,6 +205,27 @@ def load_result(
     """Return an event's result without redaction. The caller checks the rules and audits the read."""
     found = rows.find_tenant_event(session, administrator.tenant_id, event_id, without=("payload",))
     return getattr(found.row, "result", None)
+
+
+def find_pull_request_url(
+    session: Session, administrator: Administrator, event_id: str
+) -> str | None:
+    """Return the URL of the pull request that an inbound webhook's event is about, if any.
+
+    Like a title, the URL needs no audited read, and any redaction rule withholds it.
+    """
+    raw_id = decode_id(Prefix.EVENT, event_id)
+    found = rows.find_tenant_event(session, administrator.tenant_id, raw_id)
+    is_webhook = orjson.loads(found.row.envelope)["producer"]["kind"] == "source"
+    if is_webhook and not load_redacted_paths(session, administrator):
+        with suppress(orjson.JSONDecodeError):
+            match orjson.loads(_load_payload(session, found) or b"null"):
+                case {"pull_request": {"html_url": str(url)}} if _WEB_URL.fullmatch(url):
+                    return url
+    return None
+
+
+_WEB_URL = re.compile(r"https?://[\w.:-]{1,100}/[\w./%~-]{1,500}", re.ASCII)
 
 
 def _load_payload(session: Session, found: rows.LocatedEvent) -> bytes | None:

@@ -33,6 +33,7 @@ from restante.reporting.conversations import load_thread
 from restante.reporting.event_detail import (
     EventContent,
     EventDetail,
+    find_pull_request_url,
     inspect_event,
     load_result,
     read_content,
@@ -181,6 +182,7 @@ def _render_event(
         confirming_cancel=confirming_cancel,
         event=event,
         labels=load_labels(session, admin, listed_ids + [item.event_id for item in chain]),
+        pull_request=find_pull_request_url(session, admin, event_id),
         result=result,
         keeps_result=keeps_result,
         timeline=timeline,

@@ -22,6 +22,7 @@ from restante.errors import ValidationFailed
 from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.questions import answering, listing
+from restante.reporting.event_detail import find_pull_request_url
 from restante.session import Session
 from restante.storage.ids import Prefix, decode_id
 from restante.storage.pagination import Page
@@ -164,11 +165,14 @@ def _render_question(
     proposal = None if content is None else content.proposed_text
     if proposal is None and content is not None and content.proposal is not None:
         proposal = format_json(content.proposal)
+    admin = current_user.admin
+    cause = listing.load_causes(session, admin, [question.public_id]).get(question.public_id)
     return render_form(
         "console/questions/question.html",
         error=error,
         question=question,
-        causes=listing.load_causes(session, current_user.admin, [question.public_id]),
+        cause=cause,
+        pull_request=cause and find_pull_request_url(session, admin, cause.public_id),
         proposals=proposals,
         edited_proposal=typed.get("proposal", proposal or ""),
         typed_fields=_read_fields(),

@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from blueprints.console.filters import markdown
 from tests.blueprints.console.inboxes.test_redaction import set_redacted_paths
 from tests.blueprints.console.support.browser import actions, signed_in
 from tests.blueprints.support.world import Caller, World
@@ -130,9 +129,3 @@ def test_result_is_audited_for_each_visit_and_once_for_all_polls(
     assert actions(world).count(("payload.read", "done")) == 1
     browser.get(path)
     assert actions(world).count(("payload.read", "done")) == 2
-
-
-def test_markdown_that_the_parser_would_shorten_stays_plain() -> None:
-    assert "<pre>" in markdown("```c++\na\n```")
-    for text in ("```sh last\na\n```", *(f"{m * n}last" for m in (">", "- ") for n in range(30))):
-        assert "last" in markdown(text).striptags()

@@ -98,14 +98,15 @@ def test_only_an_agents_unambiguous_approval_is_a_call() -> None:
         assert not parse_question(payload % b"", envelope | changed).call
 
 
-def test_result_is_shown_as_its_source_or_as_fields(
+def test_result_is_shown_as_markdown_or_as_fields(
     alice: Caller, approvals: Caller, person: Browser
 ) -> None:
     def read(result: Any) -> str:
         return open_panel(person, ask(alice, approvals, {"text": "Post?", "proposal": result})).text
 
     text = "\u26a0\ufe0f <!-- /merge --> [a](https://example.com/a) ![](https://example.com/b)"
-    assert read(text) == f"Post? Proposal {text}"
+    assert read(text) == f"Post? Proposal {text} Show exact text {text}"
+    assert read("**Fine**") == "Post? Proposal Fine Show exact text **Fine**"
     assert read("") == "Post? Proposal Value Empty text"
     assert read({"body": text, "notes": [{"line": 3}, []]}) == (
         f"Post? Proposal body {text} notes / 1 / line 3 notes / 2 Empty list"
