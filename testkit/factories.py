@@ -14,6 +14,7 @@ import orjson
 from sqlalchemy import insert, select, update
 
 from restante.accounts.clients import ClientStatus, set_status
+from restante.accounts.enrollment import add_client_secret
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Actor, ActorKind, AuditContext
 from restante.inbox import cancel, retention, timers
@@ -158,6 +159,7 @@ def _write_principal(session: Session, new_principal: Principal) -> None:
         ]
         connection.execute(insert(granted_scope), rows)
     if new_principal.kind is PrincipalKind.AGENT:
+        add_client_secret(session, new_principal.id)
         row = {
             "recipient_id": new_principal.id,
             "tenant_id": new_principal.tenant_id,

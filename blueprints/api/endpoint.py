@@ -52,7 +52,9 @@ from restante.errors import (
     RestanteError,
     ValidationFailed,
 )
+from restante.notifications.presence import Activity
 from restante.permissions.principal import ActionNotAllowed
+from restante.permissions.scopes import ScopeAction
 from restante.session import Session
 from restante.storage.group_commit import Operation, Postponed
 from restante.storage.transaction import MAX_ATTEMPTS
@@ -248,9 +250,10 @@ def _authorize(endpoint: Endpoint, call: ApiRequest) -> None:
 def _run_confirmed(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
     """Run the handler. If the caller was not as assumed, authorize it and run the handler again."""
     state, caller = app_state(), call.caller
+    activity = Activity.REQUEST
     for _ in range(MAX_ATTEMPTS):
         try:
-            return _run_handler(endpoint, call)
+            response = _run_handler(endpoint, call)
         except CallerChanged:
             state.authenticator.reload(caller)
         except (Overloaded, OutcomeUnknown):
@@ -258,9 +261,12 @@ def _run_confirmed(endpoint: Endpoint, call: ApiRequest) -> ApiResponse[Any]:
         except RestanteError:
             if not confirm_now(caller):
                 raise
+        else:
+            activity = Activity.CLAIM if ScopeAction.CLAIM in endpoint.access.scopes else activity
+            return response
         finally:
             if caller.confirmed and endpoint.access.own_agent_only:
-                state.presence.record(call.principal.id)
+                state.presence.record(call.principal.id, activity)
         _authorize(endpoint, call)
     raise Overloaded
 

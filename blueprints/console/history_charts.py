@@ -19,7 +19,6 @@ from blueprints.console.user import current_user
 from restante.accounts.clients import ClientStatus
 from restante.accounts.projects import load_projects
 from restante.lifecycle import Status
-from restante.reporting.alerts import is_offline
 from restante.reporting.inboxes import InboxOverview
 from restante.reporting.stats import series as time_series
 from restante.reporting.stats.counters import ActivityCounts
@@ -180,7 +179,7 @@ def find_obstacle(inbox: InboxOverview, now: datetime) -> str:
         return "Waiting out an outage"
     if agent.throttle.blocked_until(now):
         return "Agent throttled"
-    return "Agent offline" if is_offline(inbox, now) else ""
+    return "" if inbox.can_claim(now) or agent.answered_by_people else "Agent offline"
 
 
 def build_charts(points: Sequence[time_series.ChartPoint]) -> dict[str, Chart]:

@@ -43,11 +43,11 @@ from restante.inbox.publishing import requests
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.reachability import MAX_RECIPIENTS_WITH_REACHABILITY
 from restante.inbox.publishing.receipts import ReceiptQuery, watch_receipt
-from restante.inbox.publishing.receipts import get_receipt as load_receipt
 from restante.inbox.publishing.receipts import list_receipts as load_receipts
 from restante.inbox.waiting import NoOutcome
 from restante.lifecycle import CANCEL_REQUESTED
 from restante.permissions.scopes import ScopeAction, TenantScope
+from restante.reporting.waits import WaitReason, get_receipt_with_reason
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id, parse_id
@@ -232,6 +232,9 @@ class Receipt(ResponseModel):
         description="How far the event has progressed. `accepted` means that it is scheduled, "
         "and `available` means that the recipient has not claimed it yet."
     )
+    waiting_for: WaitReason | None = Field(
+        None, description="Why a scheduled or pending event waits. Lists do not have this field."
+    )
     attempts: int
     accepted_at: UtcTimestamp = Field(description="When the event was published.")
     available_at: UtcTimestamp = Field(
@@ -414,11 +417,11 @@ def get_receipt(
     session: Session, call: ApiRequest, event_id: str, query: fields.OutcomeQuery
 ) -> ApiResponse[Receipt]:
     """Return the receipt of one event, or keep waiting if the event has no outcome yet."""
-    load = watch_receipt if call.may_wait else load_receipt
+    load = watch_receipt if call.may_wait else get_receipt_with_reason
     receipt = load(session, call.principal, parse_id(Prefix.EVENT, event_id))
     if isinstance(receipt, NoOutcome):
         return ApiResponse.no_outcome(receipt.recheck_seconds)
-    return ApiResponse(receipt)
+    return ApiResponse({"waiting_for": None} | receipt)
 
 
 @router.post(

@@ -73,6 +73,7 @@ class Client:
     claims_in_hour: int
     claim_hour_ends_at: datetime | None
     last_seen_at: datetime | None
+    polled_at: datetime | None
 
     @property
     def throttle(self) -> Throttle:
@@ -85,7 +86,9 @@ class Client:
         return encode_id(self.kind.prefix, self.id)
 
 
-CLIENTS = RowLoader(Client, principal, last_seen_at=presence.c.last_seen_at)
+CLIENTS = RowLoader(
+    Client, principal, last_seen_at=presence.c.last_seen_at, polled_at=presence.c.polled_at
+)
 
 
 def list_clients(

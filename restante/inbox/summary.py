@@ -104,6 +104,12 @@ class InboxSummary(NamedTuple):
         """The end of the agent's hour if it has reached `max_claims_per_hour`, or else None."""
         return self.throttle.blocked_until(self.now)
 
+    @property
+    def allowance(self) -> int:
+        """How many more events the agent's limits let it claim."""
+        free = 0 if self.paused else self.max_in_flight - (self.in_flight or 0)
+        return self.throttle.cap(free, self.now)
+
     def claimable(self, taken: int = 0) -> int:
         """Return how many events are claimable after `taken` are claimed, up to `COUNT_CAP`."""
         if self.throttled_until is not None:
@@ -169,7 +175,11 @@ def refresh_summary(
 
 
 def refresh_summaries(
-    session: Session, queries: Sequence[SummaryQuery], *, nowait: bool = True
+    session: Session,
+    queries: Sequence[SummaryQuery],
+    *,
+    nowait: bool = True,
+    run_timers: bool = True,
 ) -> dict[bytes, InboxSummary]:
     """Do the work of `refresh_summary` by recipient id. Without due timers, it takes one query.
 
@@ -178,7 +188,7 @@ def refresh_summaries(
     recipient_ids = [query.recipient_id for query in queries]
     values: dict[str, Any] = {
         "recipients": recipient_ids,
-        "unchecked": list(recipient_ids),
+        "unchecked": list(recipient_ids) if run_timers else [],
         "counting": [query.recipient_id for query in queries if query.count_in_flight],
         "shift": clock_offset(session) // timedelta(microseconds=1),
     }

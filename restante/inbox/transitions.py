@@ -348,6 +348,8 @@ def _build_columns(change: Change, now: datetime) -> _UnsettledColumns:
     if trigger is Trigger.RELEASE:
         releases = 0 if change.not_before or change.outage else row.releases + 1
         return columns._replace(attempts=row.attempts - 1, releases=releases)
+    if trigger is Trigger.ANSWER:  # The agent is not to blame for the time until now.
+        return columns._replace(not_before=now)
     if trigger is Trigger.ASK:
         return columns._replace(attempts=row.attempts - 1, releases=0, asks=row.asks + 1)
     if trigger is Trigger.REVOKE:

@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import Callable, Collection
 from datetime import timedelta
+from enum import IntEnum
 from typing import Any
 
 from sqlalchemy import bindparam, case, func, update
@@ -26,24 +27,32 @@ SLEEP_GAP = timedelta(minutes=12)
 """An agent without a request for this long has slept. An idle one reopens its stream every 10 minutes."""
 
 
+class Activity(IntEnum):
+    """How an agent was seen. Each value implies the lower ones."""
+
+    STREAM = 0  # Its stream is open.
+    REQUEST = 1
+    CLAIM = 2  # A request to claim or settle has succeeded.
+
+
 class PresenceBuffer:
     """The agents that this process has seen but not yet written to the database."""
 
     def __init__(self, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._lock = threading.Lock()
-        self._seen: dict[bytes, bool] = {}
+        self._seen: dict[bytes, Activity] = {}
         self._written: dict[bytes, float] = {}
 
-    def record(self, recipient_id: bytes, *, is_request: bool = True) -> None:
-        """Record that the agent made a request, or only that its stream is open."""
+    def record(self, recipient_id: bytes, activity: Activity = Activity.REQUEST) -> None:
+        """Record that the agent was seen."""
         if is_self_test(recipient_id):
             return
         with self._lock:
-            self._seen[recipient_id] = is_request or self._seen.get(recipient_id, False)
+            self._seen[recipient_id] = max(activity, self._seen.get(recipient_id, activity))
 
-    def take(self) -> dict[bytes, bool]:
-        """Remove and return up to `MAX_ROWS` due agents, each with whether it made a request."""
+    def take(self) -> dict[bytes, Activity]:
+        """Remove and return up to `MAX_ROWS` due agents, each with its highest activity."""
         now = self._clock()
         with self._lock:
             self._written = {
@@ -56,20 +65,21 @@ class PresenceBuffer:
 
 
 def write_presence(
-    session: Session, recipient_ids: Collection[bytes], *, is_request: bool = True
+    session: Session, recipient_ids: Collection[bytes], activity: Activity = Activity.REQUEST
 ) -> None:
     """Advance `last_seen_at` of these agents to now. Their rows stay locked until the commit."""
     if not recipient_ids:
         return
     now = database_now(session)
-    statement = _UPDATE_REQUESTED if is_request else _UPDATE_LAST_SEEN
+    statement = _UPDATES[activity]
     values = {"recipients": sorted(recipient_ids), "now": now, "slept_by": now - SLEEP_GAP}
     if session.execute(statement, values).rowcount == len(recipient_ids):
         return
     tenants = find_tenant_ids(session, list(recipient_ids))
     rows = [
         {"recipient_id": recipient_id, "tenant_id": tenants[recipient_id], "last_seen_at": now}
-        | dict.fromkeys(("woke_at", "requested_at"), now if is_request else None)
+        | dict.fromkeys(("woke_at", "requested_at"), now if activity else None)
+        | {"polled_at": now if activity is Activity.CLAIM else None}
         for recipient_id in sorted(tenants)
     ]
     if rows:
@@ -101,11 +111,13 @@ _UPDATE = (
 )
 _LATEST = case((_LAST < _NOW, _NOW), else_=_LAST)
 _STAYED_AWAKE = presence.c.requested_at > bindparam("slept_by", type_=Instant)
-_UPDATE_LAST_SEEN = _UPDATE.values(last_seen_at=_LATEST)
-_UPDATE_REQUESTED = (
-    _UPDATE.ordered_values(  # In MySQL, an assignment sees the results of earlier ones.
-        ("last_seen_at", _LATEST),
-        ("woke_at", case((_STAYED_AWAKE, presence.c.woke_at), else_=_NOW)),
-        ("requested_at", _LATEST),
-    )
+_REQUESTED = (  # In MySQL, an assignment sees the results of earlier ones.
+    ("last_seen_at", _LATEST),
+    ("woke_at", case((_STAYED_AWAKE, presence.c.woke_at), else_=_NOW)),
+    ("requested_at", _LATEST),
 )
+_UPDATES = {
+    Activity.STREAM: _UPDATE.values(last_seen_at=_LATEST),
+    Activity.REQUEST: _UPDATE.ordered_values(*_REQUESTED),
+    Activity.CLAIM: _UPDATE.ordered_values(*_REQUESTED, ("polled_at", _LATEST)),
+}

@@ -58,6 +58,7 @@ MAX_LEAD_SECONDS: dict[Column[Any], Any] = {
     operator_session.c.seen_at: 0,
     operator_session.c.sudo_at: 0,
     presence.c.last_seen_at: 0,
+    presence.c.polled_at: 0,
     presence.c.requested_at: 0,
     presence.c.woke_at: 0,
     principal.c.claim_hour_ends_at: HOUR.total_seconds(),

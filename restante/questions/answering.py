@@ -23,7 +23,7 @@ from restante.audit.chain import record
 from restante.audit.entries import Action, AuditContext
 from restante.context import context
 from restante.errors import RestanteError, ValidationFailed
-from restante.inbox import locks, rows, timers, transitions
+from restante.inbox import locks, rows, timeline, timers, transitions
 from restante.inbox.answers import build_answered_by
 from restante.inbox.json_text import MAX_DEPTH, find_end
 from restante.inbox.kept_payloads import load_kept_payload
@@ -152,6 +152,7 @@ class Question:
     content: QuestionContent | None
     answer: RecordedAnswer | None
     answer_value: bytes | None
+    cancel_reason: str | None
 
     @property
     def answer_text(self) -> str | None:
@@ -185,6 +186,7 @@ def read_question(session: Session, person: Operator, event_id: bytes | None) ->
         content=None if payload in (None, b"null") else parse_question(payload, envelope),
         answer=recorded,
         answer_value=row.result.partition(b',"value":')[2][:-1] if recorded else None,
+        cancel_reason=timeline.load_cancel_reason(session, event.event_id),
     )
 
 

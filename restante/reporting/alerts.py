@@ -7,7 +7,7 @@ ending logins, a full disk, and inboxes that are nearly full, growing, stalled o
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import partial
 from itertools import islice
@@ -34,6 +34,7 @@ from restante.reporting import inboxes as inbox_reports
 from restante.reporting.stats.depths import InboxDepth, measure_tenant
 from restante.reporting.stats.samples import GLOBAL_SCOPE, Measure
 from restante.reporting.stats.snapshot import DepthSnapshot
+from restante.reporting.waits import Wait, WaitReason, list_waits
 from restante.schedules.manage import Schedule, list_self_paused
 from restante.session import Session
 from restante.sources.counts import RefusingSource, list_refusing_sources
@@ -43,6 +44,7 @@ from restante.storage.tables.accounts import principal
 from restante.storage.tables.inbox import agent_inbox, inbox_outage, lease_entry, timer_entry
 from restante.storage.tables.quarantine import event_failure
 from restante.storage.tables.stats import sample
+from restante.storage.types import not_null
 from restante.webhooks import callbacks
 from restante.webhooks.health import UnhealthyCallbacks, list_unhealthy
 
@@ -162,8 +164,8 @@ _REQUEUED_AFTER_EXPIRY = (
 )
 
 
-OFFLINE_WAIT = timedelta(hours=1)
-"""Being offline is normal. An offline agent needs attention once an event has waited this long."""
+LONG_WAIT = timedelta(hours=1)
+"""Being offline or busy is normal. An agent needs attention once an event has waited this long."""
 EXPIRY_WARNING = timedelta(hours=1)
 """An offline agent also needs attention if one of its events expires within this time."""
 MAX_INBOXES = 20
@@ -188,7 +190,8 @@ class Alerts:
             expire soon.
         first_expiry_at: When the first event in those inboxes expires, if that is soon.
         paused: Those with pending events whose agent is paused.
-        disabled: Those with pending events whose agent is disabled.
+        without_access: Those with pending events that their agent may not claim.
+        unclaimed: Those whose agent is connected, and has left an event unclaimed for an hour.
         nearly_full: The nearly full inboxes of the whole tenant.
         outages: The inboxes of the whole tenant with a long outage, longest first.
         stuck_events: The events that keep reporting an outage while others succeed.
@@ -214,7 +217,8 @@ class Alerts:
     away: Sequence[inbox_reports.InboxOverview]
     first_expiry_at: datetime | None
     paused: Sequence[inbox_reports.InboxOverview]
-    disabled: Sequence[inbox_reports.InboxOverview]
+    without_access: Sequence[inbox_reports.InboxOverview]
+    unclaimed: Sequence[inbox_reports.InboxOverview]
     nearly_full: Sequence[NearlyFullInbox]
     outages: Sequence[inbox_reports.InboxOverview]
     stuck_events: Sequence[StuckEvent]
@@ -264,7 +268,10 @@ def load_alerts(
     not_removed = [item for item in overviews if item.agent.status is not ClientStatus.REMOVED]
     waiting = [overview for overview in not_removed if overview.counts[Status.PENDING]]
     active = [item for item in waiting if item.agent.status is ClientStatus.ACTIVE]
-    offline = [item for item in active if not item.agent.paused and is_offline(item, now)]
+    held = partial(_narrow, waiting, list_waits(session, administrator.tenant_id, waiting))
+    claimable = held(WaitReason.AGENT)
+    overdue = [item for item in claimable if now - not_null(item.oldest_pending_at) >= LONG_WAIT]
+    offline = [item for item in claimable if not item.can_claim(now)]
     expiries = {item.agent.id: find_near_expiry(session, item.agent.id, now) for item in offline}
     review = partial(
         callbacks.list_for_review, session, administrator, limit=callbacks.COUNT_CAP + 1
@@ -276,11 +283,8 @@ def load_alerts(
         minor_causes=groups[len(causes) :],
         inboxes=overviews,
         covers_all_inboxes=len(ids) <= MAX_INBOXES,
-        away=[
-            item
-            for item in offline
-            if expiries[item.agent.id] or now - (item.oldest_pending_at or now) >= OFFLINE_WAIT
-        ],
+        away=[item for item in offline if expiries[item.agent.id] or item in overdue],
+        unclaimed=[item for item in overdue if item.can_claim(now)],
         first_expiry_at=min(filter(None, expiries.values()), default=None),
         nearly_full=_list_nearly_full(session, administrator.tenant_id, depths),
         outages=_list_long_outages(session, administrator.tenant_id, now),
@@ -290,7 +294,7 @@ def load_alerts(
         low_disk=find_low_disk(session.connection().engine),
         stalled=list_stalled_events(session, administrator, not_removed),
         paused=[item for item in active if item.agent.paused],
-        disabled=[item for item in waiting if item.agent.status is not ClientStatus.ACTIVE],
+        without_access=held(WaitReason.ACCESS),
         refusing_sources=list_refusing_sources(session, administrator, limit=MAX_PRODUCERS),
         paused_schedules=list_self_paused(session, administrator, limit=MAX_PRODUCERS),
         webhooks=list_unhealthy(session, administrator),
@@ -301,6 +305,20 @@ def load_alerts(
         to_approve=review(status=callbacks.Status.PENDING_APPROVAL).items if can_approve else (),
         depths=depths,
     )
+
+
+def _narrow(
+    inboxes: Sequence[inbox_reports.InboxOverview],
+    waits: Mapping[bytes, Sequence[Wait]],
+    reason: WaitReason,
+) -> list[inbox_reports.InboxOverview]:
+    """Return the inboxes in which events wait for a reason, each with the start of that wait."""
+    return [
+        replace(item, oldest_pending_at=wait.since)
+        for item in inboxes
+        for wait in waits[item.agent.id]
+        if wait.reason is reason
+    ]
 
 
 def _iter_overviews(
@@ -340,12 +358,6 @@ def find_near_expiry(session: Session, recipient_id: bytes, now: datetime) -> da
     )
     expiries = session.scalars(timers)
     return min((at for at in expiries if at is not None and at <= until), default=None)
-
-
-def is_offline(overview: inbox_reports.InboxOverview, now: datetime) -> bool:
-    """Return whether the agent has no stream, active webhook, recent request or outage."""
-    is_connected = overview.streams or overview.has_callback or overview.is_polling(now)
-    return not (is_connected or overview.outage or overview.agent.answered_by_people)
 
 
 GROWTH_PERIOD = timedelta(minutes=15)

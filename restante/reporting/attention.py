@@ -69,6 +69,12 @@ ALERT_KINDS: Mapping[str, AlertKind] = {
     "ended_login": AlertKind(
         "Login ended (log in again on the device)", lambda a: a.ended_logins, _identify_login
     ),
+    "access": AlertKind(
+        "May not claim its pending events",
+        lambda a: a.without_access,
+        _identify_agent,
+        Urgency.is_access_due,
+    ),
     "stopped_jobs": AlertKind("Redrive stopped", lambda a: a.stopped_jobs, _identify_without_name),
     "filling": AlertKind("Inbox almost full", lambda a: a.nearly_full, _identify_agent),
     "outages": AlertKind(
@@ -95,6 +101,12 @@ ALERT_KINDS: Mapping[str, AlertKind] = {
     ),
     "growing": AlertKind(
         "Agent falling behind", lambda a: a.growing, _identify_agent, Urgency.is_growth_due
+    ),
+    "unclaimed": AlertKind(
+        "Connected, but not claiming",
+        lambda a: a.unclaimed,
+        _identify_agent,
+        Urgency.is_unclaimed_due,
     ),
     "untaken": AlertKind(
         "Expired leases not reclaimed",
@@ -124,7 +136,6 @@ ALERT_KINDS: Mapping[str, AlertKind] = {
         "Outbound webhook pending approval", lambda a: a.to_approve, _identify_webhook
     ),
     "paused": AlertKind("Paused with pending events", lambda a: a.paused, _identify_agent),
-    "disabled": AlertKind("Disabled with pending events", lambda a: a.disabled, _identify_agent),
 }
 """All kinds, most severe first."""
 

@@ -16,7 +16,14 @@ from restante.inbox import indexes
 from restante.inbox.leasing.claim_id import claimed_by
 from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
 from restante.inbox.rows import join_content, select_by_pk
-from restante.lifecycle import FINAL_STATUSES, STATUS_BY_STATE, State, Status, effective_state
+from restante.lifecycle import (
+    FINAL_STATUSES,
+    STATUS_BY_STATE,
+    ClaimEnd,
+    State,
+    Status,
+    effective_state,
+)
 from restante.permissions.roles import Permission
 from restante.reporting.event_filter import EventKey
 from restante.reporting.inboxes import INBOX_COUNT_CAP
@@ -172,11 +179,6 @@ def list_leases(
     ]
 
 
-def count_delayed(session: Session, agent: Client) -> int:
-    """Count an inbox's events that wait for a retry, up to `INBOX_COUNT_CAP` + 1."""
-    return _count(session, _select_numbers(session, agent.id, State.DELAYED))
-
-
 def count_finished(session: Session, agent: Client) -> dict[Status, int]:
     """Count an inbox's finished events that are not archived yet, by status.
 
@@ -219,6 +221,10 @@ def _find_numbers(session: Session, states: Sequence[State], page: _Range) -> Se
     """Return the sequence numbers of the next events in these states."""
     query = _select_numbers(session, page.recipient_id, *states)
     number = query.selected_columns.sequence_number
+    if states == [State.DELAYED]:  # Leave out the events that wait for an answer.
+        ended_by = select_by_pk(agent_inbox.c.claim_ended_by)
+        ended_by = ended_by.filter_by(recipient_id=page.recipient_id, sequence_number=number)
+        query = query.where(ended_by.scalar_subquery() != ClaimEnd.ASKED)
     if page.after is not None:
         query = query.where(page.follows(number, page.after))
     return session.scalars(page.read(query, number)).all()

@@ -66,7 +66,7 @@ from restante.storage.tables.webhooks import callback
 
 INBOX_COUNT_CAP = 10_000
 ONLINE_WINDOW = timedelta(seconds=90)
-"""The console shows an agent as polling for this long after a request, and then as offline.
+"""The console shows an agent as polling for this long after a claim, and then as offline.
 
 The API's reachability waits longer, because it also decides where work is routed.
 """
@@ -102,8 +102,8 @@ class InboxOverview:
     outage: Outage | None
 
     def is_polling(self, now: datetime) -> bool:
-        """Return whether the agent has made a request within `ONLINE_WINDOW`."""
-        seen_at = self.agent.last_seen_at
+        """Return whether the agent has claimed or settled within `ONLINE_WINDOW`."""
+        seen_at = self.agent.polled_at
         return seen_at is not None and now - seen_at < ONLINE_WINDOW
 
     def can_claim(self, now: datetime) -> bool:
@@ -233,7 +233,7 @@ def _is_in_category(
 
 
 def _is_away(now: datetime) -> ColumnElement[bool]:
-    since = presence.c.last_seen_at
+    since = presence.c.polled_at
     unseen = or_(since.is_(None), since <= now - ONLINE_WINDOW)
     streams = _select_streams(principal.c.principal_id, now - NODE_TIMEOUT)
     connected = or_(streams.exists(), has_active_callback(principal.c.principal_id))

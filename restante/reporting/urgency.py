@@ -10,16 +10,17 @@ from datetime import datetime, timedelta
 
 from sqlalchemy import select
 
+from restante.accounts.clients import ClientStatus
 from restante.accounts.operators import Administrator
 from restante.coordination.assignments import AssignmentState
 from restante.inbox.failures import LEASE_EXPIRED
 from restante.inbox.outages import LONG_OUTAGE
 from restante.inbox.stuck_events import StuckEvent
-from restante.lifecycle import ENDED_STATES
+from restante.lifecycle import ENDED_STATES, Status
 from restante.quarantine.causes import FailureCause
 from restante.quarantine.listing import select_failures
 from restante.quarantine.selection import FailureFilter
-from restante.reporting.alerts import GROWTH_PERIOD, SCAN_LIMIT, find_near_expiry
+from restante.reporting.alerts import GROWTH_PERIOD, LONG_WAIT, SCAN_LIMIT, find_near_expiry
 from restante.reporting.inboxes import InboxOverview
 from restante.session import Session
 from restante.storage.clock import database_now
@@ -48,6 +49,16 @@ class Urgency:
         if self._now - (inbox.oldest_pending_at or self._now) >= MAX_WAIT:
             return True
         return find_near_expiry(self._session, inbox.agent.id, self._now) is not None
+
+    def is_access_due(self, inbox: InboxOverview) -> bool:
+        """Return whether an agent is disabled, or has had the time to be set up."""
+        waited = self._now - not_null(inbox.oldest_pending_at)
+        return inbox.agent.status is ClientStatus.DISABLED or waited >= LONG_WAIT
+
+    def is_unclaimed_due(self, inbox: InboxOverview) -> bool:
+        """Return whether an agent is idle, although an event has waited while it was awake."""
+        woke_at, requested_at = self._load_awake_period(inbox.agent.id)
+        return not inbox.counts[Status.CLAIMED] and requested_at - woke_at >= LONG_WAIT
 
     def is_growth_due(self, inbox: InboxOverview) -> bool:
         """Return whether an inbox grew while its agent was awake."""

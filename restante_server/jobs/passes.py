@@ -170,9 +170,9 @@ def sweep_streams(job: Job, streams: OpenStreams) -> JobResult:
 def save_presence(job: Job, presence: PresenceBuffer) -> JobResult:
     """Write the last-seen time of the agents that this process has seen since the last pass."""
     seen = presence.take()
-    for is_request in set(seen.values()):
-        agent_ids = [agent_id for agent_id in seen if seen[agent_id] == is_request]
-        job.database.run(partial(write_presence, recipient_ids=agent_ids, is_request=is_request))
+    for activity in set(seen.values()):
+        agent_ids = [agent_id for agent_id in seen if seen[agent_id] == activity]
+        job.database.run(partial(write_presence, recipient_ids=agent_ids, activity=activity))
     return {"seen": len(seen)}
 
 

@@ -16,7 +16,7 @@ from sqlalchemy.exc import SQLAlchemyError
 from restante.auth.authenticator import reauthorize_streams
 from restante.errors import RestanteError
 from restante.notifications import registry
-from restante.notifications.presence import PresenceBuffer
+from restante.notifications.presence import Activity, PresenceBuffer
 from restante.storage.ids import new_id
 from restante.storage.transaction import Database
 from restante_server.jobs.base import Job, JobResult
@@ -89,7 +89,7 @@ class AgentHeartbeatJob(Job):
             if project_ids != stream.project_ids:  # Events may wait in a newly granted project.
                 stream.project_ids = project_ids
                 stream.request_recheck()
-            self._presence.record(stream.recipient_id, is_request=False)
+            self._presence.record(stream.recipient_id, Activity.STREAM)
             self._beat_and_reschedule(stream)
         return revoked
 

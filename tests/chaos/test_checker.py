@@ -164,7 +164,34 @@ def test_ambiguous_call_may_or_may_not_have_taken_effect() -> None:
     assert broken({"a2": replace(HISTORY["a2"], status=503, told={})}, {}) == set()
 
 
+def check_question(claimed_at: float = 7, **answer: str) -> set[str]:
+    """Let `e2` ask `e3`, which is acknowledged at 6 s, and claim `e2` again with this answer."""
+    asked = {
+        "event_id": "e2",
+        "generation": 1,
+        "ask": {"correlation_id": "n3", "recipients": ["a"]},
+    }
+    again = claim(claimed_at, 2, 2, fence=3)
+    again.told["events"][0]["answer"] = answer
+    history: dict[str, Call | None] = {
+        "a2": call("release", 3.5, 200, asked, {"question_id": "e3"}),
+        "c3": claim(5.5, 3, fence=1),
+        "a3": ack(6, 3),
+        "c2 again": again,
+        "a2 again": ack(claimed_at + 0.5, 2, 2),
+    }
+    return broken(history, {2: row(2, generation=2), 3: row(3, key=None)}, 3)
+
+
+def test_claim_after_a_question_needs_its_true_answer() -> None:
+    assert check_question(event_id="e3", status="completed") == set()
+    assert check_question(4, event_id="e3", status="completed") == {"answers_match_questions"}
+    assert check_question(event_id="e3", status="expired") == {"answers_match_questions"}
+    assert check_question(event_id="e1", status="completed") == {"answers_match_questions"}
+
+
 WRONG: dict[str, Callable[[], set[str]]] = {
+    "answers_match_questions": check_question,
     "nothing_lost": lambda: broken({}, {2: None}, 1),
     "entries_match_rows": lambda: broken({}, {}, wrong_entries=("An entry is missing.",)),
     "publish_atomic": lambda: broken({"p2": None}, {}),

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import closing
+from functools import partial
 from typing import Any
 from unittest.mock import patch
 
@@ -25,7 +27,7 @@ from restante.errors import StaleClaim
 from restante.inbox.cancel import cancel
 from restante.inbox.failures import Failure
 from restante.inbox.leasing.ask import ask_and_wait
-from restante.inbox.leasing.claim import ClaimOptions
+from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.exchange import ExchangeRequest, settle_and_claim
 from restante.inbox.leasing.resume import ClaimRuns, report_overdue_quarantines, resume_claim
@@ -39,6 +41,7 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import TenantScope
 from restante.quarantine.jobs import TriageAction, TriageRequest, start_job
 from restante.quarantine.waiting_events import WaitingFilter
+from restante.reporting.waits import get_receipt_with_reason
 from restante.session import Session
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
@@ -268,6 +271,29 @@ class Driver:
             "page": [(e["sequence_number"], e["status"]) for e in map(orjson.loads, page.events)],
             **{name: stats[name] for name in counts},
         }
+
+    def explain(self, agent: str) -> dict[str, str]:
+        """Read the receipts of an inbox, and check them against a claim that is rolled back."""
+        self.run_timers(agent)
+        stored, _ = self.database.run(self.load_events)
+        reasons = {
+            name: self._run(get_receipt_with_reason, self.tenant.service, row.event_id)[
+                "waiting_for"
+            ]
+            for name, row in stored.items()
+            if row.recipient_id == self.ids[agent]
+        }
+        free = {name for name, reason in reasons.items() if reason == "agent"}
+        with closing(self.database.new_session()) as session:
+            take = partial(
+                claim, session, self.agents[agent], self._build_options(Claim(), limit=100)
+            )
+            taken = {self._get_name(orjson.loads(event)["event_id"]) for event in take().events}
+            has_reached_limit = bool(taken and take().reason)
+        assert taken == free or (taken < free and has_reached_limit), (
+            f"A claim took {taken} of {free}."
+        )
+        return {name: reason for name, reason in reasons.items() if reason}
 
     def pass_time(self, seconds: int) -> None:
         pass_time(self.database, seconds)

@@ -207,6 +207,10 @@ def read(choose: Chooser) -> Call:
     return choose.pick("read", "read_state"), choose.owner(*ACTIVE, "quarantined")
 
 
+def explain(choose: Chooser) -> Call:
+    return "explain", choose.owner(*ACTIVE)
+
+
 def pass_time(choose: Chooser) -> Call:
     return "pass_time", TICK * choose.pick(1, 1, 2)
 
@@ -328,6 +332,7 @@ ALWAYS: Weights = {
     pass_time: 1,
     run_timers: 1,
     read: 1,
+    explain: 2,
 }
 FEATURES: dict[str, Weights] = {
     "agents": {},

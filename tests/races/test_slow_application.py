@@ -35,7 +35,7 @@ from testkit.entries import find_wrong_entries
 from testkit.factories import AgentInbox, Tenant, pass_time
 from testkit.waiting import wait_until
 from tests.races.players import TIMEOUT_SECONDS, Player
-from tests.races.verbs import acking, later, publishing
+from tests.races.verbs import acking, asking, later, publishing
 from tests.restante.schedules.helpers import START, add_schedule, set_clock
 from tests.support.groups import exchange_request, publish_request, run_group
 
@@ -217,3 +217,17 @@ def test_job_serves_other_inboxes_while_it_waits_for_a_locked_one(
     publisher.commit()
     wait_until(lambda: inbox.inbox_row().head == 2, "the event to arrive without another pass")
     job.stop()
+
+
+def test_superseding_cancels_a_question_that_is_newer_than_the_snapshot(
+    application: Session, inbox: AgentInbox
+) -> None:
+    inbox.publish(supersedes_key="s")
+    expert = inbox.tenant.agent()
+    application.execute(text("SELECT COUNT(*) FROM restante_agent_inbox"))
+    question_id = inbox.run(asking(inbox, inbox.take_one(), expert, ordering_key="k"))
+    successor = expert.publish(ordering_key="k")
+    publish_in(application, inbox, supersedes_key="s")
+    application.commit()
+    assert expert.state(question_id) is State.CANCELLED
+    assert expert.take_one().id == successor.event_id

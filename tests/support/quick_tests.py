@@ -44,7 +44,7 @@ BY_PACKAGE = {
     "blueprints/api": "limits long_poll signed_requests",
     "blueprints/console": "all_pages filters flask_extensions",
     "blueprints/console/access": "scopes",
-    "blueprints/console/inboxes": "list leases",
+    "blueprints/console/inboxes": "list leases waits",
     "blueprints/console/login": "sessions sign_in oidc_tokens",
     "blueprints/console/onboarding": "checklist connect",
     "blueprints/console/publishing": "schedules",

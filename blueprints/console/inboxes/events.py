@@ -42,6 +42,8 @@ from restante.reporting.event_detail import (
 from restante.reporting.event_labels import load_labels
 from restante.reporting.event_questions import list_questions
 from restante.reporting.inboxes import read_inbox
+from restante.reporting.wait_details import load_details
+from restante.reporting.waits import find_wait
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.storage.ids import Prefix, decode_id
@@ -164,6 +166,8 @@ def _render_event(
     if shows_result and not (content or keeps_result):
         result = load_result(session, admin, raw_id)
         audit([event.event_id], reason="result", once=is_background_request())
+    is_waiting = event.status in (Status.SCHEDULED, Status.PENDING)
+    wait = find_wait(session, admin.tenant_id, raw_id) if raw_id and is_waiting else None
     timeline = build_timeline(event, questions, database_now(session))
     listed_ids = [event.event_id, *(item.event.event_id for item in thread)]
     ids: list[str | None] = [event.recipient_id, *(item.recipient_id for item in thread)]
@@ -186,9 +190,8 @@ def _render_event(
         result=result,
         keeps_result=keeps_result,
         timeline=timeline,
-        outage=read_inbox(session, admin, event.recipient_id).outage
-        if event.status is Status.PENDING
-        else None,
+        wait=wait and load_details(session, admin.tenant_id, wait),
+        inbox=wait and read_inbox(session, admin, event.recipient_id),
         corrected_by=find_replacement(event),
         chain=chain,
         more_of_chain=len(chain) == MAX_CHAIN_EVENTS,

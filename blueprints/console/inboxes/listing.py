@@ -27,6 +27,8 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.roles import Permission
 from restante.reporting import inbox_events, inboxes
 from restante.reporting.event_labels import load_labels
+from restante.reporting.wait_details import load_details
+from restante.reporting.waits import list_waits
 from restante.session import Session
 from restante.storage.pagination import Page
 
@@ -60,6 +62,7 @@ def index(session: Session) -> ResponseReturnValue:
     return render_template(
         "console/inboxes/list.html",
         inboxes=page.items,
+        waits=list_waits(session, current_user.admin.tenant_id, page.items),
         page_token=page.next_token,
         query=query,
         columns=COLUMNS,
@@ -92,6 +95,7 @@ def show(session: Session, agent_id: str) -> Response:
         newest_first=order == "newest",
         only_delayed=retrying,
     )
+    waits = list_waits(session, admin.tenant_id, [inbox])[inbox.agent.id]
     event_ids = [row.event_id for row in rows]
     return render_agent_page(
         session,
@@ -108,7 +112,7 @@ def show(session: Session, agent_id: str) -> Response:
         page_token=token,
         retrying=retrying,
         retried=parse_count(request.args.get("retried", "")),
-        delayed=inbox_events.count_delayed(session, inbox.agent),
+        waits=[load_details(session, admin.tenant_id, wait) for wait in waits],
         failures=load_failed_claims(session, inbox.agent, event_ids) if retrying else {},
     )
 
@@ -161,6 +165,7 @@ class Column(NamedTuple):
 COLUMNS = (
     Column("Agent", inboxes.InboxSort.NAME, is_number=False),
     Column("Status", is_number=False),
+    Column("Waiting for", is_number=False),
     Column("Pending", inboxes.InboxSort.PENDING, descending=True),
     Column("Oldest pending", inboxes.InboxSort.OLDEST, descending=True),
     Column("In progress", inboxes.InboxSort.CLAIMED, descending=True),

@@ -9,7 +9,6 @@ from datetime import datetime, timedelta
 from itertools import groupby, pairwise
 from typing import Any
 
-from blueprints.console.filters import age
 from restante.lifecycle import Status
 from restante.reporting.event_detail import EventDetail
 from restante.reporting.event_questions import AskedQuestion
@@ -22,6 +21,7 @@ _ICON_AND_TITLE = {
     "resumed": ("lease", "Resumed after its lease expired, without using an attempt"),
     "attempt_returned": ("back", "Attempt returned, because the worker came back"),
     "released": ("failed", "Released"),
+    "asked": ("questions", "Question asked"),
     "outage": ("paused", "Released during an outage, without using an attempt"),
     "lease_released": ("back", "Lease released"),
     "delivered_early": ("scheduled", "Delivered early"),
@@ -34,6 +34,11 @@ _ICON_AND_TITLE = {
     "expired": ("expired", "Expired"),
     "republished": ("back", "Republished"),
     "erased": ("cancelled", "Erased"),
+}
+_CURRENT_STATES = {
+    Status.QUARANTINED: "Waiting to be redriven or discarded",
+    Status.CLAIMED: "In progress",
+    **dict.fromkeys((Status.PENDING, Status.SCHEDULED), "Waiting"),  # The page adds the reason.
 }
 _DECISIONS = {"accept": "Accepted", "edit": "Edited and accepted", "decline": "Declined"}
 QUARANTINE_REASONS = {
@@ -79,9 +84,11 @@ def build_timeline(
     event: EventDetail, questions: Sequence[AskedQuestion], now: datetime
 ) -> list[TimelineEntry]:
     """Return the event's timeline, oldest first. An unsettled event ends with its current state."""
-    entries = [*_build_entries(event), *_build_question_entries(questions)]
+    described = {question.event.event_id for question in questions}
+    entries = [entry for entry in _build_entries(event) if entry.link not in described]
+    entries += _build_question_entries(questions)
     entries.sort(key=lambda entry: entry.at or now)
-    if state := _describe_current_state(event, now):
+    if state := _CURRENT_STATES.get(event.status):
         entries.append(TimelineEntry(icon="now", title=state, at=None))
     gaps = [None, *((b.at or now) - (a.at or now) for a, b in pairwise(entries))]
     timed = [replace(entry, gap=gap) for entry, gap in zip(entries, gaps, strict=True)]
@@ -160,8 +167,8 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
             at=datetime.fromisoformat(step["at"].removesuffix("Z")),
             generation=(step["generation"] or None) if event.first_claimed_at else None,
             actor=step.get("actor") or step["consumer"],
-            quoted=reason,
-            link=corrected[1] if corrected and step["kind"] == "discarded" else None,
+            quoted=None if step["kind"] == "asked" else reason,
+            link={"asked": reason, "discarded": corrected and corrected[1]}.get(step["kind"]),
         )
     if event.status is Status.COMPLETED and event.finished_at is not None:
         person = event.answered_by["email"] if event.answered_by else None
@@ -194,18 +201,3 @@ def _build_question_entries(questions: Sequence[AskedQuestion]) -> Iterator[Time
             yield TimelineEntry(
                 icon="account", title=title, at=at, actor=answer.email, quoted=reply
             )
-
-
-def _describe_current_state(event: EventDetail, now: datetime) -> str | None:
-    match event.status:
-        case Status.QUARANTINED:
-            return "Waiting to be redriven or discarded"
-        case Status.PENDING if event.not_before and event.not_before > now:
-            return f"Waiting for a retry in {age(event.not_before - now)}"
-        case Status.PENDING:
-            return "Waiting for the agent"
-        case Status.CLAIMED:
-            return "In progress"
-        case Status.SCHEDULED:
-            return "Waiting for the scheduled time"
-    return None

@@ -128,9 +128,7 @@ class _Inbox:
     @property
     def allowance(self) -> int:
         """How many more events the agent's limits let it claim."""
-        summary = self.summary
-        free = 0 if summary.paused else summary.max_in_flight - (summary.in_flight or 0)
-        return summary.throttle.cap(free, summary.now) - self.taken
+        return self.summary.allowance - self.taken
 
     @property
     def has_events_to_take(self) -> bool:

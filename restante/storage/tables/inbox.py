@@ -57,7 +57,7 @@ agent_inbox = types.define_table(
     # claim_generation.
     Column("fence_base", BigInteger, nullable=True),
     Column("available_at", types.Instant, nullable=False),
-    # The end of the delay after a release or a failed attempt.
+    # The end of the delay after a release, a failed attempt or a question.
     Column("not_before", types.Instant, nullable=True),
     Column("expires_at", types.Instant, nullable=True),
     # The event's next timer: the end of its lease, the end of its delay, or its expiry.
@@ -340,6 +340,8 @@ presence = types.define_table(
     # last_seen_at, because the stream of a sleeping machine can look open for minutes.
     Column("woke_at", types.Instant, nullable=True),
     Column("requested_at", types.Instant, nullable=True),
+    # Its last request to claim or settle.
+    Column("polled_at", types.Instant, nullable=True),
 )
 
 # The outage that an agent has reported, until it next completes an event.

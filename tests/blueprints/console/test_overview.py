@@ -10,7 +10,7 @@ import pytest
 from sqlalchemy import update
 
 from restante.permissions.roles import Role
-from restante.reporting.alerts import GROWTH_PERIOD, MIN_GROWTH, OFFLINE_WAIT
+from restante.reporting.alerts import GROWTH_PERIOD, LONG_WAIT, MIN_GROWTH
 from restante.storage.clock import database_now
 from restante.storage.tables.accounts import principal
 from tests.blueprints.admin.test_quarantine import quarantine_events
@@ -52,7 +52,7 @@ def test_alerts_are_ordered_by_severity_with_working_links(
     for _ in range(2):
         bob.publish(alice)
     alice.publish(bob)
-    world.pass_time(OFFLINE_WAIT.total_seconds())
+    world.pass_time(LONG_WAIT.total_seconds())
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get(f"/inboxes/{bob.id}")
     browser.send(f"/inboxes/{bob.id}/pause")
@@ -208,7 +208,7 @@ def test_truncated_alert_list_links_to_all_alerts(
     monkeypatch.setattr("blueprints.console.overview.MAX_ALERTS", 2)
     quarantine_events(alice, bob, "x", "y")
     bob.publish(alice)
-    world.pass_time(OFFLINE_WAIT.total_seconds())
+    world.pass_time(LONG_WAIT.total_seconds())
     browser = signed_in(world)
     browser.get("/overview?range=6h")
     worst = alert_titles(browser)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from restante.permissions.roles import Role
-from restante.reporting.alerts import OFFLINE_WAIT
+from restante.reporting.alerts import LONG_WAIT
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.test_overview import alert_titles, figures
 from tests.blueprints.support.world import Caller, World
@@ -31,7 +31,7 @@ def test_events_of_removed_agents_raise_no_alerts(world: World, alice: Caller, b
     alice.publish(bob)
     alice.publish(bob)
     bob.claim(limit=1, lease_seconds=30)
-    world.pass_time(OFFLINE_WAIT.total_seconds())
+    world.pass_time(LONG_WAIT.total_seconds())
     browser = signed_in(world, role=Role.TENANT_ADMIN)
     browser.get("/overview")
     assert alert_titles(browser) == [

@@ -78,6 +78,7 @@ class Event:
     question: Event | None = None
     asked: dict[int, str] = field(default_factory=dict)
     asks: int = 0
+    gap: int = 0
     answer: tuple[str, str] | None = None
 
 
@@ -89,6 +90,12 @@ class Key:
     positions: list[int] = field(default_factory=list)
     completed: int = 0
 
+    def promote(self, event: Event | None) -> None:
+        """Make an event the head, and count the positions between it and the last completed one."""
+        self.head = event
+        if event:
+            event.gap = max(0, event.position - self.completed - 1)
+
 
 @dataclass
 class Agent:
@@ -98,7 +105,6 @@ class Agent:
     oldest_cursor: int = 0
     skipped: int = 0
     removed: bool = False
-    paused: bool = False
     max_pending: int | None = None
     max_in_flight: int | None = None
     max_claims_per_hour: int | None = None
@@ -159,7 +165,8 @@ class Events:
             if not event.key.positions:
                 event.key.completed = agent.skipped
             event.key.positions.append(event.position)
-            event.key.head = event.key.head or event
+            if not event.key.head:
+                event.key.promote(event)
 
     def append_follow_ups(self, order: Iterable[str]) -> None:
         """Append a request's reports and rerouted work. The server may choose their order."""
@@ -179,7 +186,7 @@ class Events:
         holds_key = status == "quarantined" and self.on_quarantine == "hold"
         if event.key and event.key.head is event and not holds_key:
             waiting = [other for other in self.find("pending") if other.key is event.key]
-            event.key.head = min(waiting, key=lambda other: other.sequence, default=None)
+            event.key.promote(min(waiting, key=lambda other: other.sequence, default=None))
         self._announce(event)
 
     def report_quarantine(self, event: Event) -> None:

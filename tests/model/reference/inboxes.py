@@ -116,8 +116,6 @@ class Inboxes(Events):
         """Return why an agent can claim nothing."""
         agent, claimed = self.agents[name], self.find("claimed", agent=name)
         limits = {
-            "access": agent.removed,
-            "paused": agent.paused,
             "throttled": self._get_allowance(name) <= 0,
             "in_flight": len(claimed) >= (agent.max_in_flight or UNLIMITED),
         }
@@ -249,9 +247,8 @@ def in_claim_order(events: Sequence[Event], projects: Sequence[str]) -> list[Eve
 
 
 def _describe_lease(event: Event) -> Claimed:
-    gap = max(0, event.position - event.key.completed - 1) if event.key else 0
     answer = event.answer and (*event.answer, not event.asks)
-    return Claimed(event.name, event.generation, event.attempts, event.position, gap, answer)
+    return Claimed(event.name, event.generation, event.attempts, event.position, event.gap, answer)
 
 
 def _is_at_risk(event: Event) -> bool:

@@ -34,8 +34,8 @@ class Model(Coordination):
         self.changed.append(event)
         if self.has_passed(event.expires):
             event.expires = None
-        if event.key:
-            event.key.head = event.key.head or event
+        if event.key and event.key.head in (None, event):
+            event.key.promote(event)
 
     def amend(self, name: str, mode: str, label: str) -> None:
         original = self._get_quarantined(name)
@@ -49,7 +49,7 @@ class Model(Coordination):
         copy.expires = None if self.has_passed(original.expires) else original.expires
         if original.key and original.key.head is original:
             copy.key, copy.position = original.key, original.position
-            copy.key.head = copy
+            copy.key.promote(copy)
         self.append(copy)
         self.end(original, "cancelled")
 

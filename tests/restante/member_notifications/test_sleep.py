@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from restante.notifications.presence import write_presence
+from restante.notifications.presence import Activity, write_presence
 from restante.storage.clock import database_now
 from testkit.factories import pass_time
 from tests.restante.member_notifications.test_notifier import ONE_ALERT, ONE_QUESTION, Team
@@ -27,8 +27,8 @@ def wait(team: Team, seconds: float) -> None:
     team.run(2, seconds=10)
 
 
-def see_agent(team: Team, *, is_request: bool = True) -> None:
-    team.database.run(lambda s: write_presence(s, [team.worker.id], is_request=is_request))
+def see_agent(team: Team, activity: Activity = Activity.CLAIM) -> None:
+    team.database.run(lambda s: write_presence(s, [team.worker.id], activity))
 
 
 def stay_awake(team: Team) -> None:
@@ -46,7 +46,7 @@ def test_night_of_dark_wakes_sends_only_the_question(team: Team, max_attempts: i
     for _ in range(16):  # Every wake is too short to resume the event, and leaves a stream open.
         see_agent(team)
         wait(team, 540)
-        see_agent(team, is_request=False)
+        see_agent(team, Activity.STREAM)
         wait(team, 360)
     assert team.receiver.titles == [ONE_QUESTION]
     wait(team, 21 * HOUR)

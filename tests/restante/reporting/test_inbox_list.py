@@ -13,7 +13,7 @@ from restante.permissions.roles import Role
 from restante.quarantine.jobs import list_jobs
 from restante.quarantine.listing import count_quarantined
 from restante.reporting import inboxes
-from restante.reporting.alerts import OFFLINE_WAIT, load_alerts
+from restante.reporting.alerts import LONG_WAIT, load_alerts
 from restante.reporting.conversations import load_thread
 from restante.reporting.event_detail import inspect_event, read_payload
 from restante.reporting.inbox_events import (
@@ -151,7 +151,7 @@ def test_alerts_cover_the_inboxes_with_unfinished_events(inbox: AgentInbox) -> N
     paused, idle = inbox.tenant.agent(), inbox.tenant.agent()
     paused.publish()
     paused.set_limits(paused=True)
-    pass_time(inbox.database, OFFLINE_WAIT.total_seconds())
+    pass_time(inbox.database, LONG_WAIT.total_seconds())
     who = operator(inbox.tenant.id)
     found = inbox.run(lambda s: load_alerts(s, who))
     assert [group.count for group in found.causes] == [2]

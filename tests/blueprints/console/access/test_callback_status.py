@@ -51,6 +51,6 @@ def test_agent_with_active_callback_is_not_shown_as_away(
     assert setup.admin.page.one("h1").text.split() == ["classifier", "Webhook"]
     setup.admin.get("/inboxes?state=away")
     assert "classifier" not in setup.admin.page.one("main").text
-    monkeypatch.setattr("restante.reporting.alerts.OFFLINE_WAIT", timedelta(0))
+    monkeypatch.setattr("restante.reporting.alerts.LONG_WAIT", timedelta(0))
     setup.admin.get("/overview")
     assert "is offline and has pending events" not in setup.admin.page.text

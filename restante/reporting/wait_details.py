@@ -1,0 +1,78 @@
+"""Load what the console adds to the reason for a wait."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from sqlalchemy import select
+
+from restante.accounts.clients import Client, load_agent
+from restante.accounts.grants import get_grants
+from restante.accounts.projects import load_projects
+from restante.inbox import failures, rows
+from restante.inbox.page_size import CONTENT_COLUMNS
+from restante.permissions.scopes import ProjectScope, ScopeAction
+from restante.questions.answerers import list_answerers
+from restante.reporting.event_detail import EventSummary, summarize_event
+from restante.reporting.waits import Wait, WaitReason
+from restante.session import Session
+from restante.storage.clock import format_timestamp
+from restante.storage.tables.inbox import agent_inbox, ordering_key
+
+
+@dataclass(slots=True)
+class WaitDetails:
+    """The cause of the wait of a group's first event. Each reason sets only what it needs.
+
+    Attributes:
+        other: The question, or the head of the ordering key.
+        asked: The inbox that has the question.
+        answerers: The email addresses of the members who can answer it.
+        error: The failure of the last claim, as the API shows it.
+        is_granted: The agent may claim in `project`, so only a credential is missing.
+    """
+
+    wait: Wait
+    other: EventSummary | None = None
+    asked: Client | None = None
+    answerers: Sequence[str] = ()
+    error: Mapping[str, Any] | None = None
+    project: str = ""
+    is_granted: bool = False
+
+
+def load_details(session: Session, tenant_id: bytes, wait: Wait) -> WaitDetails:
+    """Return the details of a wait in one of the tenant's inboxes."""
+    details, event, agent = WaitDetails(wait), wait.first, wait.facts.agent
+    match wait.reason:
+        case WaitReason.ANSWER:
+            question = rows.find_event(session, event.question_id, without=CONTENT_COLUMNS)
+            details.other = summarize_event(question, wait.facts.summary.now)
+            details.asked = load_agent(session, tenant_id, question.recipient_id)
+        case WaitReason.PERSON:
+            details.asked = agent
+        case WaitReason.RETRY:
+            error = failures.load_last_failure(session, event.event_id).error
+            if error and error["at"] >= format_timestamp(event.claimed_at):
+                details.error = error
+        case WaitReason.ORDERING_KEY if head_id := _find_head(session, event):
+            head = rows.find_event(session, head_id, without=CONTENT_COLUMNS)
+            details.other = summarize_event(head, wait.facts.summary.now)
+        case WaitReason.ACCESS:
+            projects = load_projects(session, tenant_id).values()
+            details.project = next(p.slug for p in projects if p.id == event.project_id)
+            needed = {ProjectScope(slug, ScopeAction.CLAIM) for slug in (details.project, "*")}
+            details.is_granted = not needed.isdisjoint(get_grants(session, agent.id))
+    if details.asked:
+        details.answerers = list_answerers(session, details.asked)
+    return details
+
+
+def _find_head(session: Session, event: Any) -> bytes | None:
+    head = select(ordering_key.c.head_sequence).filter_by(
+        recipient_id=event.recipient_id, project_id=event.project_id, key_hash=event.key_hash
+    )
+    query = select(agent_inbox.c.event_id).filter_by(recipient_id=event.recipient_id)
+    return session.scalar(query.filter_by(sequence_number=head.scalar_subquery()))

@@ -1,0 +1,231 @@
+"""Say why a scheduled or pending event waits: its `waiting_for`.
+
+`decide_reason` is the only place that decides. It reads the event's state and the inbox's summary,
+as a claim does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from enum import StrEnum, auto
+from typing import Any
+
+from sqlalchemy import bindparam, case, func, select
+
+from restante.accounts.clients import Client, ClientStatus, load_agent
+from restante.auth.access import find_claimable_projects
+from restante.inbox import indexes, rows
+from restante.inbox.outages import MAX_REPORT_GAP
+from restante.inbox.page_size import CONTENT_COLUMNS, without_columns
+from restante.inbox.publishing.receipts import Receipt, get_receipt
+from restante.inbox.summary import InboxSummary, SummaryQuery, refresh_summaries
+from restante.inbox.timers import run_due
+from restante.lifecycle import PENDING_STATES, State, Status, awaits_answer, effective_state
+from restante.permissions.principal import Principal
+from restante.reporting.inboxes import INBOX_COUNT_CAP, InboxOverview
+from restante.session import Session
+from restante.storage.ids import Prefix, parse_id
+from restante.storage.tables.inbox import (
+    agent_inbox,
+    inbox,
+    inbox_outage,
+    queue_entry,
+    scheduled_event,
+)
+from restante.storage.tables.webhooks import callback
+from restante.webhooks import callbacks
+from restante.webhooks.scheduler import load_delivery_permissions
+
+
+class WaitReason(StrEnum):
+    """The values of `waiting_for`. docs/reference/event-statuses.md describes each."""
+
+    SCHEDULE = auto()
+    ANSWER = auto()
+    RETRY = auto()
+    ORDERING_KEY = auto()
+    PERSON = auto()
+    ACCESS = auto()
+    PAUSED = auto()
+    THROTTLED = auto()
+    IN_FLIGHT = auto()
+    OUTAGE = auto()
+    CALLBACK = auto()
+    AGENT = auto()
+
+
+@dataclass(slots=True)
+class InboxFacts:
+    """What can hold back the claimable events of an inbox.
+
+    Attributes:
+        project_ids: The projects in which a credential or a callback of the agent may claim.
+        callbacks: The callback that serves each project, by project id. A working one is preferred.
+    """
+
+    agent: Client
+    summary: InboxSummary
+    has_outage: bool
+    project_ids: set[bytes]
+    callbacks: dict[bytes, callbacks.Callback] = field(default_factory=dict)
+
+
+@dataclass(slots=True)
+class Wait:
+    """The events of an inbox that wait for one reason.
+
+    Attributes:
+        first: The row of the oldest of them, or of the scheduled event that is due next.
+        count: Their number, among the inbox's first `INBOX_COUNT_CAP` + 1 events.
+    """
+
+    reason: WaitReason
+    facts: InboxFacts
+    first: Any
+    count: int = 1
+
+    @property
+    def since(self) -> datetime:
+        """When the first event became available or got its answer, or when its delay will end."""
+        moment: datetime = getattr(self.first, "not_before", None) or self.first.available_at
+        return moment
+
+
+def decide_reason(event: Any, facts: InboxFacts) -> WaitReason | None:
+    """Return the first reason that applies to a row of any event table, or None if it does not wait."""
+    agent, summary = facts.agent, facts.summary
+    state, hook = effective_state(event, summary.now), facts.callbacks.get(event.project_id)
+    if state not in (State.SCHEDULED, *PENDING_STATES):
+        return None
+    has_access = agent.status is ClientStatus.ACTIVE and event.project_id in facts.project_ids
+    applies = {
+        WaitReason.SCHEDULE: state is State.SCHEDULED,
+        WaitReason.ANSWER: awaits_answer(event),
+        WaitReason.RETRY: state is State.DELAYED,
+        WaitReason.ORDERING_KEY: state is State.WAITING,
+        WaitReason.PERSON: agent.answered_by_people,
+        WaitReason.ACCESS: not has_access,
+        WaitReason.PAUSED: summary.paused,
+        WaitReason.THROTTLED: summary.throttled_until is not None,
+        WaitReason.IN_FLIGHT: summary.allowance <= 0,
+        WaitReason.OUTAGE: facts.has_outage,
+        WaitReason.CALLBACK: hook is not None and not _is_working(hook),
+    }
+    return next((reason for reason in applies if applies[reason]), WaitReason.AGENT)
+
+
+def get_receipt_with_reason(session: Session, producer: Principal, event_id: bytes) -> Receipt:
+    """Return a receipt like `get_receipt`, with `waiting_for`. Due timers run first, as for a claim."""
+    receipt, wait = get_receipt(session, producer, event_id), None
+    if receipt["status"] in (Status.SCHEDULED, Status.PENDING):
+        if run_due(session, parse_id(Prefix.AGENT, receipt["recipient_id"]), nowait=True):
+            receipt = get_receipt(session, producer, event_id)
+        if not (wait := find_wait(session, producer.tenant_id, event_id)):
+            receipt = get_receipt(session, producer, event_id)  # It has just stopped waiting.
+    return receipt | {"waiting_for": wait and wait.reason}
+
+
+def find_wait(session: Session, tenant_id: bytes, event_id: bytes) -> Wait | None:
+    """Return why one of a tenant's events waits, or None if it is not scheduled or pending."""
+    event = rows.find_event(session, event_id, without=CONTENT_COLUMNS)
+    (facts,) = _load_facts(session, tenant_id, [load_agent(session, tenant_id, event.recipient_id)])
+    reason = decide_reason(event.row, facts)
+    return reason and Wait(reason, facts, event.row)
+
+
+def list_waits(
+    session: Session, tenant_id: bytes, inboxes: Sequence[InboxOverview]
+) -> dict[bytes, list[Wait]]:
+    """Group the waiting events of a tenant's inboxes by reason, by agent id.
+
+    The main reason comes first. That is the most common one, but an ordering key only passes on the
+    reason of its head, and a schedule holds nothing up.
+    """
+    waits: dict[bytes, list[Wait]] = {item.agent.id: [] for item in inboxes}
+    busy = [i for i in inboxes if i.counts[Status.PENDING] or i.counts[Status.SCHEDULED]]
+    for item, facts in zip(
+        busy, _load_facts(session, tenant_id, [i.agent for i in busy]), strict=True
+    ):
+        values, by_reason = {"recipient": item.agent.id}, dict[WaitReason, Wait]()
+        groups = [(row, row.events) for row in session.execute(_PENDING_GROUPS, values)]
+        if count := item.counts[Status.SCHEDULED]:
+            groups += [(row, count) for row in session.execute(_NEXT_SCHEDULED, values)]
+        for row, count in groups:
+            if reason := decide_reason(row, facts):
+                by_reason.setdefault(reason, Wait(reason, facts, row, 0)).count += count
+        waits[item.agent.id] = sorted(by_reason.values(), key=_rank)
+    return waits
+
+
+def _rank(wait: Wait) -> tuple[bool, bool, int]:
+    return wait.reason is WaitReason.SCHEDULE, wait.reason is WaitReason.ORDERING_KEY, -wait.count
+
+
+def _load_facts(session: Session, tenant_id: bytes, agents: Sequence[Client]) -> list[InboxFacts]:
+    if not (ids := [agent.id for agent in agents]):
+        return []
+    queries = [SummaryQuery(agent_id, (), count_in_flight=True) for agent_id in ids]
+    summaries = refresh_summaries(session, queries, run_timers=False)
+    outages = select(inbox_outage.c.recipient_id).where(
+        inbox_outage.c.recipient_id.in_(ids),
+        inbox_outage.c.started_at.is_not(None),
+        inbox_outage.c.reported_at > summaries[ids[0]].now - MAX_REPORT_GAP,
+    )
+    in_outage = set(session.scalars(outages))
+    projects = find_claimable_projects(session, tenant_id, ids)
+    facts = {
+        a.id: InboxFacts(a, summaries[a.id], a.id in in_outage, {*projects[a.id]}) for a in agents
+    }
+    _add_callbacks(session, facts)
+    return list(facts.values())
+
+
+def _add_callbacks(session: Session, facts: Mapping[bytes, InboxFacts]) -> None:
+    query = callbacks.select_callbacks().where(
+        callback.c.agent_id.in_(list(facts)), callback.c.status.not_in(("rejected", "removed"))
+    )
+    hooks = sorted(map(callbacks.CALLBACKS.build, session.execute(query)), key=_is_working)
+    permissions = load_delivery_permissions(session, {hook.agent_id for hook in hooks})
+    for hook in [hook for hook in hooks if hook.agent_id in permissions]:
+        for project in permissions[hook.agent_id].projects(hook.mode, hook.projects):
+            facts[hook.agent_id].callbacks[project.id] = hook
+            if hook.mode is callbacks.CallbackMode.DELIVER:  # The server claims for it.
+                facts[hook.agent_id].project_ids.add(project.id)
+
+
+def _is_working(hook: callbacks.Callback) -> bool:
+    return hook.status is callbacks.Status.ACTIVE and not hook.failures
+
+
+_EVENT, _ENTRY = agent_inbox.c, queue_entry.c
+_CLAIM_END = rows.select_by_pk(_EVENT.claim_ended_by).where(indexes.is_event_of(queue_entry))
+_ENTRIES = (
+    indexes.select_in_states(*PENDING_STATES)
+    .add_columns(_ENTRY.project_id, _ENTRY.state)
+    .add_columns(case((_ENTRY.state == State.DELAYED, _CLAIM_END.scalar_subquery())).label("ended"))
+    .where(inbox.c.recipient_id == bindparam("recipient"))
+    .limit(INBOX_COUNT_CAP + 1)
+    .subquery()
+)
+_GROUPS = (
+    select(func.min(_ENTRIES.c.sequence_number).label("number"), func.count().label("events"))
+    .group_by(*_ENTRIES.c["project_id", "state", "ended"])
+    .subquery()
+)
+# The oldest event stands for all others with the same project, state and kind of delay.
+_PENDING_GROUPS = (
+    rows.select_by_pk(agent_inbox, _GROUPS.c.events)
+    .prefix_with("STRAIGHT_JOIN", dialect="mysql")
+    .join_from(_GROUPS, agent_inbox, _EVENT.sequence_number == _GROUPS.c.number)
+    .where(_EVENT.recipient_id == bindparam("recipient"))
+    .order_by(_GROUPS.c.number)
+)
+_NEXT_SCHEDULED = (
+    without_columns(select(scheduled_event), CONTENT_COLUMNS)
+    .filter_by(recipient_id=bindparam("recipient"))
+    .where(scheduled_event.c.due_at.is_not(None))
+    .order_by(scheduled_event.c.due_at)
+    .limit(1)
+)

@@ -1,0 +1,197 @@
+"""The receipt and the console give the same reason for each wait, and the console its remedy."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import pytest
+from sqlalchemy import delete
+
+from restante.notifications.presence import write_presence
+from restante.permissions.scopes import TenantScope
+from restante.reporting.waits import WaitReason
+from restante.storage.ids import Prefix, parse_id
+from restante.storage.tables.accounts import credential, granted_scope
+from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
+from tests.blueprints.console.support.questions import reply
+from tests.blueprints.support.administration import administrator, change, step
+from tests.blueprints.support.asks import ask, settle, start
+from tests.blueprints.support.callbacks import call_out_to, decided, registered
+from tests.blueprints.support.world import Caller, World, verbs
+
+pytestmark = pytest.mark.usefixtures("database")
+ERROR = {"code": "broken", "message": "The <b>disk</b> is full."}
+
+
+@dataclass
+class Scene:
+    """An agent that a test holds up. Each public method returns an event that then waits."""
+
+    world: World
+    agent: Caller
+    ci: Caller
+    admin: Caller
+
+    def publish(self, **fields: Any) -> dict[str, Any]:
+        return self.ci.publish(self.agent, **fields)[0]
+
+    def release(self, **fields: Any) -> dict[str, Any]:
+        event = start(self.ci, self.agent, ordering_key="k")
+        return dict(settle(self.agent, "release", event, **fields).json)
+
+    def limit(self, **settings: Any) -> dict[str, Any]:
+        assert change(self.admin, self.agent, **settings).status_code == 200
+        start(self.ci, self.agent)
+        return self.publish()
+
+    def after(self, _result: object, **fields: Any) -> dict[str, Any]:
+        return self.publish(**fields)
+
+    def without(self, table: Any, **values: Any) -> dict[str, Any]:
+        values["principal_id"] = parse_id(Prefix.AGENT, self.agent.id)
+        return self.after(
+            self.world.state.database.run(lambda s: s.execute(delete(table).filter_by(**values)))
+        )
+
+
+@pytest.fixture
+def scene(world: World, ci: Caller, bob: Caller) -> Scene:
+    call_out_to(world)
+    agent = world.agent("acme", "worker", verbs("main", "read", "claim", "publish", "callback"))
+    return Scene(world, agent, ci, administrator(world, "acme", "admin", *TenantScope))
+
+
+def save_presence(world: World) -> None:
+    for agent_id, activity in world.state.presence._seen.items():
+        world.state.database.run(
+            partial(write_presence, recipient_ids=[agent_id], activity=activity)
+        )
+    world.state.presence._seen.clear()
+
+
+def read(browser: Browser, path: str) -> str:
+    assert browser.get(path).status_code == 200
+    return browser.page.text
+
+
+CASES: list[tuple[str, Callable[[Scene], dict[str, Any]], str]] = [
+    ("schedule", lambda s: s.publish(delay_seconds=600), "becomes available at"),
+    (
+        "answer",
+        lambda s: s.release(ask={"recipients": ["bob"], "payload": {"type": "q"}}),
+        "bob can answer",
+    ),
+    ("retry", lambda s: s.release(error=ERROR, delay_seconds=600), ERROR["message"]),
+    ("retry", lambda s: s.release(delay_seconds=600), "without an error"),
+    (
+        "ordering_key",
+        lambda s: s.after(s.release(delay_seconds=600), ordering_key="k"),
+        "behind #1",
+    ),
+    (
+        "person",
+        lambda s: s.after(
+            change(
+                s.admin,
+                s.agent,
+                answered_by=[make_operator(s.world, email="oncall@example.org").email],
+            )
+        ),
+        "oncall@example.org can answer",
+    ),
+    ("access", lambda s: s.after(step(s.admin, s.agent, "disable")), "enable the agent"),
+    ("access", lambda s: s.without(granted_scope, scope="agent:main:claim"), "must grant it"),
+    ("access", lambda s: s.without(credential), "restante-agent login"),
+    ("paused", lambda s: s.after(change(s.admin, s.agent, paused=True)), "resume the inbox"),
+    ("throttled", lambda s: s.limit(max_claims_per_hour=1, max_in_flight=1), "throttled until"),
+    ("in_flight", lambda s: s.limit(max_in_flight=1), "limit of 1 event in progress"),
+    ("outage", lambda s: s.release(outage={"reason": "No model."}), "No model."),
+    ("callback", lambda s: s.after(registered(s.agent)), "needs a tenant admin's approval"),
+    ("agent", lambda s: s.after(decided(s.admin, registered(s.agent), "approve")), "is connected"),
+    ("agent", Scene.publish, "No worker is connected"),
+]
+
+
+def test_every_reason_has_a_case() -> None:
+    assert {reason for reason, *_ in CASES} == set(WaitReason)
+
+
+@pytest.mark.parametrize(("reason", "hold", "explanation"), CASES)
+def test_receipt_event_and_inbox_give_the_reason(
+    scene: Scene, admin: Browser, reason: str, hold: Callable[[Scene], Any], explanation: str
+) -> None:
+    event_id = hold(scene)["event_id"]
+    assert scene.ci.get(f"events/{event_id}").json["waiting_for"] == reason
+    for path in (f"/events/{event_id}", f"/inboxes/{scene.agent.id}"):
+        assert f'data-waiting-for="{reason}"' in admin.get(path).text
+        assert explanation in admin.page.text
+    assert ("may not claim its pending events" in read(admin, "/overview")) == (reason == "access")
+
+
+def test_event_that_does_not_wait_has_no_reason(scene: Scene) -> None:
+    event = start(scene.ci, scene.agent)
+    assert scene.ci.get(f"events/{event['event_id']}").json["waiting_for"] is None
+
+
+def test_inbox_groups_its_events_and_the_list_shows_the_root_cause(
+    scene: Scene, admin: Browser, bob: Caller
+) -> None:
+    scene.release(error=ERROR, delay_seconds=600)
+    asker = start(scene.ci, scene.agent)
+    ask(scene.agent, asker, bob)
+    for _ in range(11):
+        scene.publish(ordering_key="k")
+    page = read(admin, path := f"/inboxes/{scene.agent.id}")
+    assert "11 events are waiting for an earlier event" in page
+    assert "1 event is waiting for a retry" in page
+    assert "1 event is waiting for an answer" in page
+    assert "Waiting for a retry" in read(admin, "/inboxes")
+    assert asker["event_id"] not in admin.get(f"{path}?state=pending&retrying=yes").text
+
+
+def test_only_an_agent_that_claims_is_polling(world: World, scene: Scene, admin: Browser) -> None:
+    scene.agent.get("A/state")
+    assert scene.agent.post("A/inbox/claim", {"projects": ["other"]}).status_code == 403
+    save_presence(world)
+    assert "Polling" not in read(admin, "/inboxes")
+    scene.agent.claim()
+    save_presence(world)
+    assert "Polling" in read(admin, "/inboxes")
+
+
+def test_connected_agent_needs_attention_after_an_hour(world: World, scene: Scene) -> None:
+    scene.after(decided(scene.admin, registered(scene.agent), "approve"))
+    member, found = make_operator(world), []
+    for seconds in (3000, 700):
+        world.pass_time(seconds)
+        found.append("is connected, but its events" in read(signed_in(world, member), "/overview"))
+    assert found == [False, True]
+
+
+def test_time_that_a_person_takes_raises_no_alarm(world: World, scene: Scene, bob: Caller) -> None:
+    member = make_operator(world)
+    change(scene.admin, bob, answered_by=[member.email])
+    question_id = ask(scene.agent, start(scene.ci, scene.agent), bob)
+    world.pass_time(3 * 86400)
+    person = signed_in(world, member)
+    assert "is offline" not in read(person, "/overview")
+    reply(person, question_id)
+    assert "is offline" not in read(person, "/overview")
+    answer = scene.agent.claim()[0]["answer"]
+    assert answer["answered_by"]["email"] == member.email
+    assert answer["result"] == {"decision": "accept", "value": "Version 4"}
+
+
+def test_question_of_a_superseded_event_disappears_and_says_why(
+    world: World, scene: Scene, bob: Caller
+) -> None:
+    person = signed_in(world, member := make_operator(world))
+    change(scene.admin, bob, answered_by=[member.email])
+    question_id = ask(scene.agent, start(scene.ci, scene.agent, supersedes_key="pull"), bob)
+    assert question_id in person.get("/questions").text
+    scene.publish(supersedes_key="pull")
+    assert question_id not in person.get("/questions").text
+    assert "was superseded by a newer one" in read(person, f"/questions/{question_id}")
