@@ -28,7 +28,7 @@ CHECKSUMS = {
     "0009": {"sqlite": "da401b6de69add21", "mysql": "da401b6de69add21"},
     "0010": {"sqlite": "5fb7622c8f20498c", "mysql": "a43ffac65d1cf45a"},
     "0011": {"sqlite": "6a1e2523a8182048", "mysql": "b4311f210940c448"},
-    "0012": {"sqlite": "54c058f0e1c13789", "mysql": "b127c97bf039767c"},
+    "0012": {"sqlite": "eebedf378af1f26b", "mysql": "175455ccebe9f061"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

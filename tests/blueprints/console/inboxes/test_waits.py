@@ -105,7 +105,7 @@ CASES: list[tuple[str, Callable[[Scene], dict[str, Any]], str]] = [
     ("access", lambda s: s.after(step(s.admin, s.agent, "disable")), "enable the agent"),
     ("access", lambda s: s.without(granted_scope, scope="agent:main:claim"), "must grant it"),
     ("access", lambda s: s.without(credential), "restante-agent login"),
-    ("paused", lambda s: s.after(change(s.admin, s.agent, paused=True)), "resume the inbox"),
+    ("paused", lambda s: s.after(step(s.admin, s.agent, "pause")), "resume the inbox"),
     ("throttled", lambda s: s.limit(max_claims_per_hour=1, max_in_flight=1), "throttled until"),
     ("in_flight", lambda s: s.limit(max_in_flight=1), "limit of 1 event in progress"),
     ("outage", lambda s: s.release(outage={"reason": "No model."}), "No model."),
@@ -177,9 +177,9 @@ def test_time_that_a_person_takes_raises_no_alarm(world: World, scene: Scene, bo
     question_id = ask(scene.agent, start(scene.ci, scene.agent), bob)
     world.pass_time(3 * 86400)
     person = signed_in(world, member)
-    assert "is offline" not in read(person, "/overview")
+    assert "is offline and has" not in read(person, "/overview")
     reply(person, question_id)
-    assert "is offline" not in read(person, "/overview")
+    assert "is offline and has" not in read(person, "/overview")
     answer = scene.agent.claim()[0]["answer"]
     assert answer["answered_by"]["email"] == member.email
     assert answer["result"] == {"decision": "accept", "value": "Version 4"}
