@@ -8,12 +8,13 @@ from typing import Any
 from flask import Blueprint, g, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 
-from blueprints.console.guard import login_required
+from blueprints.console.guard import login_required, permission_required
 from blueprints.console.history_charts import ChartSet, find_obstacle, load_charts
 from blueprints.console.layout import load_badges
-from blueprints.console.user import current_user
+from blueprints.console.user import current_user, is_local_demo
 from restante.coordination.assignment_listing import COUNT_CAP as UNROUTABLE_COUNT_CAP
 from restante.lifecycle import Status
+from restante.operations.sample_data import can_load_sample_data, load_sample_data
 from restante.permissions.roles import Permission
 from restante.reporting.alerts import (
     MAX_INBOXES,
@@ -31,6 +32,8 @@ from restante.reporting.stats.slots import MINUTE
 from restante.session import Session
 from restante.storage.clock import database_now
 from restante.webhooks.callbacks import COUNT_CAP as CALLBACK_COUNT_CAP
+from restante.webhooks.secrets import CallbackSecrets
+from restante_server.extensions import app_state
 
 blueprint = Blueprint("overview", __name__)
 
@@ -56,6 +59,9 @@ def index(session: Session) -> ResponseReturnValue:
     return render_template(
         "console/overview.html",
         checklist=load_checklist(session, admin),
+        offers_samples=is_local_demo()
+        and current_user.can(Permission.GRANTS_WRITE)
+        and can_load_sample_data(session, current_user.operator),
         show_all=show_all,
         summary=summary,
         alerts=alerts,
@@ -75,6 +81,16 @@ def index(session: Session) -> ResponseReturnValue:
         history=history,
         has_blocked_inboxes=any(find_obstacle(inbox, now) for inbox in summary.inboxes),
     )
+
+
+@blueprint.post("/overview/sample-data")
+@permission_required(Permission.AGENTS_WRITE)
+def load_samples(session: Session) -> ResponseReturnValue:
+    """Fill the demo with sample data. On any other server, do nothing."""
+    if is_local_demo():
+        secrets = CallbackSecrets(app_state().settings.secret_keys)
+        load_sample_data(session, current_user.admin, current_user.operator, secrets)
+    return redirect(url_for(".index"), 303)
 
 
 def _load_figures(

@@ -18,14 +18,13 @@ from restante.errors import NotFound
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish
 from restante.operations.instance_dir import write_private
+from restante.operations.sample_data import PROJECT, TENANT
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.roles import Role
 from restante.permissions.scopes import TenantScope
 from restante.session import Session
 from restante.storage.transaction import Database
 
-TENANT = "demo"
-PROJECT = "demo"
 AGENT = "demo-agent"
 OPERATOR = "operator@localhost"
 BACKOFF = {"base_seconds": 1.0, "max_seconds": 5.0}

@@ -121,5 +121,5 @@ def test_claimable_projects_need_a_grant_and_a_live_credential(setup: ScopeSetup
     assert run(find) == {"main"}
     log_in(setup, "desk")
     assert run(find) == {"main", "other"}
-    setup.world.pass_time(FAMILY_LIFETIME.total_seconds())
+    setup.world.state.database.clock_offset += FAMILY_LIFETIME
     assert run(find) == set()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from typing import Any
 
@@ -12,6 +13,7 @@ from restante.questions.payload import parse_question
 from restante.questions.tool_calls import ToolCall
 from tests.blueprints.console.support.browser import Browser, signed_in
 from tests.blueprints.console.support.html import Element
+from tests.blueprints.console.support.publishing import deliver, make_source
 from tests.blueprints.console.support.questions import ask, ask_about_call, reply
 from tests.blueprints.support.world import Caller, World, unknown_id
 
@@ -136,3 +138,33 @@ def test_title_comes_only_from_the_askers_inbox_and_obeys_redaction(
     admin.send("/settings", redacted_paths="/title")
     assert "Event: push" in read(f"/questions/{event_id}")
     assert TITLE not in read("/questions/answered")
+
+
+def test_only_a_webhooks_pull_request_is_linked_and_obeys_redaction(
+    world: World, alice: Caller, bob: Caller, approvals: Caller, person: Browser
+) -> None:
+    def read_links() -> list[str]:
+        cause, links = alice.claim()[0]["event_id"], []
+        for path in (f"/events/{cause}", f"/questions/{ask(alice, approvals, causation_id=cause)}"):
+            assert person.get(path).status_code == 200
+            links += [a.attributes["href"] for a in person.page.all("a", rel="noreferrer")]
+        return links
+
+    def receive(url: str) -> list[str]:
+        body = json.dumps({"pull_request": {"html_url": url}}).encode()
+        deliver(world, source, body, event="pull_request")
+        return read_links()
+
+    source, url = make_source(world, alice), "https://github.com/acme/shop/pull/2"
+    assert receive(url) == [url, url]
+    assert (
+        receive("javascript://github.com/%0aalert")
+        == receive("https://github.com@x.example/a")
+        == []
+    )
+    bob.publish(alice, payload={"pull_request": {"html_url": url}})
+    assert read_links() == []
+    admin = signed_in(world, role=Role.TENANT_ADMIN, email="admin@example.com")
+    admin.get("/settings")
+    admin.send("/settings", redacted_paths="/pull_request")
+    assert receive(f"{url}3") == []
