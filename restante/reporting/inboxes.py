@@ -101,6 +101,10 @@ class InboxOverview:
     oldest_pending_at: datetime | None
     outage: Outage | None
 
+    def was_just_seen(self, now: datetime) -> bool:
+        """Return whether the agent has made any request within `ONLINE_WINDOW`."""
+        return self.agent.last_seen_at is not None and now - self.agent.last_seen_at < ONLINE_WINDOW
+
     def is_polling(self, now: datetime) -> bool:
         """Return whether the agent has claimed or settled within `ONLINE_WINDOW`."""
         seen_at = self.agent.polled_at

@@ -25,7 +25,6 @@ OWNERS = {
 OTHER_COLUMNS = {
     "restante/erasure/agents.py": "the ordering key",
     "restante/erasure/events.py": "the content and the ordering key",
-    "restante/inbox/cancel.py": "cancel_requested",
     "restante/inbox/deliver_now.py": "the time of a scheduled event",
     "restante/inbox/leasing/settle.py": "the end of a renewed lease",
     "restante/inbox/publishing/supersede.py": "superseded",

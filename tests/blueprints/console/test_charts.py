@@ -7,7 +7,7 @@ import re
 import pytest
 
 from blueprints.console.filters import format_seconds
-from restante.notifications.presence import write_presence
+from restante.notifications.presence import Activity, write_presence
 from restante.reporting.stats.drain import DrainEstimate, Trend
 from restante.reporting.stats.series import RANGES
 from restante.storage.ids import Prefix, decode_id
@@ -89,16 +89,20 @@ def test_agent_page_explains_the_time_to_drain(world: World, alice: Caller, bob:
     sample(world)
     complete(bob, 2)
     sample(world, 120)
-    world.state.database.run(lambda s: write_presence(s, [decode_id(Prefix.AGENT, bob.id) or b""]))
+    world.state.database.run(
+        lambda s: write_presence(s, [decode_id(Prefix.AGENT, bob.id) or b""], Activity.CLAIM)
+    )
     assert re.fullmatch(r"Drains in about 1\d min · [\d.]+ events? per minute", read_estimate())
 
 
-def test_agent_is_offline_90_seconds_after_its_last_request(
+def test_agent_is_offline_90_seconds_after_its_last_claim(
     world: World, alice: Caller, bob: Caller
 ) -> None:
     browser = signed_in(world)
     alice.publish(bob)
-    world.state.database.run(lambda s: write_presence(s, [decode_id(Prefix.AGENT, bob.id) or b""]))
+    world.state.database.run(
+        lambda s: write_presence(s, [decode_id(Prefix.AGENT, bob.id) or b""], Activity.CLAIM)
+    )
     browser.get(f"/inboxes/{bob.id}")
     assert browser.page.one("span", id="presence").text.strip() == "Polling"
     sample(world, 100)

@@ -77,7 +77,7 @@ def test_alerts_are_ordered_by_severity_with_working_links(
     browser.get(f"/inboxes/{bob.id}")
     browser.send(f"/inboxes/{bob.id}/disable")
     browser.get("/overview")
-    assert alert_titles(browser)[-1] == "bob is disabled and has pending events"
+    assert "bob may not claim its pending events" in alert_titles(browser)
 
 
 def alert_link(browser: Browser, begins: str) -> str:

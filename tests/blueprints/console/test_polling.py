@@ -97,8 +97,9 @@ def test_disabling_updates_the_same_live_fragments(
     after = live_fragments(browser)
     assert before.keys() == after.keys()
     changed = {name for name, part in before.items() if part.text != after[name].text}
-    assert {"summary", "actions", "notices"} <= changed
-    assert "disabled" in after["summary"].text + after["notices"].text
+    assert {"summary", "actions"} <= changed
+    assert ("notices" in changed) == (whose != "agent")  # An agent's badge is in its summary.
+    assert "disabled" in after["summary"].text.lower() + after["notices"].text
 
 
 def test_wu_016_polling_does_not_extend_the_session(world: World) -> None:

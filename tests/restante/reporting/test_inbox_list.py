@@ -159,7 +159,7 @@ def test_alerts_cover_the_inboxes_with_unfinished_events(inbox: AgentInbox) -> N
     assert idle.agent.id not in {line.agent.id for line in found.inboxes}
     assert [line.agent.id for line in found.away] == [inbox.agent.id]
     assert [line.agent.id for line in found.paused] == [paused.agent.id]
-    assert (found.covers_all_inboxes, found.disabled) == (True, [])
+    assert (found.covers_all_inboxes, found.without_access) == (True, [])
 
 
 def test_open_events_include_scheduled_ones_in_both_orders(inbox: AgentInbox) -> None:

@@ -35,8 +35,8 @@ def test_list_shows_counts_and_can_be_filtered(world: World, alice: Caller, bob:
     assert waiting[0] == cells(browser, "bob")[0] == "Never connected"
     for name, highlighted in (("alice", True), ("bob", False)):  # Only alice has pending events.
         assert bool(find_rows(browser, name)[0].all("span", **{"class": "away"})) is highlighted
-    assert [waiting[n].split()[0] for n in (1, 3, 4)] == ["2", "1", "1"]
-    assert cells(browser, "bob")[1].endswith("pending")
+    assert [waiting[n].split()[0] for n in (2, 4, 5)] == ["2", "1", "1"]
+    assert cells(browser, "bob")[2].endswith("pending")
     browser.get("/inboxes?name=LIC")
     assert (len(find_rows(browser, "alice")), len(find_rows(browser, "bob"))) == (1, 0)
     browser.get("/inboxes?name=zed")
@@ -192,9 +192,9 @@ def test_admin_can_pause_resume_disable_and_enable(
     path = f"/inboxes/{alice.id}"
     bob.publish(alice)
     for act, action, expected in (
-        ("pause", "agent.pause", "This inbox is paused."),
+        ("pause", "agent.pause", "resume the inbox, which is paused"),
         ("resume", "agent.resume", "Pause inbox"),
-        ("disable", "agent.disable", "This agent is disabled."),
+        ("disable", "agent.disable", "enable the agent, which is disabled"),
         ("enable", "agent.enable", "Disable agent"),
     ):
         browser.get(path)

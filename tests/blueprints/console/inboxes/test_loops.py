@@ -80,11 +80,12 @@ def test_throttled_agent_is_shown_until_its_limit_is_removed(world: World, alice
     assert actions(world)[-1] == ("agent.update", "done")
     alice.publish(alice)
     alice.claim()
+    alice.publish(alice)
     browser.get(f"/inboxes/{alice.id}")
-    assert "This agent is throttled until" in browser.page.text
+    assert "is throttled until" in browser.page.text
     browser.get(path)
     assert browser.send(path, max_claims_per_hour="").status_code == 303
-    browser.follow()
+    browser.get(f"/inboxes/{alice.id}")
     assert "throttled until" not in browser.page.text
 
 
