@@ -31,7 +31,7 @@ from restante.storage.ids import Prefix, decode_id, encode_id
 from restante.storage.types import not_null
 from restante.tokens import new_secret
 from restante.webhooks.approval import ChallengeResult, record_challenge
-from restante.webhooks.callbacks import CallbackMode
+from restante.webhooks.callbacks import AddressClass, CallbackMode, VerifiedEndpoint
 from restante.webhooks.challenge import ChallengeFailure
 from restante.webhooks.registration import CallbackConfig, register
 from restante.webhooks.secrets import CallbackSecrets
@@ -57,7 +57,12 @@ _FAILURES = [
     *[_TIMEOUT] * 3,
     Failure("BadRequestError", "prompt is too long: 214031 tokens > 200000 maximum"),
 ]
-_CHALLENGE_FAILURES = {"shipping": None, "crm": ChallengeFailure.UNREACHABLE}
+_CHALLENGES = {
+    "shipping": ChallengeResult(
+        None, VerifiedEndpoint(AddressClass.PUBLIC, ("shipping.example",), None, 80)
+    ),
+    "crm": ChallengeResult(ChallengeFailure.UNREACHABLE),
+}
 _REVIEW = """## Review
 
 The change looks good, with **two problems**:
@@ -110,12 +115,12 @@ def load_sample_data(
     for _ in range(4):
         settle_one(session, billing, Ack(_claim(session, billing), 1, b'"The invoice is correct."'))
     _ask_member(session, admin, agents["reviewer"], member)
-    for name, reason in _CHALLENGE_FAILURES.items():
+    for name, result in _CHALLENGES.items():
         target = parse_url(f"https://{name}.example/events")  # RFC 2606: it never resolves.
         config = CallbackConfig(target, CallbackMode.DELIVER, projects=None, max_in_flight=1)
         secret, audit = new_secret(""), admin.audit
         challenge = register(session, agents[name], secrets, config, secret=secret, audit=audit)
-        record_challenge(session, admin.tenant_id, challenge, ChallengeResult(reason), audit=audit)
+        record_challenge(session, admin.tenant_id, challenge, result, audit=audit)
 
 
 def _add_agent(session: Session, admin: Administrator, name: str) -> Principal:

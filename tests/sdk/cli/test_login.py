@@ -301,7 +301,7 @@ def test_running_listener_gets_events_of_a_newly_granted_project(tmp_path: Path)
         admin.decide("/device/approve", machine.read_code(login))
         assert machine.wait_for_exit(login) == 0
         log = tmp_path / "listen.log"
-        listener = Process([*COMMAND, "listen", "--print"], log=log, env=machine.environment)
+        listener = Process([*COMMAND, "listen", "--exec", "cat"], log=log, env=machine.environment)
         stack.callback(listener.kill_group)
         wait_until(lambda: "Stream is ready" in log.read_text(), "the stream")
         server.command.create_project(server.tenant, "code")
@@ -309,4 +309,4 @@ def test_running_listener_gets_events_of_a_newly_granted_project(tmp_path: Path)
         output = server.command.text("agent", "grant", "--tenant", server.tenant, agent, *added)
         assert "gains the added scopes at once" in output
         machine.json("publish", '{"type": "newly.granted"}', "--to", agent, "--project", "code")
-        wait_until(lambda: "newly.granted" in log.read_text(), "the event")
+        wait_until(lambda: "outcome=acked" in log.read_text(), "the event")

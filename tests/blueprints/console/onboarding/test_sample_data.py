@@ -35,7 +35,11 @@ def test_sample_data_is_loaded_once(world: World) -> None:
     assert [browser.post(ACTION, form).status_code for _ in range(2)] == [303, 303]
     assert ACTION not in browser.get("/overview").text
     for path, texts in {
-        "/overview": ("Quarantined 10 3 causes", "3 scheduled", "sample-mailer is paused"),
+        "/overview?needs=all": (
+            "Quarantined 10 3 causes",
+            "3 scheduled",
+            "sample-mailer is paused",
+        ),
         "/callbacks": ("shipping.example", "crm.example"),
         "/questions": ("Post this review?", "Review change 101"),
     }.items():
