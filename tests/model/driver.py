@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import closing
+from functools import partial
 from typing import Any
 from unittest.mock import patch
 
@@ -24,7 +26,8 @@ from restante.erasure.events import erase_event
 from restante.errors import StaleClaim
 from restante.inbox.cancel import cancel
 from restante.inbox.failures import Failure
-from restante.inbox.leasing.claim import ClaimOptions
+from restante.inbox.leasing.ask import ask_and_wait
+from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.exchange import ExchangeRequest, settle_and_claim
 from restante.inbox.leasing.resume import ClaimRuns, report_overdue_quarantines, resume_claim
@@ -38,6 +41,7 @@ from restante.permissions.principal import PrincipalKind
 from restante.permissions.scopes import TenantScope
 from restante.quarantine.jobs import TriageAction, TriageRequest, start_job
 from restante.quarantine.waiting_events import WaitingFilter
+from restante.reporting.waits import get_receipt_with_reason
 from restante.session import Session
 from restante.storage.tables.accounts import project
 from restante.storage.tables.inbox import agent_inbox, event_content, scheduled_event
@@ -49,6 +53,7 @@ from testkit.serving import SECRET_KEY
 from tests.blueprints.support.a2a import build_message
 from tests.model.messages import (
     AGENTS,
+    MAX_ASKS,
     MAX_ATTEMPTS,
     MAX_RELEASES,
     MAX_RETURNED_ATTEMPTS,
@@ -160,6 +165,14 @@ class Driver:
     def settle(self, agent: str, *settlements: Settle) -> list[str]:
         return list(map(_describe_result, self._exchange(agent, settlements).settled))
 
+    def ask_and_wait(self, name: str, generation: int, message: Message) -> tuple[str, str | None]:
+        agent = self.agents[name.rpartition("@")[2].rstrip("+")]
+        release = Release(self.ids[name], generation, ask=self._build_publication(message))
+        with patch("restante.lifecycle.MAX_ASKS", MAX_ASKS):
+            result = self._run(ask_and_wait, agent, release)
+        self.database.run(self.load_events)
+        return result["status"], result.get("question_id") and self._get_name(result["question_id"])
+
     def claim(self, agent: str, claim: Claim, *settlements: Settle) -> dict[str, Any]:
         request = self._build_options(
             claim, limit=claim.limit, prefetch=claim.prefetch, resumable=claim.resumable
@@ -218,9 +231,10 @@ class Driver:
             last = self.fences.get(key, (0,))
             assert lease == last or lease[0] > last[0], f"The fence of {name} did not grow."
             self.fences[key] = lease
-        return Claimed(
-            name, event["claim_generation"], event["attempts"], event["ordering_sequence"]
-        )
+        if answer := event.get("answer"):
+            answer = self._get_name(answer["event_id"]), answer["status"], answer["redriven"]
+        numbers = (event[field] for field in ("claim_generation", "attempts", "ordering_sequence"))
+        return Claimed(name, *numbers, event.get("ordering_gap", 0), answer)
 
     def _exchange(
         self, agent: str, settlements: Sequence[Settle], claim: ClaimOptions | None = None
@@ -257,6 +271,29 @@ class Driver:
             "page": [(e["sequence_number"], e["status"]) for e in map(orjson.loads, page.events)],
             **{name: stats[name] for name in counts},
         }
+
+    def explain(self, agent: str) -> dict[str, str]:
+        """Read the receipts of an inbox, and check them against a claim that is rolled back."""
+        self.run_timers(agent)
+        stored, _ = self.database.run(self.load_events)
+        reasons = {
+            name: self._run(get_receipt_with_reason, self.tenant.service, row.event_id)[
+                "waiting_for"
+            ]
+            for name, row in stored.items()
+            if row.recipient_id == self.ids[agent]
+        }
+        free = {name for name, reason in reasons.items() if reason == "agent"}
+        with closing(self.database.new_session()) as session:
+            take = partial(
+                claim, session, self.agents[agent], self._build_options(Claim(), limit=100)
+            )
+            taken = {self._get_name(orjson.loads(event)["event_id"]) for event in take().events}
+            has_reached_limit = bool(taken and take().reason)
+        assert taken == free or (taken < free and has_reached_limit), (
+            f"A claim took {taken} of {free}."
+        )
+        return {name: reason for name, reason in reasons.items() if reason}
 
     def pass_time(self, seconds: int) -> None:
         pass_time(self.database, seconds)

@@ -29,12 +29,13 @@ class Model(Coordination):
             return
         event.status, event.reason, event.redriven = "pending", None, True
         event.attempts, event.releases, event.superseded = 0, 0, False
+        event.asks = 0
         event.lapses, event.returned, event.runs, event.report_at = {}, 0, 0, None
         self.changed.append(event)
         if self.has_passed(event.expires):
             event.expires = None
-        if event.key:
-            event.key.head = event.key.head or event
+        if event.key and event.key.head in (None, event):
+            event.key.promote(event)
 
     def amend(self, name: str, mode: str, label: str) -> None:
         original = self._get_quarantined(name)
@@ -48,7 +49,7 @@ class Model(Coordination):
         copy.expires = None if self.has_passed(original.expires) else original.expires
         if original.key and original.key.head is original:
             copy.key, copy.position = original.key, original.position
-            copy.key.head = copy
+            copy.key.promote(copy)
         self.append(copy)
         self.end(original, "cancelled")
 
@@ -121,6 +122,8 @@ class Model(Coordination):
         for agent in self.agents.values():
             agent.head = agent.oldest_cursor = agent.head + RESTORE_SKIP
             agent.skipped += RESTORE_SKIP
+        for (agent, *_), key in self.keys.items():
+            key.completed = self.agents[agent].skipped + len(key.positions)
         for event in self.events.values():
             if event.status not in FINAL:
                 event.generation += RESTORE_SKIP
