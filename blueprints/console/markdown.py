@@ -33,7 +33,7 @@ _RULES = [
 _VERBATIM = re.compile(
     r"""
     \\.                            # An escape.
-    | <[!/a-zA-Z][^<>\n]*          # A tag, a comment or an autolink.
+    | <[!/a-zA-Z][^<>\n]*          # A tag, a comment or a URL in angle brackets.
     | \]\([^)\n]* | \]:.*          # The target and title of a link or a definition.
     | ://\S*[^\s*]                 # The rest of a URL.
     | __+ | (?<=/)[*_]+            # Names such as __init__, and paths with wildcards.

@@ -59,7 +59,7 @@ _FAILURES = [
 ]
 _CHALLENGES = {
     "shipping": ChallengeResult(
-        None, VerifiedEndpoint(AddressClass.PUBLIC, ("shipping.example",), None, 80)
+        None, VerifiedEndpoint(AddressClass.PUBLIC_IPV4, ("shipping.example",), None, 80)
     ),
     "crm": ChallengeResult(ChallengeFailure.UNREACHABLE),
 }

@@ -15,7 +15,9 @@ BY_PURPOSE = {
     "Migrations": {"migrations": "*"},
     "An application's own transaction": {"restante/storage": "application_sessions"},
     "The cost of an event": {"blueprints": "statement_counts"},
-    "The console's main jobs in a browser": {"browser": "console_jobs first_day questions"},
+    "The console's main jobs in a browser": {
+        "browser": "console_jobs first_day questions scope_editor"
+    },
     "The Python SDK": {
         "sdk": "*",
         "sdk/cli": "commands review",
