@@ -44,6 +44,7 @@ def seen(inbox: AgentInbox, ago: timedelta) -> None:
         "recipient_id": inbox.id,
         "tenant_id": inbox.tenant.id,
         "last_seen_at": inbox.run(database_now) - ago,
+        "polled_at": inbox.run(database_now) - ago,
     }
     inbox.run(lambda s: s.execute(insert(presence), values))
 

@@ -150,7 +150,7 @@ def test_closed_questions_are_not_listed_and_cannot_be_answered(
     for event_id, status, text in (
         (expired, "expired", "expired without an answer"),
         (cancelled, "cancelled", "was cancelled"),
-        (superseded, "cancelled", "was cancelled"),
+        (superseded, "cancelled", "was replaced by a newer one"),
         (blocked, "pending", "same ordering key"),
         (scheduled, "scheduled", "not due yet"),
     ):
