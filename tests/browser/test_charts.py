@@ -16,6 +16,8 @@ from tests.support.databases import create_empty
 
 pytestmark = pytest.mark.timeout(300)
 AGENT = "night-batch"
+CHARTS = 3
+"""The agent has had no failures, so the fourth chart is not drawn."""
 
 
 @pytest.fixture(scope="module")
@@ -64,7 +66,7 @@ def test_hover_and_zoom_survive_a_live_update(browser: Browser, server: SeededSe
         page.mouse.down()
         page.mouse.move(*locate_point(chart, 0.5))
         page.mouse.up()
-        expect(page.get_by_role("button", name="Reset zoom")).to_have_count(4)
+        expect(page.get_by_role("button", name="Reset zoom")).to_have_count(CHARTS)
         shown, expected = read_row_under_cursor(chart)
         assert (shown, len(shown)) == (expected, 4)
         tooltip, url = chart.locator(".tooltip").inner_text(), page.url
@@ -75,7 +77,7 @@ def test_hover_and_zoom_survive_a_live_update(browser: Browser, server: SeededSe
         send(agent, publications(agent, "billing", "note", 1))
         page.wait_for_function("table => !table.isConnected", arg=table)
         assert canvas.evaluate("canvas => canvas.isConnected")
-        expect(page.locator("canvas")).to_have_count(4)
+        expect(page.locator("canvas")).to_have_count(CHARTS)
         expect(chart.locator(".tooltip")).to_have_text(tooltip, use_inner_text=True)
         assert "#zoom=" in url == page.url
 
@@ -113,7 +115,7 @@ def test_keyboard_touch_theme_and_time_zone(browser: Browser, server: SeededServ
 
 def test_tables_are_shown_without_scripts(browser: Browser, server: SeededServer) -> None:
     with open_metrics(browser, server, java_script_enabled=False) as page:
-        expect(page.get_by_role("table")).to_have_count(4)
+        expect(page.get_by_role("table")).to_have_count(CHARTS)
         assert page.locator("#chart-depth tbody tr").count() in (59, 60)
         page.get_by_role("link", name="7\N{NO-BREAK SPACE}d").click()
         expect(page.locator("#throughput-note")).to_have_text("Per 4 h")

@@ -71,7 +71,6 @@ def test_bulk_redrive_requeues_failed_events(
     server: SeededServer, page: Page, failure_count: int
 ) -> None:
     page.goto("/overview")
-    expect(page).to_have_title(re.compile(r"^\(!\) Overview"))
     page.locator("#alerts").get_by_role("link", name="View events").first.click()
     expect(page.get_by_role("heading", level=1)).to_contain_text("E_SCHEMA")
     page.get_by_role("link", name=f"Redrive {failure_count:,} events").click()

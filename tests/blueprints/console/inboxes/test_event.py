@@ -287,8 +287,8 @@ def test_event_that_expired_through_retention_is_republished_once(
 
 @pytest.mark.parametrize(
     ("result", "shown"),
-    [(0, "0"), ("", '""'), ("word " * 20_000, '"word word')],
-    ids=["zero", "empty", "long"],
+    [(0, "0"), ("", '""'), (["word " * 20_000], '["word word'), ("word " * 9, "word word")],
+    ids=["zero", "empty", "long", "text"],
 )
 def test_any_result_is_shown_and_a_long_one_is_marked_as_cut(
     world: World, alice: Caller, result: object, shown: str

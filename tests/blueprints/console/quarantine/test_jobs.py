@@ -89,7 +89,7 @@ def test_last_admin_is_not_offered_disable_or_role_change(world: World) -> None:
 def test_operator_sees_no_scope_form(world: World, alice: Caller) -> None:
     browser = signed_in(world)
     browser.get(f"/inboxes/{alice.id}/grants")
-    assert browser.page.one("table")
+    assert browser.page.all("input", name="grant")
     actions = {form.attributes.get("action") for form in browser.page.all("form")}
     assert "/scopes/preview" not in actions
 
