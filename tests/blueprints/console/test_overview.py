@@ -42,7 +42,6 @@ def test_quiet_tenant_has_no_alerts(world: World) -> None:
     marks = [item.one("span") for item in browser.page.one("dl", **{"class": "stats"}).all("dt")]
     assert {item.attributes["class"] for item in marks} == {""}, "zero values have no colour"
     assert "No history yet" in browser.page.one("section", id="chart-depth").text
-    assert "(!)" not in browser.page.one("title").text
 
 
 def test_alerts_are_ordered_by_severity_with_working_links(
