@@ -132,7 +132,7 @@ def find_wait(session: Session, tenant_id: bytes, event_id: bytes) -> Wait | Non
     event = rows.find_event(session, event_id, without=CONTENT_COLUMNS)
     (facts,) = _load_facts(session, tenant_id, [load_agent(session, tenant_id, event.recipient_id)])
     reason = decide_reason(event.row, facts)
-    return reason and Wait(reason, facts, event.row)
+    return None if reason is None else Wait(reason, facts, event.row)
 
 
 def list_waits(
