@@ -124,6 +124,8 @@ class TimelineEntry(ResponseModel):
         default=None,
         description="The ID of the caller that performed the action, if it was recorded.",
     )
+    outcome: str | None = Field(default=None, description="The `outcome` of a failed attempt.")
+    reference: str | None = Field(default=None, description="The `reference` of a failed attempt.")
 
 
 class EventDetail(schemas.Event):

@@ -126,11 +126,17 @@ class AttemptError(api_fields.RequestModel):
         description="Whether the attempt had side effects: `none` if it had no effect, `failed` "
         "if the work ran and failed, or `unknown`.",
     )
+    reference: Annotated[str, Field(min_length=1, max_length=255)] | None = Field(
+        default=None,
+        description="Another system's ID for what may have happened, such as a payment's ID. The "
+        "timeline keeps it, and the sender never receives it.",
+    )
 
     def to_failure(self) -> Failure:
         """Parse the error. This can take milliseconds, so call it before the transaction."""
         pace()
-        return Failure(self.code, self.message, FailureOutcome(self.outcome), self.trace)
+        outcome = FailureOutcome(self.outcome)
+        return Failure(self.code, self.message, outcome, self.trace, self.reference)
 
 
 class ReportedOutage(api_fields.RequestModel):

@@ -198,6 +198,7 @@ def _erase_content(session: Session, event: rows.LocatedEvent, *, payload: bytes
         )
         .values(reason=None, consumer=None)
     )
+    session.execute(update(event_history).filter_by(event_id=event_id).values(reference=None))
 
 
 def _erase_envelope(stored: bytes) -> bytes:

@@ -10,6 +10,8 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from restante.inbox.error_masks import QUOTED
+
 OMISSION = "[truncated]"
 """Marks the place where the server or an SDK removed text from a long message."""
 
@@ -31,6 +33,7 @@ _RUST_PANIC = re.compile(r"thread '[^']*' (?:\(\d+\) )?panicked at (.*)")
 _ERROR_WORD = re.compile(
     r"\b(?:error|fatal|failed|cannot|denied|not found|timed out)\b", re.IGNORECASE
 )
+_MESSAGE_FIELD = re.compile(rf"""['"]message['"]: ?({QUOTED})""")
 _KEPT_AT_START = 300
 _KEPT_BEFORE_EXCEPTION = 400
 _KEPT_OF_EXCEPTION = 600
@@ -62,8 +65,10 @@ def clean_error(message: str) -> str:
 
 
 def summarize_error(message: str | None) -> str:
-    """Return the line that names the error. A message of one line is returned as it is."""
-    return parse_error(message or "").summary.replace("\t", " ")
+    """Return the line that names the error, with a JSON response reduced to its `message`."""
+    summary = parse_error(message or "").summary.replace("\t", " ")
+    before, _, body = summary.partition("{")
+    return before + found[1][1:-1] if (found := _MESSAGE_FIELD.search(body)) else summary
 
 
 def parse_error(message: str) -> ParsedError:

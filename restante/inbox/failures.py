@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -11,11 +10,12 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 import orjson
-from sqlalchemy import bindparam, delete, select, update
+from sqlalchemy import bindparam, case, delete, select, update
 
+from restante.inbox.error_masks import mask_ids, mask_variables
 from restante.inbox.error_text import clean_error, parse_error, shorten_error
 from restante.inbox.publishing.publication import NewEvent
-from restante.inbox.timeline import TimelineEntry, TimelineKind, add_entries
+from restante.inbox.timeline import MAY_HAVE_HAD_EFFECT, TimelineEntry, TimelineKind, add_entries
 from restante.instrumentation import EngineMetric, MetricSource, record_metric
 from restante.lifecycle import FINAL_STATES, RELEASE_LOOP, LockedEvent, State
 from restante.session import Session
@@ -40,31 +40,30 @@ class FailureOutcome(StrEnum):
 
 @dataclass(slots=True)
 class Failure:
-    """Why an attempt failed. The event's sender can read everything except `trace`.
+    """Why an attempt failed. The event's sender cannot read `trace` and `reference`.
 
     Creating a failure parses its text, which can take milliseconds. Do that before the transaction.
 
     Attributes:
+        reference: Another system's ID for what the attempt may have done.
         short_message: The message as it is stored.
-        cause: The code, the normalized message and the place that raised the error.
+        cause: The code, and the normalized message and trace.
     """
 
     code: str
     message: str
     outcome: FailureOutcome = FailureOutcome.UNKNOWN
     trace: str | None = field(default=None, repr=False)
+    reference: str | None = None
     short_message: str = field(init=False, repr=False)
     cause: str = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
         self.short_message = shorten_error(self.message, MAX_MESSAGE_LENGTH)
         self.cause = f"{self.code}\0{normalize_message(self.message)}"
-        if self.trace and (origin := parse_error(self.trace).origin):
-            self.cause += "\0" + _VARIABLE.sub("#", origin)
-
-
-_QUOTED = re.compile(r"(?<!\w)'[^']*'(?!\w)|\"[^\"]*\"")  # An apostrophe is not a quote.
-_VARIABLE = re.compile(r"\b(?:0x)?[0-9a-fA-F]{8,}\b|\b[0-9a-fA-F-]{32,}\b|\d+(?:\.\d+)*")
+        # A program's log differs on each run, so only a stack trace or a single line counts.
+        if self.trace and ("\n" not in self.trace.strip() or parse_error(self.trace).is_trace):
+            self.cause += "\0" + normalize_message(self.trace)
 
 
 def describe_release_loop(releases: int) -> Failure:
@@ -73,31 +72,19 @@ def describe_release_loop(releases: int) -> Failure:
     return Failure(RELEASE_LOOP, message, FailureOutcome.NONE)
 
 
-def mask_variables(message: str) -> str:
-    """Replace the numbers and ids in a message with `#`, and its quoted values with `'…'`."""
-    return _VARIABLE.sub("#", _QUOTED.sub("'…'", message))
-
-
 def normalize_message(message: str) -> str:
     """Reduce a message to the text that failures with the same cause share.
 
     For a stack trace, that is its exceptions and the place that raised the last of them. The other
     frames, and any output around the trace, do not count.
     """
-    parsed, text = parse_error(message), clean_error(message)
-    if parsed.is_trace:
-        parts = [_normalize(line)[:_COMPARED_LENGTH] for line in (parsed.summary, *parsed.related)]
-        # Quoted text in a line of source code is not a variable.
-        return "\0".join((*dict.fromkeys(parts), _VARIABLE.sub("#", parsed.origin)))
-    whole = _normalize(text)
-    if "\n" not in text:
-        return whole[:_COMPARED_LENGTH]
-    summary = _normalize(parsed.summary)[:_COMPARED_LENGTH]
-    return "\0".join((whole[:_COMPARED_LENGTH], summary, whole[-_COMPARED_LENGTH:]))
-
-
-def _normalize(text: str) -> str:
-    return " ".join(mask_variables(text).split()).lower()
+    parsed = parse_error(message)
+    others = parsed.related if parsed.is_trace else [clean_error(message)]
+    masked = map(mask_variables, dict.fromkeys((parsed.summary, *others)))
+    # The middle of a long message may have been cut out, at a different place each time.
+    parts = [text[:_COMPARED_LENGTH] + text[-_COMPARED_LENGTH:] for text in masked]
+    # Quoted text in a line of source code is not a variable.
+    return "\0".join((*dict.fromkeys(parts), mask_ids(parsed.origin)))
 
 
 def compute_signature(event_type: str, failure: Failure) -> str:
@@ -252,6 +239,13 @@ def load_last_failure(session: Session, event_id: bytes) -> LastFailure:
     )
     return LastFailure(error, row.failure_signature, replacement_id)
 
+
+OVERALL_OUTCOME = case(
+    (event_failure.c.outcome != FailureOutcome.NONE.value, event_failure.c.outcome),
+    (MAY_HAVE_HAD_EFFECT, "earlier"),
+    else_=event_failure.c.outcome,
+)
+"""The last failure's outcome, or `earlier` if only an earlier attempt may have had an effect."""
 
 _LAST_FAILURE = select(
     *event_failure.c["code", "message", "outcome", "failed_at", "attempt"],

@@ -7,13 +7,13 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any, NamedTuple
 
-from sqlalchemy import bindparam, delete, func, select
+from sqlalchemy import bindparam, case, delete, func, select
 
 from restante.session import Session
 from restante.storage.clock import format_timestamp
 from restante.storage.ids import new_id
 from restante.storage.statements import BulkInsert, CompiledStatement
-from restante.storage.tables.quarantine import event_history
+from restante.storage.tables.quarantine import event_failure, event_history
 
 MAX_TIMELINE_ENTRIES = 50
 
@@ -49,6 +49,8 @@ class TimelineEntry(NamedTuple):
     consumer: str | None = None
     reason: str | None = None
     actor: str | None = None
+    outcome: str | None = None
+    reference: str | None = None
 
 
 def add_entries(session: Session, entries: Sequence[TimelineEntry], now: datetime) -> None:
@@ -81,7 +83,7 @@ def load_timeline(session: Session, event_id: bytes) -> list[dict[str, Any]]:
             "generation": row.generation,
             "consumer": row.consumer,
             "reason": row.reason,
-            **({"actor": row.actor} if row.actor else {}),
+            **{name: value for name in _OPTIONAL_FIELDS if (value := getattr(row, name))},
         }
         for row in reversed(rows.all())
     ]
@@ -99,6 +101,20 @@ def load_cancel_reason(session: Session, event_id: bytes) -> str | None:
     entries = reversed(load_timeline(session, event_id))
     return next((entry["reason"] for entry in entries if entry["kind"] in kinds), None)
 
+
+_OPTIONAL_FIELDS = ("actor", "outcome", "reference")
+_INTERRUPTIONS = (TimelineKind.LEASE_EXPIRED, TimelineKind.LEASE_RELEASED, TimelineKind.REJECTED)
+_IS_UNSAFE = event_history.c.kind.in_(_INTERRUPTIONS) | (
+    (event_history.c.kind == TimelineKind.RELEASED)
+    & event_history.c.reason.is_not(None)
+    & event_history.c.outcome.is_distinct_from("none")
+)
+MAY_HAVE_HAD_EFFECT = (
+    select((func.count(case((_IS_UNSAFE, 1))) > 0) | (func.count() >= MAX_TIMELINE_ENTRIES))
+    .where(event_history.c.event_id == event_failure.c.event_id)
+    .scalar_subquery()
+)
+"""Whether any attempt of a failed event may have had an effect. A full timeline may have lost one."""
 
 # These repeat only together with other kinds, so claims and publishes need not count entries.
 _NOT_TRIMMED = (TimelineKind.CLAIMED, TimelineKind.CANCELLED, TimelineKind.QUARANTINED)

@@ -416,6 +416,8 @@ def _write_timelines(session: Session, changes: Sequence[Change], now: datetime)
         consumer = row.consumer if change.trigger in _CLAIM_ENDS else None
         entry = TimelineEntry(row.event_id, kind, row.claim_generation, consumer or None)
         entries.append(entry._replace(reason=change.note, actor=change.actor))
+        if failure := change.failure:
+            entries[-1] = entries[-1]._replace(outcome=failure.outcome, reference=failure.reference)
         if change.state is State.QUARANTINED:
             entries.append(entry._replace(kind=TimelineKind.QUARANTINED, reason=change.reason))
         elif change.trigger in _CLAIM_ENDS and (change.state, change.reason) == _SUPERSEDED:

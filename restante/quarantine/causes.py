@@ -6,15 +6,18 @@ large the quarantine is.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from itertools import zip_longest
 from typing import Any
 
 from sqlalchemy import Select, String, cast, func, select
 
 from restante.accounts.operators import Administrator
+from restante.inbox.error_masks import mask_variables
+from restante.inbox.error_text import clean_error, summarize_error
 from restante.permissions.roles import Permission
 from restante.quarantine.listing import select_failures
 from restante.quarantine.selection import EVENT_SENDER, EVENT_TYPE, FailureFilter
@@ -26,6 +29,7 @@ from restante.storage.tables.quarantine import event_failure
 
 MAX_GROUPS = 100
 VARIANT_SCAN_LIMIT = 20
+_ALIKE_LENGTH = 80
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -108,6 +112,26 @@ def mark_variants(
         return len(set(messages)) > 1
 
     return [replace(c, has_variants=c.count > 1 and has_variants(c)) for c in causes]
+
+
+def find_differences(causes: Sequence[FailureCause]) -> dict[str, str]:
+    """Return, by signature, the text that tells apart causes whose summaries start alike.
+
+    The text is empty if only their stack traces differ.
+    """
+    alike = defaultdict(list)
+    for cause in causes:
+        start = mask_variables(summarize_error(cause.message)[:2000])[:_ALIKE_LENGTH]
+        alike[cause.type, cause.code, start].append(cause)
+    differences = {}
+    for group in (group for group in alike.values() if len(group) > 1):
+        messages = [clean_error(cause.message).split() for cause in group]
+        columns = enumerate(map(set, zip_longest(*messages, fillvalue="")))
+        at = next((i for i, words in columns if len(set(map(mask_variables, words))) > 1), None)
+        for cause, message in zip(group, messages, strict=True):
+            rest = [] if at is None else message[max(0, at - 3) :]
+            differences[cause.failure_signature] = " ".join(rest)
+    return differences
 
 
 def _select_latest(administrator: Administrator, filters: FailureFilter, limit: int) -> Select[Any]:

@@ -111,7 +111,7 @@ class TriageJob:
         continued_as: The job that took over the remaining events.
         agent_id: The removed agent whose events the job cancels or erases.
         inboxes: In a dry run, pairs of agent id and event count, largest count first.
-        outcomes: In a dry run, pairs of a `FailureOutcome` and its number of matching events.
+        outcomes: In a dry run, pairs of an `OVERALL_OUTCOME` and its number of matching events.
         first_event_id: In a dry run, the event that would be processed first.
     """
 

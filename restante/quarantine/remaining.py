@@ -14,6 +14,7 @@ from sqlalchemy import delete, func, insert, literal, select, true, update
 
 from restante.accounts.operators import Administrator
 from restante.audit.entries import Action
+from restante.inbox.failures import OVERALL_OUTCOME
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
 from restante.session import Session
@@ -133,8 +134,8 @@ def has_remaining(session: Session, job_id: bytes | None) -> bool:
 
 
 def count_outcomes(session: Session, job_id: bytes | None) -> list[tuple[str, int]]:
-    """Count a job's next 2,000 events by the `FailureOutcome` of their last failures."""
-    outcome = select(event_failure.c.outcome).filter_by(event_id=triage_item.c.event_id)
+    """Count a job's next 2,000 events by their `OVERALL_OUTCOME`."""
+    outcome = select(OVERALL_OUTCOME).where(event_failure.c.event_id == triage_item.c.event_id)
     query = select(outcome.scalar_subquery()).where(triage_item.c.job_id == job_id)
     outcomes = session.scalars(query.order_by(triage_item.c.ordinal).limit(2000))
     return Counter(filter(None, outcomes)).most_common()

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from sqlalchemy import ColumnElement, Select, false, select
 
 from restante.errors import ValidationFailed
+from restante.inbox.failures import OVERALL_OUTCOME
 from restante.inbox.ordering import select_open_positions
 from restante.lifecycle import State
 from restante.quarantine.redrive import DEDUP_HORIZON
@@ -144,7 +145,7 @@ class TriageSelection:
         recipients: The recipient id of each event.
         assigned: Events that belong to assignments.
         removed: Events that would run again, but whose agent was removed.
-        outcomes: The number of events for each `FailureOutcome` of their last failures.
+        outcomes: The number of events for each `OVERALL_OUTCOME`.
     """
 
     events: list[bytes]
@@ -225,7 +226,8 @@ def _select_quarantined(tenant_id: bytes) -> Select[Any]:
             event_failure.c.event_id,
             *agent_inbox.c["recipient_id", "project_id", "sequence_number"],
             *agent_inbox.c["key_hash", "ordering_sequence", "claim_only"],
-            *event_failure.c["superseded_by", "outcome"],
+            event_failure.c.superseded_by,
+            OVERALL_OUTCOME,
             *inbox.c["head", "skips"],
             principal.c.status.label("agent_status"),
             _LAST_POSITION,

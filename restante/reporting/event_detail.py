@@ -76,6 +76,7 @@ class EventDetail(EventSummary):
     result_bytes: int | None
     progress_bytes: int | None
     last_error: Mapping[str, Any] | None
+    overall_outcome: str | None
     has_trace: bool
     failure_signature: str | None
     superseded_by: str | None
@@ -97,6 +98,12 @@ def inspect_event(
     is_claimed = summary.status is Status.CLAIMED
     payload, progress = _load_payload(session, found), getattr(row, "progress", None)
     copy_id, envelope = getattr(row, "republished_as", None), orjson.loads(row.envelope)
+    entries = timeline.load_timeline(session, found.event_id)
+    referring = [entry for entry in entries if "reference" in entry]
+    if referring and load_redacted_paths(session, administrator):
+        for entry in referring:
+            entry["reference"] = "[redacted]"
+    outcome = select(failures.OVERALL_OUTCOME).where(event_failure.c.event_id == found.event_id)
     return EventDetail(
         **asdict(summary),
         envelope=envelope,
@@ -119,12 +126,13 @@ def inspect_event(
         result_bytes=None if (result := getattr(row, "result", None)) is None else len(result),
         progress_bytes=None if progress is None else len(progress),
         last_error=failure.error,
+        overall_outcome=session.scalar(outcome) if failure.error else None,
         has_trace=bool(failure.error and _load_trace(session, found)),
         failure_signature=failure.signature,
         superseded_by=failure.superseded_by,
         assigned=bool(getattr(row, "claim_only", False)),
         answered_by=load_answered_by(session, found.event_id),
-        timeline=timeline.load_timeline(session, found.event_id),
+        timeline=entries,
     )
 
 
@@ -199,6 +207,15 @@ def load_result(
     """Return an event's result without redaction. The caller checks the rules and audits the read."""
     found = rows.find_tenant_event(session, administrator.tenant_id, event_id, without=("payload",))
     return getattr(found.row, "result", None)
+
+
+def load_provider_message(
+    session: Session, administrator: Administrator, event_id: bytes
+) -> str | None:
+    """Return the line that a failed harness has sent as its trace, unless redaction applies."""
+    query = select(event_failure.c.trace).filter_by(event_id=event_id)
+    text = session.scalar(query) or ""
+    return None if "\n" in text or load_redacted_paths(session, administrator) else text
 
 
 def _load_payload(session: Session, found: rows.LocatedEvent) -> bytes | None:

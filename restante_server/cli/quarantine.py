@@ -19,6 +19,7 @@ from restante.accounts.operators import Administrator
 from restante.accounts.projects import load_projects
 from restante.accounts.redaction import MARK
 from restante.errors import NotFound, ValidationFailed
+from restante.inbox.error_text import summarize_error
 from restante.lifecycle import Status
 from restante.permissions.roles import Role
 from restante.quarantine import jobs
@@ -153,10 +154,10 @@ def list_events(tenant: str, *, limit: int, token: str | None, **filters: Any) -
 
 
 def _shorten(message: str | None) -> str | None:
-    """Return the start of an error message, on one line."""
+    """Return the start of an error's summary."""
     if message is None:
         return None
-    line = " ".join(message.split())
+    line = " ".join(summarize_error(message).split())
     fits = len(line) <= MAX_LISTED_MESSAGE_LENGTH
     return line if fits else line[: MAX_LISTED_MESSAGE_LENGTH - 1] + "…"
 
@@ -335,11 +336,17 @@ def _triage(
     with open_database() as database, Progress("Selecting events") as progress:
         try:
             admin, request, preview = database.run(prepare)
+            if request.action is TriageAction.REDRIVE and (count := _count_unsafe(preview)):
+                output.print_notice(_MAY_REPEAT.format(count))
             while not dry_run and preview.total and _has_more(finished):
                 finished.append(_run_job(database, admin, request, progress))
         except ValidationFailed as error:
             raise _name_event(error, event_ids) from None
     _print_outcome(request, preview, finished, dry_run=dry_run)
+
+
+def _count_unsafe(preview: TriageJob) -> int:
+    return sum(count for outcome, count in preview.outcomes if outcome != "none")
 
 
 def _has_more(finished: Sequence[TriageJob]) -> bool:
@@ -382,6 +389,7 @@ def _print_outcome(
         "later_settled": last.later_settled,
         "beyond_dedup_horizon": last.beyond_dedup_horizon,
         "removed": preview.removed,
+        "may_have_taken_effect": _count_unsafe(preview),
         "capped": last.capped,
         "total": sum(job.total for job in finished or [preview]),
         "done": done,
@@ -418,6 +426,10 @@ def _print_outcome(
 _PAST = {TriageAction.REDRIVE: "redriven", TriageAction.DISCARD: "discarded"}
 _OUT_OF_ORDER = (
     "Events that need --force, because later events with their ordering key are settled: {}."
+)
+_MAY_REPEAT = (
+    "Warning: a redrive can repeat work. Events with an attempt that may have taken effect: {}. "
+    "`restante quarantine show` lists the outcome and reference of each attempt."
 )
 _TOO_OLD = "Events that need --force, because their agent may not recognize a duplicate: {}."
 _CANCELLED = "The job was cancelled, so the remaining events stay in quarantine."

@@ -28,6 +28,7 @@ CHECKSUMS = {
     "0009": {"sqlite": "da401b6de69add21", "mysql": "da401b6de69add21"},
     "0010": {"sqlite": "5fb7622c8f20498c", "mysql": "a43ffac65d1cf45a"},
     "0011": {"sqlite": "6a1e2523a8182048", "mysql": "b4311f210940c448"},
+    "0013": {"sqlite": "528941746b18c42d", "mysql": "528941746b18c42d"},
 }
 FILES = sorted((MIGRATIONS / "versions").glob("*.py"))
 WRITE = re.compile(r"\s*(CREATE|ALTER|DROP|RENAME|INSERT|UPDATE|DELETE)\b", re.IGNORECASE)

@@ -14,6 +14,7 @@ BY_PURPOSE = {
     "Races on MariaDB and MySQL": {"races": "*"},
     "Migrations": {"migrations": "*"},
     "An application's own transaction": {"restante/storage": "application_sessions"},
+    "The errors of real libraries": {"restante/inbox": "causes"},
     "The cost of an event": {"blueprints": "statement_counts"},
     "The console's main jobs in a browser": {"browser": "console_jobs first_day questions"},
     "The Python SDK": {

@@ -63,6 +63,8 @@ class TimelineEntry:
     generation: int | None = None
     actor: str | None = None
     quoted: str | None = None
+    outcome: str | None = None
+    reference: str | None = None
     link: str | None = None
     question_id: str | None = None
     repeats: tuple[TimelineEntry, ...] = ()
@@ -105,7 +107,7 @@ def _grouping_key(entry: TimelineEntry) -> object:
     """Return a key that is equal for identical failures or outages, and unique for any other entry."""
     if entry.icon not in ("failed", "lease", "paused"):
         return id(entry)
-    return entry.title, entry.quoted
+    return entry.title, entry.quoted, entry.outcome, entry.reference
 
 
 def _collapse(group: list[TimelineEntry]) -> TimelineEntry:
@@ -161,6 +163,8 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
             generation=(step["generation"] or None) if event.first_claimed_at else None,
             actor=step.get("actor") or step["consumer"],
             quoted=reason,
+            outcome=step.get("outcome"),
+            reference=step.get("reference"),
             link=corrected[1] if corrected and step["kind"] == "discarded" else None,
         )
     if event.status is Status.COMPLETED and event.finished_at is not None:

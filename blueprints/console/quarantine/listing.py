@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
@@ -21,7 +22,7 @@ from restante.quarantine.jobs import QUARANTINE_ACTIONS, list_jobs
 from restante.quarantine.listing import list_quarantined
 from restante.quarantine.progress import list_job_progress
 from restante.quarantine.selection import FailureFilter
-from restante.reporting.event_detail import read_content
+from restante.reporting.event_detail import load_provider_message, read_content
 from restante.reporting.event_labels import load_labels
 from restante.reporting.inboxes import read_inbox
 from restante.reporting.name_search import list_agent_names
@@ -45,12 +46,13 @@ def index(session: Session) -> ResponseReturnValue:
     jobs, _ = list_jobs(session, admin, limit=1)
     jobs = [job for job in jobs if job.action in QUARANTINE_ACTIONS]
     running = list_job_progress(session, admin, selection.filter)
-    groups = causes.list_groups(session, admin, selection.filter)
+    groups = list_causes(session, selection.filter)
     actor_ids = [progress.job.actor_id for progress in running] + [job.actor_id for job in jobs]
     return render_template(
         "console/quarantine/causes.html",
         selection=selection,
-        groups=causes.mark_variants(session, admin, selection.filter, groups),
+        groups=groups,
+        differences=causes.find_differences(groups),
         trends=causes.load_trends(
             session, admin, selection.filter, [group.failure_signature for group in groups]
         ),
@@ -81,6 +83,18 @@ def show_cause(session: Session, signature: str) -> ResponseReturnValue:
 def show_sample(session: Session, signature: str) -> ResponseReturnValue:
     """Show a cause with its latest payload. This is a POST because it writes an audit entry."""
     return _render_events(session, cause=signature)
+
+
+def list_causes(session: Session, filters: FailureFilter) -> list[causes.FailureCause]:
+    """Return the causes to show. That of a failed harness has the provider's message."""
+    admin = current_user.admin
+    groups = causes.list_groups(session, admin, filters)
+    return [
+        replace(c, message=load_provider_message(session, admin, c.sample_id) or c.message)
+        if c.code == "harness_error"
+        else c
+        for c in causes.mark_variants(session, admin, filters, groups)
+    ]
 
 
 def _describe_cause(
@@ -116,10 +130,10 @@ def _render_events(session: Session, *, cause: str | None) -> ResponseReturnValu
                 join_errors(selection.errors),
                 back_url=url_for("console.quarantine.show_cause", signature=cause),
             )
-        groups = causes.list_groups(session, admin, selection.filter)
+        groups = list_causes(session, selection.filter)
         if not groups:  # A resolved cause looks the same as an unknown one.
             return render_template("console/quarantine/no_matches.html"), 404
-        (group,) = causes.mark_variants(session, admin, selection.filter, groups[:1])
+        group = groups[0]
         running = [
             progress
             for progress in list_job_progress(session, admin, selection.filter)

@@ -17,12 +17,12 @@ from blueprints.console.guard import permission_required
 from blueprints.console.lookups import load_names
 from blueprints.console.quarantine import filter as quarantine_filter
 from blueprints.console.quarantine.jobs import start_job_once
+from blueprints.console.quarantine.listing import list_causes
 from blueprints.console.responses import render_form, render_form_error
 from blueprints.console.user import current_user
 from restante.errors import ValidationFailed
 from restante.permissions.roles import Permission
 from restante.quarantine import jobs
-from restante.quarantine.causes import list_groups, mark_variants
 from restante.quarantine.progress import list_job_progress
 from restante.reporting.event_detail import inspect_event
 from restante.reporting.inboxes import read_inbox
@@ -151,9 +151,7 @@ def _describe_dry_run(
 ) -> dict[str, Any]:
     """Return the template variables for a dry run: its events, running jobs and saved input."""
     admin = current_user.admin
-    causes = [] if selection.events else list_groups(session, admin, selection.filter)
-    if "cause" in selection.fields:
-        causes = mark_variants(session, admin, selection.filter, causes)
+    causes = [] if selection.events else list_causes(session, selection.filter)
     running = [
         progress
         for progress in list_job_progress(session, admin, selection.target)

@@ -178,7 +178,7 @@ def _charge_lapse(
     lapses.close_lapse(session, lapse)
     entry = TimelineEntry(
         row.event_id, TimelineKind.RELEASED, lapse.generation, claim.request.consumer, failure.code
-    )
+    )._replace(outcome=failure.outcome, reference=failure.reference)
     add_entries(session, [entry], now)
 
 

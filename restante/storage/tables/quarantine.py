@@ -74,6 +74,9 @@ event_history = types.define_table(
     Column("consumer", String(128), nullable=True),
     Column("actor", types.ascii_text(64), nullable=True),
     Column("reason", Text, nullable=True),
+    # The side effect of a failed attempt, and another system's ID for it.
+    Column("outcome", String(8), nullable=True),
+    Column("reference", String(255), nullable=True),
 )
 
 

@@ -152,7 +152,7 @@ def fill_every_column(world: World, tenant: str, marker: str) -> tuple[Caller, C
         peer.publish(agent, **marked(marker))
         settle(agent, claim_one(agent, marker), "reject", reason=marker)
         failed = peer.publish(agent, **marked(marker))[0]
-        error = {"code": marker, "message": marker, "trace": marker}
+        error = {"code": marker, "message": marker, "trace": marker, "reference": marker}
         settle(agent, claim_one(agent, marker), "release", error=error, delay_seconds=3600)
     rejected = admin.get("admin/quarantine").json["events"][0]["event_id"]
     assign(peer, agent, payload={"text": marker}, report=["completed"], causation_id=marker)

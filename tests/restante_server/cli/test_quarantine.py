@@ -108,3 +108,14 @@ def test_commands_have_the_limits_and_listeners_of_the_server(cli: Cli) -> None:
     with open_database() as database:
         for name in ("limits", "followers"):
             assert getattr(database.context, name) == getattr(server, name) is not None
+
+
+def test_redrive_warns_of_attempts_that_may_have_taken_effect(cli: Cli, alice: Caller) -> None:
+    for outcome in ("none", "unknown"):
+        error = {"code": "E", "message": "Timed out", "outcome": outcome, "reference": "ch_1"}
+        event_id = settle(alice, "release", {"error": error}, max_attempts=1)
+        assert "reference=ch_1" in cli.run(f"quarantine show --tenant acme {event_id}").stdout
+        preview = cli.run("quarantine redrive --tenant acme --all --dry-run")
+        assert ("taken effect" in preview.stderr) == (outcome == "unknown")
+    done = cli.run("quarantine redrive --tenant acme --all")
+    assert (done.exit_code, "taken effect: 1." in done.stderr) == (0, True)

@@ -124,3 +124,26 @@ def test_trace_sent_as_the_message_unfolds_in_a_form(
     browser.get(f"/quarantine/redrive?cause={cause}")
     assert "Full error" in browser.page.text
     assert browser.page.one("mark").text == "KeyError: 'text'"
+
+
+@pytest.mark.parametrize(
+    ("code", "field", "form"),
+    [
+        ("E", "message", "Error code: 400 - {'id': '" + "1" * 300 + "', 'message': '%s'}"),
+        ("E", "message", "The call failed. " * 30 + "%s"),
+        ("E", "message", "1 validation error for Order\nprice\n  %s"),
+        ("harness_error", "trace", "Codex: %s"),
+    ],
+)
+def test_quarantine_shows_what_tells_two_causes_apart(
+    world: World, alice: Caller, bob: Caller, code: str, field: str, form: str
+) -> None:
+    reasons = ["prompt is too long", "credit balance is too low"]
+    for reason in reasons:
+        alice.publish(bob, max_attempts=1)
+        fail_next(bob, code=code, **{field: form % reason})
+    browser = signed_in(world)
+    browser.get("/quarantine")
+    assert [reason for reason in reasons if reason in browser.page.text] == reasons
+    set_redacted_paths(world, "/n")
+    assert (reasons[0] in browser.get("/quarantine").text) == (field == "message")

@@ -54,11 +54,11 @@ def test_release_with_error_records_a_failed_attempt(inbox: AgentInbox) -> None:
     error = read["last_error"]
     assert (error["code"], error["message"]) == ("E1", "no host 10.0.0.7")
     assert (error["outcome"], error["attempt"], error["quarantine_reason"]) == ("none", 1, None)
-    ((at, kind, generation, consumer, reason),) = (
+    ((at, kind, generation, consumer, reason, outcome),) = (
         list(entry.values()) for entry in read["timeline"]
     )
     assert (kind, generation, consumer, reason) == ("released", 1, "laptop", "E1")
-    assert at == error["at"]
+    assert (at, outcome) == (error["at"], "none")
 
 
 def test_similar_failures_share_a_signature(inbox: AgentInbox) -> None:
