@@ -12,9 +12,7 @@ from langgraph.checkpoint.sqlite import SqliteSaver
 from langgraph.graph import START, StateGraph
 from langgraph.types import Command, interrupt
 
-from restante_agent import Agent, Client, Publication
-
-EXPIRY_SECONDS = 24 * 60 * 60
+from restante_agent import Agent, Ask, Client
 
 
 class State(TypedDict):
@@ -42,42 +40,23 @@ graph = builder.compile(checkpointer=SqliteSaver(connection))
 client = Client.from_environment()
 
 
-def read_answer(report):
-    if report.status != "completed":
-        return {"decision": report.status}  # The question expired or was cancelled.
-    if report.answered_by is None:
-        return {"decision": "unverified"}  # Any agent can write a result that says "accept".
-    return {**report.result, "by": report.answered_by.email}
-
-
-def run(thread_id, inputs):
-    """Run the graph, and publish a question if it pauses. Both steps are safe to repeat."""
-    config = {"configurable": {"thread_id": thread_id}}
-    if not isinstance(inputs, Command) and graph.get_state(config).values:
-        inputs = None  # This is a retry, so continue from the last checkpoint.
-    state = graph.invoke(inputs, config, durability="sync")
-    for pause in state.get("__interrupt__", ()):
-        key = f"{thread_id}:{pause.id}"
-        question = Publication(
-            recipients="approvals",
-            type="refund.approval",
-            payload=pause.value,
-            correlation_id=key,
-            idempotency_key=key,
-            expires_in_seconds=EXPIRY_SECONDS,
-            report=["completed", "expired", "cancelled", "quarantined"],
-        )
-        client.publish(question)
-        print("Waiting for approval.")
+def read_decision(answer):
+    if answer.answered_by is None:  # Any agent can write a result that says "accept".
+        return {"decision": "unanswered"}
+    return {**answer.result, "by": answer.answered_by.email}
 
 
 def handle(delivery):
-    event = delivery.event
-    if event.type == "refund.requested":
-        run(event.event_id, {"refund": event.payload})
-    elif (report := event.delivery_report) and event.correlation_id:
-        thread_id, _, interrupt_id = event.correlation_id.partition(":")
-        run(thread_id, Command(resume={interrupt_id: read_answer(report)}))
+    config = {"configurable": {"thread_id": delivery.event_id}}
+    inputs = None if graph.get_state(config).values else {"refund": delivery.payload}
+    pauses = graph.invoke(inputs, config, durability="sync").get("__interrupt__")
+    if pauses and (answer := delivery.answer) and answer.question == pauses[0].value:
+        resume = Command(resume={pauses[0].id: read_decision(answer)})
+        pauses = graph.invoke(resume, config, durability="sync").get("__interrupt__")
+    if pauses:
+        print("Waiting for approval.")
+        return Ask("approvals", pauses[0].value)
+    return None
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ export { Client } from "./lib/client.js";
 export * from "./lib/errors.js";
 export { Stopped } from "./lib/leases.js";
 export { version } from "./lib/platform.js";
-export { Ack, AttemptFailed, Outage, Reject, Release, Turn } from "./lib/settle.js";
+export { Ack, Ask, AttemptFailed, Outage, Reject, Release, Turn } from "./lib/settle.js";
 export { importKey, generateKeyPair, signingKey } from "./lib/signing.js";
 export { MemoryState } from "./lib/state.js";
 export { MemoryView, pages } from "./lib/sync.js";

@@ -22,7 +22,7 @@ from tests.support.mcp_clients import launch
 # Handle every event twice, as the program does after a crash before the ack.
 HANDLE_TWICE = """
 from examples.langgraph_approval import Agent, client, handle
-Agent(client, lambda delivery: handle(delivery) or handle(delivery)).run(until_empty=True)
+Agent(client, lambda delivery: [handle(delivery), handle(delivery)][1]).run(until_empty=True)
 """
 
 
@@ -66,12 +66,12 @@ def test_graph_resumes_with_each_outcome_in_a_new_process(tmp_path: Path) -> Non
         reply(person, ids[1])
         reply(person, ids[2], decision="edit", proposal='{"n": 20}')
         reply(person, ids[3], decision="decline")
-        world.pass_time(25 * 60 * 60)
+        world.pass_time(8 * 24 * 60 * 60)
         inbox.get("A/inbox")  # This expires the last question.
         assert run() == [
-            "Not refunded: unverified.",
+            "Not refunded: unanswered.",
             "Refunded {'n': 1}, approved by operator@example.com.",
             "Refunded {'n': 20}, approved by operator@example.com.",
             "Not refunded: decline.",
-            "Not refunded: expired.",
+            "Not refunded: unanswered.",
         ]

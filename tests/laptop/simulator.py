@@ -167,9 +167,9 @@ class Simulation(Server):
         self._submit(f"/sign-in/{secret}")
         return self.person
 
-    def accept(self, question_id: str) -> None:
+    def answer(self, question_id: str, decision: str = "accept", **fields: str) -> None:
         self.sign_in()
-        self._submit(f"/questions/{question_id}", decision="accept")
+        self._submit(f"/questions/{question_id}", decision=decision, **fields)
 
     def _submit(self, path: str, **fields: str) -> None:
         page = parse(self.person.http.get(path).text)

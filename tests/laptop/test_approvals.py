@@ -30,7 +30,7 @@ def test_call_that_is_accepted_during_a_sleep_runs_once(simulation: Simulation) 
 
     laptop.close_lid()
     simulation.pass_time(HOUR)
-    simulation.accept(question.event_id)
+    simulation.answer(question.event_id)
     simulation.pass_time(HOUR + NIGHT)
     laptop.open_lid()
     laptop.wait_for_log("The question has ended")

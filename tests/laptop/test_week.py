@@ -102,7 +102,7 @@ def test_each_command_runs_once_and_the_person_gets_only_questions(
         if day == len(counts) // 2:
             simulation.served.restart()
         pass_night(simulation, laptop, list(events))
-        simulation.accept(
+        simulation.answer(
             simulation.sender.receipts(recipient=inbox.client_id).events[day].event_id
         )
         laptop.open_lid()

@@ -6,13 +6,15 @@ import { isObject, omitNulls, randomId } from "./encoding.js";
 import { ConfigurationError, InvalidScope, NotFound, StaleClaim, UnexpectedResponse } from "./errors.js";
 import { errorFromProblem, parseBody } from "./http.js";
 import { platform } from "./platform.js";
-import { addEventFields, parsePublishArguments, toPublication } from "./publication.js";
+import { addEventFields, parsePublishArguments, toPublication, toQuestion } from "./publication.js";
 import { syncMemory } from "./sync.js";
 
 const EVENTS_PATH = "/api/v1/events";
 const ASSIGNMENTS_PATH = "/api/v1/assignments";
 const ROOMS_PATH = "/api/v1/rooms";
 const SCHEDULES_PATH = "/api/v1/schedules";
+/** A release that asks needs two scopes in its event's project, which only the server knows. */
+const ASK_SCOPE = "granted";
 const LIST_PAGE_SIZE = 100;
 
 export class Client {
@@ -95,7 +97,7 @@ export class Client {
     const waitSeconds = fields.wait_seconds ?? 0;
     const body = omitNulls({ limit: 10, ...fields, claim_id: claim_id ?? randomId() });
     const path = `${this.core.agentPath}/inbox/claim`;
-    const response = await this.core.request("POST", path, { body, waitSeconds, expects: "events" });
+    const response = await this.core.request("POST", path, { ...withQuestions(body), waitSeconds, expects: "events" });
     const claim = parseBody(response);
     if (claim.results) claim.results = parseResults(claim.results);
     // A long poll claims just before it responds. The end of the wait bounds that instant, because the response may be
@@ -134,10 +136,11 @@ export class Client {
     return this.core.json("POST", path, { body, expects: "event_id", probeOn413: true });
   }
 
-  async release(eventId, generation, { delay_seconds, error, outage, run } = {}) {
-    const { path, body } = leaseRequest(this.core, "release", eventId, generation, { delay_seconds, error, outage, run });
+  async release(eventId, generation, { delay_seconds, error, outage, ask, run } = {}) {
+    const fields = { delay_seconds, error, outage, ask: ask && toQuestion(ask), run };
+    const { path, body } = leaseRequest(this.core, "release", eventId, generation, fields);
     return this.core
-      .json("POST", path, { body, expects: "status" })
+      .json("POST", path, { body, expects: "status", scope: ask ? ASK_SCOPE : null })
       .catch(recoverLostResponse("released", { status: "pending", not_before: null }));
   }
 
@@ -149,7 +152,7 @@ export class Client {
   }
 
   async settle(settlements) {
-    const { results } = await this.core.json("POST", `${this.core.agentPath}/inbox/settle`, { body: settlements });
+    const { results } = await this.core.json("POST", `${this.core.agentPath}/inbox/settle`, withQuestions(settlements));
     return parseResults(results);
   }
 
@@ -157,9 +160,9 @@ export class Client {
     const publish = parts.publish && (await withDefaults(this.core, [parts.publish].flat().map(toPublication)));
     const body = publish ? { ...parts, publish } : parts;
     const response = await this.core.request("POST", `${this.core.agentPath}/inbox/turn`, {
-      body,
       headers: { "idempotency-key": idempotencyKey ?? randomId() },
       scope: turnScope(body, projects),
+      ...withQuestions(body),
       probeOn413: true,
     });
     return { ...parseBody(response), replayed: isReplayed(response) };
@@ -341,6 +344,13 @@ export function parseResults(results) {
     const error = isObject(problem) ? errorFromProblem(problem, { status: problem.status ?? 409 }) : null;
     return { ...result, error };
   });
+}
+
+/** Return the request options for a body with settlements: the body, and the scope if one of its releases asks. */
+function withQuestions(body) {
+  if (!body?.release?.some?.((item) => item?.ask)) return { body };
+  const release = body.release.map((item) => (item?.ask ? { ...item, ask: toQuestion(item.ask) } : item));
+  return { body: { ...body, release }, scope: ASK_SCOPE };
 }
 
 /** Return the token scope that a turn needs, or null if the default scope is enough. */

@@ -160,7 +160,9 @@ export class TurnConflict extends Conflict {
   }
 
   get isStale() {
-    return this.failures.some(({ part }) => ["ack", "release", "reject"].includes(part));
+    // A release also fails if its question cannot be published.
+    const hasEnded = (problem) => !problem?.type || /(stale-claim|not-found)$/.test(problem.type);
+    return this.failures.some(({ part, problem }) => ["ack", "reject"].includes(part) || (part === "release" && hasEnded(problem)));
   }
 }
 

@@ -84,7 +84,7 @@ export class Delivery {
   constructor(event, clock) {
     this.event = event;
     this.#firstGeneration = event.claim_generation;
-    this.earlierReleases = Math.max(0, event.claim_generation - event.attempts);
+    this.earlierReleases = Math.max(0, event.claim_generation - event.attempts - (event.answer ? 1 : 0));
     this.progress = event.progress ?? null;
     this.traceparent = isTraceparent(event.traceparent) ? event.traceparent : null;
     // A redelivery can come hours later, so it should link to the publisher's trace instead of continuing it.
@@ -110,6 +110,14 @@ export class Delivery {
 
   get generation() {
     return this.event.claim_generation;
+  }
+
+  get answer() {
+    return this.event.answer ?? null;
+  }
+
+  get ordering_gap() {
+    return this.event.ordering_gap ?? 0;
   }
 
   get fence() {

@@ -72,11 +72,11 @@ export class OutageWait {
     return null;
   }
 
-  /** Record any other end of a delivery. Only an ack for real work ends the wait. */
+  /** Record any other end of a delivery. Only real work that acks or asks ends the wait. */
   recordResult(delivery, start, settlement) {
     this.#reports.delete(delivery.event.event_id);
     if (!this.isActive) return;
-    if (settlement instanceof Ack && !delivery.skipped && start.step === this.#step) {
+    if ((settlement instanceof Ack || settlement?.ask) && !delivery.skipped && start.step === this.#step) {
       this.#recover();
     } else if (delivery === this.#probe) {
       this.#probe = null;

@@ -34,6 +34,14 @@ export function toPublication(value) {
   return recipients == null ? fields : { ...fields, recipients: [recipients].flat() };
 }
 
+/** Return the publication that a release asks, with the default type of a question. */
+export function toQuestion(value) {
+  if (!isObject(value?.payload)) {
+    throw new ConfigurationError('The payload of a question must be an object, such as { text: "Deploy?" }.');
+  }
+  return toPublication(value.payload.type == null ? { ...value, type: value.type ?? "request" } : value);
+}
+
 /** Give the result of a publish the fields of its only event. With several events, reading such a field throws. */
 export function addEventFields(result) {
   for (const name of ["event_id", "recipient_id", "sequence_number", "status", "reachability", "existing"]) {

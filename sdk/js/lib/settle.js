@@ -9,7 +9,7 @@ import * as errors from "./errors.js";
 import { escapeControls } from "./escape.js";
 import { PROXY_LIMIT } from "./http.js";
 import { Stopped } from "./leases.js";
-import { toPublication } from "./publication.js";
+import { toPublication, toQuestion } from "./publication.js";
 import { NO_RETRY, retryDelay } from "./timing.js";
 
 /** How long an outcome waits for a claim to carry it. This leaves time to send it within 100 ms. */
@@ -27,6 +27,9 @@ const MIN_OUTAGE_SECONDS = 1;
 export const MAX_OUTAGE_SECONDS = 3600;
 const MAX_CODE_LENGTH = 100;
 const MAX_MESSAGE_LENGTH = 2_000;
+const MAX_REFERENCE_LENGTH = 255;
+/** The pause after a limit has prevented a question. Each new try can call a model. */
+const NO_ROOM_SECONDS = 300;
 const MAX_TRACE_BYTES = 16 * 1024;
 const MAX_TRACE_ERRORS = 10;
 const UNPRINTABLE = "The value cannot be converted to a string.";
@@ -43,6 +46,14 @@ export class Release {
   constructor(options = {}) {
     const { delay_seconds = null, error = null } = checkOptions("Release", options, ["delay_seconds", "error"]);
     Object.assign(this, { delay_seconds, error });
+  }
+}
+
+/** Publishes a question, and lets the event wait for the answer without a lease or an attempt. */
+export class Ask extends Release {
+  constructor(to, payload, fields = {}) {
+    super();
+    this.ask = toJsonValue(toQuestion({ ...fields, to, payload }), "ask", MAX_DEPTH + 1);
   }
 }
 
@@ -65,9 +76,10 @@ export class Turn {
 /** Thrown by a handler to fail the attempt with a specific error code. */
 export class AttemptFailed extends errors.RestanteError {
   constructor(code, message = "", options = {}) {
-    const { outcome, delay_seconds = null } = checkOptions("AttemptFailed", options, ["outcome", "delay_seconds"]);
+    checkOptions("AttemptFailed", options, ["outcome", "delay_seconds", "reference"]);
+    const { outcome, delay_seconds = null, reference } = options;
     super(message ? `${code}: ${message}` : code);
-    this.failure = buildFailure(code, message, outcome);
+    this.failure = buildFailure(code, message, outcome, reference);
     this.delay_seconds = delay_seconds;
   }
 }
@@ -89,6 +101,8 @@ const operationOf = (value) => Object.keys(OUTCOME_CLASSES).find((name) => value
 const instantiateOutcome = (value) =>
   [Ack, Release, Reject, Turn, AttemptFailed, Outage].includes(value) ? new value() : value;
 
+/** Return whether an outcome does more than settle its event. */
+const needsMoreScopes = (outcome) => outcome instanceof Turn || outcome instanceof Ask;
 const isFailure = (value) => value instanceof AttemptFailed || value instanceof Outage;
 const isResultOrAck = (value) => value instanceof Ack || !(operationOf(value) || isFailure(value));
 
@@ -101,6 +115,7 @@ const OPTION_TYPES = {
   delay_seconds: ["a number", Number.isFinite],
   error: ["an object", isObject],
   outcome: ["a string", (value) => typeof value === "string"],
+  reference: ["a string or a number", (value) => ["string", "number"].includes(typeof value)],
   ack: ["a result or an Ack", (value) => isResultOrAck(instantiateOutcome(value))],
   release: ["a Release", (value) => value instanceof Release],
   reject: ["a Reject", (value) => value instanceof Reject],
@@ -152,12 +167,12 @@ export class Settler {
   }
 
   /**
-   * Queue `outcome`, and resolve to its key in the run's summary once the server has responded. A turn, a large outcome
-   * and an outcome with unsent progress get their own request at once.
+   * Queue `outcome`, and resolve to its key in the run's summary once the server has responded. A turn, a question,
+   * a large outcome and an outcome with unsent progress get their own request at once.
    */
   settle(delivery, outcome) {
     if (!this.#worker.options.sendTraces) delete leaseOutcome(outcome).error?.trace;
-    if (outcome instanceof Turn || delivery.unsentProgress !== null) return this.#sendAlone(delivery, outcome);
+    if (needsMoreScopes(outcome) || delivery.unsentProgress !== null) return this.#sendAlone(delivery, outcome);
     const item = settlementItem(delivery, outcome);
     const bytes = jsonSize(item) + 1;
     if (bytes > MAX_BATCH_BYTES) return this.#sendAlone(delivery, outcome);
@@ -296,9 +311,11 @@ export class Settler {
         return "rejected";
       }
       // If a turn failed because the claim scope was withdrawn, this request fails too, and settle() retries the turn.
-      await sendOutcome(client, delivery, releaseForInvalidOutcome(outcome, error));
+      if (leaseOutcome(outcome).ask) client.forgetTokens(); // A missing scope may be granted later.
+      const release = releaseForInvalidOutcome(outcome, error);
+      await sendOutcome(client, delivery, release);
       this.#warn("The server rejected the handler's outcome", delivery, error);
-      return "failed";
+      return summaryKey(release);
     }
   }
 
@@ -396,8 +413,9 @@ const isTemporary = (error) =>
 /** Return whether the content of `outcome` caused `error`, as opposed to server downtime or the end of the lease. */
 function isCausedByOutcome(outcome, error) {
   if (outcome instanceof Ack) return isCausedByResult(outcome, error);
-  if (!(outcome instanceof Turn)) return errors.isContentError(error) && Object.keys(omitNulls(outcome)).length > 0;
+  if (!needsMoreScopes(outcome)) return errors.isContentError(error) && Object.keys(omitNulls(outcome)).length > 0;
   if (error instanceof errors.TurnConflict) return !error.isStale;
+  if (outcome instanceof Ask && (isStale(error) || error instanceof errors.NotFound)) return false;
   if (error instanceof errors.InsufficientScope || error instanceof errors.InvalidScope) return true;
   return error instanceof errors.ApiError && !isTemporary(error);
 }
@@ -413,10 +431,14 @@ function isCausedByResult(outcome, error) {
   return jsonSize(result) > (error.member("limit_bytes") ?? Infinity); // The server does not parse an oversized body.
 }
 
-/** Return the failed attempt that replaces an outcome that the server did not accept. */
+/** Return the release that replaces a refused outcome. Only a question to a full inbox uses no attempt. */
 function releaseForInvalidOutcome(outcome, error) {
+  const isFull = ({ part, problem }) => part === "release" && problem?.type?.endsWith("inbox-full");
+  if (leaseOutcome(outcome).ask && (error instanceof errors.InboxFull || error.failures?.some(isFull))) {
+    return buildOutageRelease(`There is no room for a question: ${error.message}`, NO_ROOM_SECONDS);
+  }
   // An OAuth error does not name the missing scope.
-  const message = `The server did not accept the ${operationOf(outcome)}: ${error.message}`;
+  const message = `The server did not accept the ${outcome.ask ? "question" : operationOf(outcome)}: ${error.message}`;
   const code = (error.slug ?? error.error).replaceAll("-", "_");
   return failAttempt(code, message, outcome instanceof Turn ? "none" : "failed");
 }
@@ -426,6 +448,8 @@ export function outcomeOfResult(delivery, returned, log) {
   const result = instantiateOutcome(returned);
   if (isFailure(result)) return outcomeOfError(delivery, result, log);
   if ((result === undefined || result === null) && delivery.handlerSawStop) return outcomeOfStop(delivery);
+  if (result instanceof Ask) return result;
+  if (result === Ask) return failAttempt("handler_result", "Return new Ask(to, payload), not the class.");
   if (result instanceof Turn) return normalizeTurn(delivery, result, log);
   if (result instanceof Reject) {
     return new Reject(shorten(result.reason, MAX_REASON_LENGTH) || "The handler rejected the event.");
@@ -435,7 +459,7 @@ export function outcomeOfResult(delivery, returned, log) {
     if (delay_seconds === null && !error && delivery.stopReason === null) {
       return new Release({ delay_seconds: Math.min(2 ** delivery.earlierReleases, MAX_RELEASE_SECONDS) });
     }
-    const failure = error && buildFailure(error.code, error.message, error.outcome);
+    const failure = error && buildFailure(error.code, error.message, error.outcome, error.reference);
     return new Release({ delay_seconds, error: failure && withTrace(failure, error.trace) });
   }
   try {
@@ -566,11 +590,12 @@ function rejectForResult(event, code, cause, log) {
 const failAttempt = (code, message, outcome) => new Release({ error: buildFailure(code, message, outcome) });
 
 /** Build the `error` of a release within the server's length limits. A stack trace keeps its exception. */
-function buildFailure(code, message, outcome) {
+function buildFailure(code, message, outcome, reference) {
   return {
     code: truncateEnd(code, MAX_CODE_LENGTH) || "error",
     message: shorten(message, MAX_MESSAGE_LENGTH),
     outcome: safeString(outcome ?? "failed"),
+    ...(reference && { reference: truncateEnd(reference, MAX_REFERENCE_LENGTH) }),
   };
 }
 

@@ -23,6 +23,10 @@ export interface Delivery<Payload = any> extends Readonly<wire.Event<Payload>> {
   readonly generation: number;
   /** The fencing token of the event's ordering key, or null without a key. It increases with every claim of the key. */
   readonly fence: number | null;
+  /** The answer to the event's latest Ask, or null if it has not asked. */
+  readonly answer: wire.Answer | null;
+  /** How many events of the ordering key were quarantined, cancelled or expired just before this one. */
+  readonly ordering_gap: number;
   /** Aborted with a Stopped error when the handler must stop. */
   readonly signal: AbortSignal;
   readonly stopReason: StopReason | null;
@@ -65,6 +69,13 @@ export class Ack {
 export class Release {
   constructor(options?: { delay_seconds?: number | null; error?: wire.Failure | null });
 }
+/**
+ * Publishes a question to an agent or a question inbox. The event waits without a lease or an attempt, and a handler
+ * then gets it again with `delivery.answer`. By default, the question is in the event's project and expires in 7 days.
+ */
+export class Ask extends Release {
+  constructor(to: string, payload: wire.JsonObject, fields?: Omit<wire.Publication, "to" | "recipients" | "payload">);
+}
 /** Moves the event to quarantine (the dead-letter queue). `reason` is truncated to 2,000 characters. */
 export class Reject {
   constructor(reason: string);
@@ -85,7 +96,7 @@ export class Turn {
 }
 /** Throw this from a handler to fail the attempt with `code`. Any other error uses its name as the code. */
 export class AttemptFailed extends Error {
-  constructor(code: string, message?: string, options?: { outcome?: wire.Failure["outcome"]; delay_seconds?: number });
+  constructor(code: string, message?: string, options?: { outcome?: wire.Failure["outcome"]; reference?: string; delay_seconds?: number });
 }
 /**
  * Throw this from a handler when a service that it needs, such as a model provider, is down. The agent releases its
@@ -103,7 +114,7 @@ export class Outage extends Error {
 }
 
 /** A plain value acks the event with that result. A result that cannot be stored rejects the event. */
-export type HandlerResult = void | undefined | wire.Result | Ack | Release | Reject | Turn;
+export type HandlerResult = void | undefined | wire.Result | Ack | Ask | Release | Reject | Turn;
 /** Handles one event. Throwing anything but a Release, a Reject or an outage fails the attempt. */
 export type Handler = (delivery: Delivery) => HandlerResult | Promise<HandlerResult>;
 

@@ -153,7 +153,7 @@ interface WriteOptions {
   notify?: boolean;
 }
 /** The result of one settlement in a batch. */
-type SettleResult = { event_id: string; status?: wire.EventStatus; error: import("./errors.js").ApiError | null };
+type SettleResult = { event_id: string; status?: wire.EventStatus; question_id?: string; error: import("./errors.js").ApiError | null };
 /** `idempotencyKey` has at most 128 characters. Default: a random key, which covers the retries of one call. */
 type Idempotent = { idempotencyKey?: string };
 /** The project of an event, assignment or room. Only an agent without the read scope needs it. */
@@ -239,8 +239,8 @@ export class Client {
 
   /** Complete an event. Repeating the ack is safe. Throws StaleClaim if the lease has ended. */
   ack(eventId: string, claimGeneration: number, options?: { result?: wire.Result; run?: wire.RunReport }): Promise<{ event_id: string; status: "completed"; completed_at: string; cancel_requested?: boolean }>;
-  /** Return an event to the inbox (nack). The attempt counts only if `error` is set. Throws StaleClaim. */
-  release(eventId: string, claimGeneration: number, options?: { delay_seconds?: number; error?: wire.Failure; outage?: { reason: string }; run?: wire.RunReport }): Promise<{ status: wire.EventStatus; not_before: string | null }>;
+  /** Return an event to the inbox (nack). The attempt counts only if `error` is set. With `ask`, it waits for an answer. Throws StaleClaim. */
+  release(eventId: string, claimGeneration: number, options?: { delay_seconds?: number; error?: wire.Failure; outage?: { reason: string }; ask?: wire.Publication; run?: wire.RunReport }): Promise<{ status: wire.EventStatus; not_before: string | null; question_id?: string }>;
   /** Move an event to quarantine (the dead-letter queue). Throws StaleClaim. */
   reject(eventId: string, claimGeneration: number, options: { reason: string; run?: wire.RunReport }): Promise<{ status: wire.EventStatus }>;
   /** Extend a lease. The response says whether the producer has requested cancellation. Throws StaleClaim. */

@@ -55,13 +55,31 @@ export interface ClaimedEvent<Payload = any> extends Event<Payload> {
   lease_remaining_ms: number;
   /** The last progress that an earlier attempt reported. */
   progress?: JsonObject | null;
+  /** Present if the event has asked a question. */
+  answer?: Answer;
+  /** Present if this many numbers just before `ordering_sequence` were skipped. */
+  ordering_gap?: number;
+}
+
+/** How the question of an Ask has ended. `event_id` is the ID of the question. */
+export interface Answer {
+  event_id: string;
+  status: "completed" | "quarantined" | "cancelled" | "expired";
+  /** The recipient's result. That of a person has `decision` and `value`. */
+  result: any;
+  /** The person who answered, or null. Check it before you act on an approval. */
+  answered_by: AnsweredBy | null;
+  /** The payload that was asked. After an erasure, it and `result` are null. */
+  question: JsonObject | null;
+  /** Whether the event was redriven after this answer. */
+  redriven: boolean;
 }
 
 export interface EventDetail extends Event {
   result: Json;
   progress: JsonObject | null;
   last_error: JsonObject | null;
-  timeline: { at: string; kind: string; generation: number | null; consumer: string | null; reason: string | null }[];
+  timeline: { at: string; kind: string; generation: number | null; consumer: string | null; reason: string | null; outcome?: Failure["outcome"]; reference?: string }[];
 }
 
 export interface Page {
@@ -121,6 +139,8 @@ export interface Failure {
   outcome?: "none" | "unknown" | "failed";
   /** A stack trace of up to 16 KiB. The console shows it, and the API never returns it. */
   trace?: string;
+  /** Another system's ID for what may have happened, in up to 255 characters. The sender never gets it. */
+  reference?: string;
 }
 
 export interface Publication {
@@ -203,6 +223,8 @@ export interface Receipt {
   type: string;
   correlation_id: string | null;
   hops: number;
+  /** Why a pending or scheduled event waits, such as "answer". A list of receipts omits it. */
+  waiting_for?: string | null;
   cancel_reason: string | null;
   expiry_reason: "expires_at" | "retention" | null;
   result: Json;
@@ -384,7 +406,7 @@ export interface Settlement {
 /** The body of a batch settle request. */
 export interface SettleRequest {
   ack?: (Settlement & { result?: Result })[];
-  release?: (Settlement & { delay_seconds?: number; error?: Failure; outage?: { reason: string } })[];
+  release?: (Settlement & { delay_seconds?: number; error?: Failure; outage?: { reason: string }; ask?: Publication })[];
   reject?: (Settlement & { reason: string })[];
   renew?: (Settlement & { lease_seconds?: number; progress?: JsonObject })[];
 }

@@ -324,7 +324,17 @@ class TurnConflict(Conflict):
     @property
     def is_stale(self) -> bool:
         """Whether a lease that the turn settles has already ended."""
-        return any(item.get("part") in ("ack", "release", "reject") for item in self.failures)
+        parts = ("ack", "reject") if self.ask_error else ("ack", "release", "reject")
+        return any(item.get("part") in parts for item in self.failures)
+
+    @property
+    def ask_error(self) -> ApiError | None:
+        """Why the question of a release could not be published, or None."""
+        for item in self.failures:
+            if item.get("part") == "release" and (problem := item.get("problem")):
+                error = build_api_error(problem, status=problem.get("status", 409))
+                return None if isinstance(error, StaleClaim | NotFound) else error
+        return None
 
     def _format_details(self) -> str:
         parts = []

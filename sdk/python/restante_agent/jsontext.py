@@ -87,7 +87,7 @@ def loads_keeping_numbers(text: bytes | str) -> Any:
         number = float(digits)
         return number if math.isinf(number) or repr(number) == digits else RawJson(digits.encode())
 
-    return json.loads(text, parse_float=parse_float)
+    return json.loads(text, parse_float=parse_float, parse_int=_bounded_int)
 
 
 def _bounded_int(digits: str) -> int | float:

@@ -151,9 +151,10 @@ def test_rejected_content_fails_the_event(handle: Handle) -> None:
 
 @pytest.mark.acceptance
 def test_sender_does_not_see_the_providers_error(station: Workstation, handle: Handle) -> None:
-    with pytest.raises(AttemptFailed, match="listener's log") as caught:
+    with pytest.raises(AttemptFailed, match="console shows why") as caught:
         handle(ProviderError(400, "invalid_request_error", f"{PROVIDER_KEY} {station.home}"))
-    assert PROVIDER_KEY not in caught.value.message
+    assert PROVIDER_KEY not in f"{caught.value.message} {caught.value.trace}"
+    assert str(station.home) in str(caught.value.trace)
     assert str(station.home) not in caught.value.message
 
 

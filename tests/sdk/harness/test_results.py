@@ -25,7 +25,7 @@ from restante_agent.cli.listen import listen as listen_command
 from restante_agent.cli.questions import ApprovalInbox
 from restante_agent.cli.results.command import ResultCommand
 from restante_agent.cli.results.handler import ResultHandler
-from restante_agent.cli.results.store import ResultStore, SavedResult
+from restante_agent.cli.results.store import ResultStore
 from restante_agent.cli.service.listener import plan_service
 from restante_agent.cli.wait_socket import WaitSocket
 from restante_agent.errors import ConfigurationError
@@ -89,7 +89,7 @@ def build_handler(
 def test_only_a_persons_accept_or_edit_is_posted(
     station: Workstation, questions: Questions
 ) -> None:
-    listener = confirm(questions)
+    confirm(questions)
     asked = [(station.publish(), questions.wait_for_next()) for _ in range(5)]
     accepted, edited, declined, replied, _ = (question for _, question in asked)
     assert accepted.payload == {"text": "Post?", "proposal": "Draft"}
@@ -108,9 +108,7 @@ def test_only_a_persons_accept_or_edit_is_posted(
     assert all("not_confirmed" in str(r.last_error) for r in receipts[2:])
     assert "private remark" not in str(receipts)
     assert read_lines(station, "posts") == ["Draft", "Better"]
-    listener.stop()
-    ResultStore(list_saved(station)[0].parent, station.client).clean()
-    assert len(list_saved(station)) == 2, "Only the quarantined events keep their results."
+    assert not list_saved(station)
 
 
 def test_retry_repeats_only_the_command(station: Workstation, questions: Questions) -> None:
@@ -152,60 +150,17 @@ def test_lost_ack_does_not_repeat_the_command(tmp_path: Path) -> None:
         assert (read_lines(station, "runs"), read_lines(station, "posts")) == (["run"], ["Draft"])
 
 
-@pytest.mark.acceptance
-@pytest.mark.parametrize("name", ["SIGINT", "SIGKILL", "SIGSTOP"])
-def test_question_outlasts_the_listener(
-    station: Workstation, questions: Questions, name: str
-) -> None:
-    listener = confirm(questions, "--lease=3")
-    event_id = station.publish(max_attempts=2 if name == "SIGKILL" else 1)
-    question = questions.wait_for_next()
-    listener.signal(signal.Signals[name])
-    wait_until(lambda: station.client.receipt(event_id).status != "claimed", "the lease to end")
-    questions.answer(question, "accept")
-    if name == "SIGSTOP":
-        listener.signal(signal.SIGCONT)
-    else:
-        confirm(questions)
-    wait_until(lambda: station.client.receipt(event_id).result == "Draft", "the result")
-    assert (read_lines(station, "runs"), read_lines(station, "posts")) == (["run"], ["Draft"])
-    assert questions.list_ids() == {question.event_id}
-
-
-def test_open_question_does_not_hold_up_a_stop(station: Workstation, questions: Questions) -> None:
-    listener, event_id = confirm(questions, "--drain=3600"), station.publish()
-    question = questions.wait_for_next()
-    listener.signal(signal.SIGINT)
-    wait_until(lambda: station.client.receipt(event_id).status == "pending", "the release")
-    assert questions.get_status(question) == "pending"
-
-
 def test_dropping_an_undelivered_result_is_logged(
     station: Workstation, caplog: pytest.LogCaptureFixture
 ) -> None:
     event = claim(station).event
     store = ResultStore(station.home / "state/results", station.client)
-    store.put(event, SavedResult('"Draft"', "accept"))
+    store.put(event, '"Draft"')
+    caplog.set_level("INFO")
     station.client.release(event.event_id, event.claim_generation)
     station.client.cancel(event.event_id, reason="Test", project=PROJECT)
     store.clean()
     assert f"status=cancelled event_id={event.event_id}" in caplog.text
-
-
-@pytest.mark.acceptance
-@pytest.mark.parametrize("is_running", [True, False])
-def test_cancelled_event_withdraws_its_question(
-    station: Workstation, questions: Questions, *, is_running: bool
-) -> None:
-    listener, event_id = confirm(questions, "--lease=3"), station.publish()
-    question = questions.wait_for_next()
-    if not is_running:
-        listener.stop()
-    station.client.cancel(event_id, reason="Test", project=PROJECT)
-    if not is_running:
-        confirm(questions)
-    wait_until(lambda: not list_saved(station), "the result to be deleted")
-    assert (questions.get_status(question), read_lines(station, "posts")) == ("cancelled", [])
 
 
 @pytest.mark.acceptance
@@ -246,21 +201,37 @@ def test_logins_member_is_asked_and_a_redrive_keeps_the_result(
     assert (read_lines(station, "runs"), read_lines(station, "posts")) == (["run"], ["Draft"])
 
 
-def test_result_outlasts_its_question_and_a_question_outlasts_its_claim(
+def test_accepted_numbers_are_exact_and_the_filter_runs_once(
     station: Workstation, questions: Questions
 ) -> None:
-    model, command, delivery = Mock(return_value=Ack("Draft")), Mock(), claim(station)
-    inbox = ApprovalInbox(station.client, questions.name, 1)
-    assert "Nobody answered" in str(build_handler(station, model, command, inbox)(delivery))
-    questions.wait_for_next()
-    handler = build_handler(station, model, command, replace(inbox, timeout_seconds=600))
-    with patch("restante_agent.cli.results.handler.MAX_WAIT_SECONDS", 0):
-        assert handler(delivery) == Release(1)
-    # The listener can be killed before it has saved the question's ID.
-    assert handler.store.records.delete(f"confirmation:{delivery.event.event_id}")
+    text = '{"amount":0.123456789012345678900}'
+    confirm(questions, f"--exec=echo '{text}'", "--only-if=mkdir filtered")
+    event_id = station.publish()
     questions.answer(questions.wait_for_next(), "accept")
-    handler(delivery)
-    assert (model.call_count, command.call_count, len(questions.list_ids())) == (1, 1, 2)
+    station.wait(event_id)
+    assert read_lines(station, "posts") == [text]
+
+
+def test_accept_of_another_handlers_question_confirms_nothing(
+    station: Workstation, questions: Questions
+) -> None:
+    event, payload = claim(station).event, {"text": "Is this spam?", "proposal": "Spam"}
+    station.client.release(event.event_id, 1, ask={"to": questions.name, "payload": payload})
+    questions.answer(questions.wait_for_next(), "accept")
+    confirm(questions)
+    assert questions.wait_for_next().payload == {"text": "Post?", "proposal": "Draft"}
+    assert read_lines(station, "posts") == []
+
+
+def test_question_of_an_older_listener_is_replaced(
+    station: Workstation, questions: Questions
+) -> None:
+    key = f"confirmation:{station.publish()}"
+    station.client.publish(questions.name, {"text": "Post?"}, supersedes_key=key)
+    old = questions.wait_for_next()
+    confirm(questions)
+    questions.wait_for_next()
+    assert questions.get_status(old) == "cancelled"
 
 
 @pytest.mark.parametrize("asks", [False, True])

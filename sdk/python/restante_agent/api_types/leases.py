@@ -9,12 +9,37 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
-from restante_agent.api_types.inbox import Event
+from restante_agent.api_types.inbox import AnsweredBy, Event
+from restante_agent.api_types.publication_forms import to_question
+from restante_agent.api_types.publishing import Publication
 from restante_agent.errors import ApiError
 
 log = logging.getLogger("restante_agent")
 
 _MAX_RUN_NUMBER = 10**12
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Answer:
+    """How the question of a handler's `Ask` has ended.
+
+    Attributes:
+        event_id: The ID of the question.
+        status: It is completed, quarantined, cancelled or expired.
+        result: The recipient's result. That of a person has ``decision`` and ``value``.
+        answered_by: The person who answered, or None. Check it before you act on an approval.
+        question: The payload that was asked. After an erasure, it and `result` are None.
+        redriven: Whether the event was redriven after this answer.
+
+    """
+
+    event_id: str
+    status: str
+    result: Any = None
+    answered_by: AnsweredBy | None = None
+    question: Mapping[str, Any] | None = None
+    redriven: bool = False
+    raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,6 +50,9 @@ class ClaimedEvent(Event):
         claim_generation: Increases with every claim of the event. Pass it to every settle call.
         fence: Increases with every claim of the event's ordering key, and is None without a key.
             Send it with writes to an external resource, which should reject lower numbers.
+        answer: The answer to the event's latest `Ask`, or None if it has not asked.
+        ordering_gap: How many numbers just before `ordering_sequence` were skipped, because those
+            events were quarantined, cancelled or expired.
 
     """
 
@@ -32,6 +60,8 @@ class ClaimedEvent(Event):
     fence: int | None = None
     claim_expires_at: datetime | None = None
     lease_remaining_ms: int = 0
+    answer: Answer | None = None
+    ordering_gap: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,13 +122,15 @@ class HandlerOutcome(Exception):
 class Failure(HandlerOutcome):
     """The cause of a failed attempt. It becomes the event's `last_error`.
 
-    `trace` is a stack trace of up to 16 KiB. The console shows it, and the sender never gets it.
+    `trace` is a stack trace of up to 16 KiB. `reference` is another system's ID for what may have
+    happened, in up to 255 characters. The console shows both, and the sender gets neither.
     """
 
     code: str = "error"
     message: str = ""
     outcome: FailureOutcome = FailureOutcome.FAILED
     trace: str | None = None
+    reference: str | None = None
 
 
 @dataclass(unsafe_hash=True)
@@ -119,6 +151,24 @@ class Release(HandlerOutcome):
     delay_seconds: float | None = None
     error: Failure | None = None
     outage: str | None = None
+    ask: Publication | None = field(default=None, hash=False)
+
+
+class Ask(Release):
+    """Publish a question, and let the event wait for the answer without a lease or an attempt.
+
+    When the question ends, a handler gets the event again with `delivery.answer`.
+
+    Args:
+        to: The name or ID of an agent or a question inbox.
+        payload: A JSON object.
+        **fields: Other fields of a `Publication`. By default, the question is in the event's
+            project and expires after seven days.
+
+    """
+
+    def __init__(self, to: str, payload: object, **fields: Any) -> None:
+        super().__init__(ask=to_question({"to": to, "payload": payload, **fields}))
 
 
 @dataclass(unsafe_hash=True)
@@ -210,6 +260,7 @@ class ReleaseResult:
 
     status: str
     not_before: datetime | None = None
+    question_id: str | None = None
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
@@ -248,4 +299,5 @@ class SettleResult:
     event_id: str
     status: str | None = None
     error: ApiError | None = None
+    question_id: str | None = None
     raw: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)

@@ -16,6 +16,7 @@ from restante_agent.api_types.publishing import Publication
 PublicationLike = Publication | Mapping[str, Any]
 
 DEFAULT_TYPE = "message"
+QUESTION_TYPE = "request"
 _FIELDS = tuple(field.name for field in dataclasses.fields(Publication))
 
 
@@ -37,6 +38,14 @@ def build_publication(to: object, payload: object, fields: Mapping[str, Any]) ->
     if publication.type is None and publication.payload.get("type") is None:
         return dataclasses.replace(publication, type=DEFAULT_TYPE)
     return publication
+
+
+def to_question(value: PublicationLike) -> Publication:
+    """Return the publication that a release asks, with the default type of a question."""
+    question = to_publication(value)
+    if question.type is None and question.payload.get("type") is None:
+        return dataclasses.replace(question, type=QUESTION_TYPE)
+    return question
 
 
 def to_publications(values: PublicationLike | Iterable[PublicationLike]) -> list[Publication]:

@@ -167,6 +167,8 @@ class Receipt:
     type: str | None = None
     correlation_id: str | None = None
     hops: int = 0
+    waiting_for: str | None = None
+    """Why a pending or scheduled event waits, such as ``answer``. A list of receipts omits it."""
     cancel_reason: str | None = None
     expiry_reason: str | None = None
     result: Any = None

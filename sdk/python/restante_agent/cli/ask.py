@@ -146,6 +146,7 @@ def receipt(
             "event": found.event_id,
             "recipient": found.recipient_id,
             "status": found.status,
+            "waiting for": found.waiting_for,
             "reason": found.cancel_reason or found.expiry_reason,
             "attempts": found.attempts,
             "progress": found.progress and to_json_text(found.progress),

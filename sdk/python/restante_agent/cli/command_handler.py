@@ -100,6 +100,7 @@ def _event_variables(delivery: Delivery, wait_socket: str | None) -> dict[str, s
         "RESTANTE_ATTEMPT": event.attempts,
         "RESTANTE_ORDERING_KEY": encode_word(event.ordering_key),
         "RESTANTE_ORDERING_SEQUENCE": event.ordering_sequence,
+        "RESTANTE_ORDERING_GAP": event.ordering_gap or None,
         "RESTANTE_CORRELATION_ID": encode_word(event.correlation_id),
         "RESTANTE_HOPS": event.hops,
         "RESTANTE_REPLY_TO": event.reply_to,

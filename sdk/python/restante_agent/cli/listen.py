@@ -219,6 +219,14 @@ def listen(
             filter_environ = writable.prepare_command("--only-if", only_if, filter_environ)
             environ = writable.prepare_command("--on-result", results.on_result, environ)
             options["prefetch"] = False  # Skipped events must not make the model seem fast.
+        if only_if is not None:
+            handler = EventFilter(
+                only_if,
+                handler,
+                environ=filter_environ,
+                delay_seconds=delay_seconds,
+                timeout_seconds=timeout_seconds,
+            )
         if results.on_result or results.confirm:
             handler = delivering = results.build_handler(
                 handler,
@@ -231,14 +239,6 @@ def listen(
             )
             stack.enter_context(nullcontext() if check else delivering.store.cleaning())
             options["prefetch"] = False
-        if only_if is not None:
-            handler = EventFilter(
-                only_if,
-                handler,
-                environ=filter_environ,
-                delay_seconds=delay_seconds,
-                timeout_seconds=timeout_seconds,
-            )
         skips = SkipCounter(handler)
         agent = Agent(client, skips, state_dir=connection.state_dir, **options)
         if check == "access":

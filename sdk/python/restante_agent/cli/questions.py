@@ -7,12 +7,13 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future, InvalidStateError, wait
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from threading import Thread
 from typing import Any, TypeVar
 
 from restante_agent import jsontext
+from restante_agent.api_types.inbox import Event
 from restante_agent.api_types.publishing import DirectoryEntry, Publication
 from restante_agent.cli.record_store import RecordStore, hash_json
 from restante_agent.client import Client
@@ -37,6 +38,7 @@ from restante_agent.handler_context import get_handler_context
 from restante_agent.protocol.calls.base import Call, build_parser, with_publish_scope
 from restante_agent.protocol.calls.requests import build_post, generate_key
 from restante_agent.worker.delivery import Delivery, Outage, StopReason
+from restante_agent.worker.settle import NO_ROOM_SECONDS
 
 log = logging.getLogger("restante_agent")
 
@@ -48,8 +50,6 @@ REUSE_SECONDS = 24 * 60 * 60
 """How long a retry may take over the question of an interrupted run."""
 MAX_WAIT_SECONDS = 20 * 60 * 60  # A claim ends after 24 hours.
 POLL_SECONDS = 300
-NO_ROOM_SECONDS = 300
-"""The pause after a limit has prevented a question. Each new try can call the model."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +73,20 @@ class ApprovalInbox:
             return self._find_default() if self.name is None else self._find_by_name()
         except (Forbidden, InvalidScope, PublishScopeMissing) as error:
             raise ConfigurationError(f"Asking a person needs the publish scope. {error}") from error
+
+    def build_question(self, event: Event, kind: str, payload: dict[str, Any]) -> Publication:
+        """Return a question about an event. It replaces any open one of the same type."""
+        entry = self.find()
+        return Publication(
+            recipients=[entry.agent_id],
+            project=event.project if event.project in entry.projects else entry.projects[0],
+            type=kind,
+            payload=payload,
+            correlation_id=event.event_id,
+            causation_id=event.event_id,
+            expires_in_seconds=self.timeout_seconds,
+            supersedes_key=f"{kind.rpartition('.')[2]}:{event.event_id}",
+        )
 
     def _find_default(self) -> DirectoryEntry:
         call = Call(build_post("/api/v1/question-inbox"), build_parser(_DefaultInbox))
@@ -105,26 +119,20 @@ class ApprovalInbox:
 
 
 class EventQuestions:
-    """Asks questions of one type about one event, one at a time.
+    """Asks about the tool calls of one event, one at a time and under the event's lease.
 
     A question stays in the store until its answer is used. If the run is interrupted and the retry
     asks the identical question, it takes over the first, so that the person answers only once.
     """
 
-    def __init__(
-        self, inbox: ApprovalInbox, store: RecordStore, delivery: Delivery, question_type: str
-    ) -> None:
-        entry, event = inbox.find(), delivery.event
-        self._delivery, self._store, self._event = delivery, store, event
-        self._client, self._timeout_seconds = inbox.client, inbox.timeout_seconds
-        self._inbox_id, self._type = entry.agent_id, question_type
-        self._project = event.project if event.project in entry.projects else entry.projects[0]
-        self._key = get_question_key(question_type, event.event_id)
+    def __init__(self, inbox: ApprovalInbox, store: RecordStore, delivery: Delivery) -> None:
+        self._delivery, self._store, self._event = delivery, store, delivery.event
+        self._client = inbox.client
+        self._question = inbox.build_question(delivery.event, "tool.approval", {})
+        self._project, self._key = self._question.project, self._question.supersedes_key
 
-    def ask(self, payload: dict[str, Any], idempotency_key: str | None = None) -> str:
+    def ask(self, payload: dict[str, Any]) -> str:
         """Return the ID of a question with exactly this payload.
-
-        With `idempotency_key`, a retry takes over the question at any age, and after any crash.
 
         Raises:
             Outage: A limit leaves no room for the question.
@@ -132,7 +140,7 @@ class EventQuestions:
 
         """
         try:
-            return self._find_or_publish(payload, idempotency_key)
+            return self._find_or_publish(payload)
         except RecipientRefused:
             raise
         except InboxFull as error:
@@ -168,7 +176,12 @@ class EventQuestions:
     def cancel(self) -> None:
         """Cancel the event's question if it is still open, unless a retry can take it over."""
         if (record := self._store.get(self._key)) and not self._expects_retry():
-            cancel_question(self._client, record)
+            question_id, reason = record["question_id"], "The agent no longer waits for approval."
+            try:
+                with suppress(EventFinal, NotFound):
+                    self._client.cancel(question_id, reason=reason, project=record.get("project"))
+            except RestanteError as error:
+                log.warning("Cannot cancel the question %s: %s", question_id, error)
 
     def _expects_retry(self) -> bool:
         """Return whether the lease was lost, as after a suspend, and the event may run again."""
@@ -190,29 +203,18 @@ class EventQuestions:
                 self._delivery.wait_stopped(RETRY_SECONDS)
                 self._delivery.raise_if_stopped()
 
-    def _find_or_publish(self, payload: dict[str, Any], idempotency_key: str | None) -> str:
-        call = hash_json([self._inbox_id, jsontext.loads(jsontext.dumps(payload))])
+    def _find_or_publish(self, payload: dict[str, Any]) -> str:
+        call = hash_json([*self._question.recipients, jsontext.loads(jsontext.dumps(payload))])
         earlier = self._store.get(self._key)
         is_recent = time.time() - earlier.get("asked_at", 0) < REUSE_SECONDS
-        if earlier.get("call") == call and (idempotency_key or is_recent):
+        if earlier.get("call") == call and is_recent:
             with suppress(NotFound):
                 receipt = self._retry(
                     partial(self._client.receipt, earlier["question_id"], project=self._project)
                 )
                 if receipt.status in ("pending", "completed"):
                     return receipt.event_id
-        identity = [idempotency_key or generate_key(), call, earlier, self._timeout_seconds]
-        question = Publication(
-            recipients=[self._inbox_id],
-            project=self._project,
-            type=self._type,
-            payload=payload,
-            correlation_id=self._event.event_id,
-            causation_id=self._event.event_id,
-            expires_in_seconds=self._timeout_seconds,
-            idempotency_key=hash_json(identity),
-            supersedes_key=self._key,  # Cancels the question that a killed listener left open.
-        )
+        question = replace(self._question, payload=payload, idempotency_key=generate_key())
         question_id = self._retry(partial(self._client.publish, question)).events[0].event_id
         record = {"call": call, "question_id": question_id, "asked_at": time.time()}
         self._store.put(self._key, record | {"project": self._project})
@@ -230,21 +232,3 @@ class EventQuestions:
                     answer.set_result({"decision": error.status})
                 except Exception as error:  # noqa: BLE001 - raised again in the handler's thread
                     answer.set_exception(error)
-
-
-def get_question_key(question_type: str, event_id: str) -> str:
-    """Return the key under which an event's question is stored and superseded."""
-    return f"{question_type.rpartition('.')[2]}:{event_id}"
-
-
-def cancel_question(client: Client, record: dict[str, Any]) -> bool:
-    """Cancel the question in a stored record, if any. Return False if it may still be open."""
-    if question_id := record.get("question_id"):
-        reason = "The agent no longer waits for approval."
-        try:
-            with suppress(EventFinal, NotFound):
-                client.cancel(question_id, reason=reason, project=record.get("project"))
-        except RestanteError as error:
-            log.warning("Cannot cancel the question %s: %s", question_id, error)
-            return False
-    return True

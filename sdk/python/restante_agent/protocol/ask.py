@@ -13,6 +13,7 @@ from typing import Any, NoReturn, TypeVar
 
 from restante_agent.api_types.assignments import Assignment
 from restante_agent.api_types.inbox import EventStatus
+from restante_agent.api_types.publication_forms import to_question
 from restante_agent.api_types.publishing import Publication, Receipt
 from restante_agent.clock import count_steps
 from restante_agent.errors import (
@@ -35,7 +36,6 @@ log = logging.getLogger("restante_agent")
 T = TypeVar("T")
 
 DEFAULT_TIMEOUT_SECONDS = 60.0
-DEFAULT_TYPE = "request"
 MAX_WAIT_SECONDS = 30
 """The longest long poll that the server allows."""
 MAX_PAUSE_SECONDS = 2.0
@@ -132,8 +132,6 @@ def ask(
         )
         assignment = yield from waiter.send(assign)
         return (yield from waiter.follow(assignment, assignment.project))
-    if payload.get("type") is None:
-        given.setdefault("type", DEFAULT_TYPE)
     question = Publication(
         recipients=[to],
         payload=payload,
@@ -143,7 +141,9 @@ def ask(
         report=report,
         **given,
     )
-    published = yield from waiter.send(calls.publish(question, idempotency_key=idempotency_key))
+    published = yield from waiter.send(
+        calls.publish(to_question(question), idempotency_key=idempotency_key)
+    )
     event = published.events[0]
     # The token of the publish also covers the receipt, even without the read scope.
     project = project or session.shared.default_project

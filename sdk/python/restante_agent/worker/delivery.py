@@ -10,7 +10,7 @@ from threading import Event, Lock
 from typing import TYPE_CHECKING, Any
 
 from restante_agent import jsontext
-from restante_agent.api_types.leases import ClaimedEvent, FailureOutcome, RunReport
+from restante_agent.api_types.leases import Answer, ClaimedEvent, FailureOutcome, RunReport
 from restante_agent.clock import elapsed_seconds
 from restante_agent.errors import RestanteError
 from restante_agent.storage import CompletedEvent
@@ -42,9 +42,14 @@ class AttemptFailed(RestanteError):
         code: A short identifier of at most 100 characters.
         message: A description, which the sender can read. It is shortened to 2,000 characters.
         outcome: Whether the attempt had side effects.
+        reference: Another system's ID for those effects, such as a payment's ID.
+        trace: The text that the console shows instead of the stack trace. The sender never gets it.
         delay_seconds: The wait before the next attempt. It overrides the server's backoff.
 
     """
+
+    reference: str | None = None
+    trace: str | None = None
 
     def __init__(
         self,
@@ -52,10 +57,13 @@ class AttemptFailed(RestanteError):
         message: str = "",
         *,
         outcome: FailureOutcome = FailureOutcome.FAILED,
+        reference: str | None = None,
+        trace: str | None = None,
         delay_seconds: float | None = None,
     ) -> None:
         super().__init__(f"{code}: {message}" if message else code)
         self.code, self.message = code, message
+        self.reference, self.trace = reference, trace
         self.outcome, self.delay_seconds = outcome, delay_seconds
 
 
@@ -116,8 +124,7 @@ class Delivery:
         self.stop_reason: StopReason | None = None
         self.stop_seen = self.skipped = False
         self.has_blocked = False  # The lease ran out while the handler blocked the event loop.
-        self.earlier_releases = max(0, event.claim_generation - event.attempts)
-        self.needs_drain = True  # False while a stop would lose no work.
+        self.earlier_releases = max(0, event.claim_generation - event.attempts - bool(event.answer))
         self.completed: CompletedEvent | None = None  # The journal entry from an earlier delivery.
         self._monotonic = monotonic
         self._deadline = monotonic() + event.lease_remaining_ms / 1000
@@ -141,6 +148,16 @@ class Delivery:
 
         def __getitem__(self, key: object) -> Any:
             return self.event[key]  # Its error names the attribute to use.
+
+    @property
+    def answer(self) -> Answer | None:
+        """The answer to the event's latest `Ask`, or None if it has not asked."""
+        return self.event.answer
+
+    @property
+    def ordering_gap(self) -> int:
+        """How many events of the ordering key were skipped just before this one."""
+        return self.event.ordering_gap
 
     @property
     def generation(self) -> int:

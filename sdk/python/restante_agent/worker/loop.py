@@ -501,11 +501,8 @@ class Worker:
             state.is_claiming = False
             self._release_overdue(state.clock.monotonic())
             running = state.leases.deliveries()
-        for delivery in running:
-            if not delivery.needs_drain:
-                delivery.stop(StopReason.SHUTDOWN)
         drain_seconds = self._config.drain_seconds if state.fatal_error is None else 0.0
-        if drain_seconds and any(delivery.needs_drain for delivery in running):
+        if drain_seconds and running:
             log.info("Stopping. Running handlers get %g seconds to finish.", drain_seconds)
         if not await self._wait_until_idle(lambda: state.stopped_at + drain_seconds):
             with state.changed:

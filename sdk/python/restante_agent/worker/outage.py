@@ -103,11 +103,12 @@ class OutageWait:
     def record_result(
         self, delivery: Delivery, start: HandlerStart, ending: Ack | Release | Reject | None
     ) -> None:
-        """Record any other end of a delivery. Only an ack for real work ends the wait."""
+        """Record any other end of a delivery. Only real work that acks or asks ends the wait."""
         self._reports.pop(delivery.event.event_id, None)
         if not self.is_active:
             return
-        did_work = isinstance(ending, Ack) and not (delivery.skipped or delivery.completed)
+        has_succeeded = isinstance(ending, Ack) or (isinstance(ending, Release) and ending.ask)
+        did_work = has_succeeded and not (delivery.skipped or delivery.completed)
         if did_work and start.step == self._step:
             self._recover()
         elif delivery is self.probe:

@@ -24,6 +24,7 @@ from restante_agent.api_types.leases import (
 from restante_agent.api_types.memory import MemoryWrite
 from restante_agent.api_types.publication_forms import (
     to_publications,
+    to_question,
 )
 from restante_agent.api_types.turns import Turn, TurnResult
 from restante_agent.client import AsyncApi
@@ -35,13 +36,17 @@ from restante_agent.errors import (
     ApiError,
     AskFailed,
     IdempotencyInFlight,
+    InboxFull,
     InsufficientScope,
     InvalidScope,
+    NotFound,
     PayloadTooLarge,
+    StaleClaim,
     TurnConflict,
     ValidationFailed,
 )
 from restante_agent.jsontext import to_json_value
+from restante_agent.protocol.calls.leases import ASK_SCOPE
 from restante_agent.protocol.calls.publishing import fill_in_cause, fill_in_project
 from restante_agent.worker.delivery import AttemptFailed, Delivery, Outage, Stopped, StopReason
 from restante_agent.worker.error_text import TRUNCATED, remove_colors, shorten_error, shorten_trace
@@ -54,7 +59,9 @@ log = logging.getLogger("restante_agent")
 Action = Ack | Release | Reject | Turn
 
 MAX_CODE_LENGTH, MAX_MESSAGE_LENGTH, MAX_REASON_LENGTH = 100, 2_000, 2_000
-MAX_OUTAGE_LENGTH = 500
+MAX_OUTAGE_LENGTH, MAX_REFERENCE_LENGTH = 500, 255
+NO_ROOM_SECONDS = 300
+"""The pause after a limit has prevented a question. Each new try can call a model."""
 MAX_RELEASE_SECONDS = 300
 RETRIED_ERRORS = (*TRANSIENT_ERRORS, *ACCESS_ERRORS, IdempotencyInFlight)
 
@@ -62,7 +69,8 @@ RETRIED_ERRORS = (*TRANSIENT_ERRORS, *ACCESS_ERRORS, IdempotencyInFlight)
 async def settle_once(client: AsyncApi, delivery: Delivery, action: Action) -> Outcome:
     """Send `action`, with a fallback if the server refuses its content. Other errors are raised.
 
-    A refused result rejects the event. Any other refused content counts as a failed attempt.
+    A refused result rejects the event, and a question to a full inbox postpones it. Any other
+    refused content counts as a failed attempt.
     If a turn lacks the claim scope itself, the fallback raises too, and the turn can be retried.
     """
     event_id, ending = delivery.event.event_id, get_ending(action)
@@ -75,12 +83,19 @@ async def settle_once(client: AsyncApi, delivery: Delivery, action: Action) -> O
             result = ending.result if isinstance(ending, Ack) else None
             await send_action(client, delivery, _reject_refused_result(event_id, result, error))
             return Outcome.REJECTED
-        await send_action(client, delivery, _release_refused_action(action, error))
+        client.session.shared.tokens.pop(ASK_SCOPE, None)  # A missing scope may be granted later.
+        release = _release_refused_action(action, error)
+        await send_action(client, delivery, release)
         log.warning(
             "The server rejected the handler's outcome event_id=%s error=%s", event_id, error
         )
-        return Outcome.FAILED
+        return get_outcome(release)
     return get_outcome(action)
+
+
+def needs_more_scopes(action: Action) -> bool:
+    """Return whether an action does more than settle its event."""
+    return isinstance(action, Turn) or (isinstance(action, Release) and action.ask is not None)
 
 
 def get_outcome(action: Action) -> Outcome:
@@ -113,6 +128,7 @@ async def send_action(client: AsyncApi, delivery: Delivery, action: Action) -> A
                 delay_seconds=action.delay_seconds,
                 error=action.error,
                 outage=action.outage,
+                ask=action.ask,
                 run=run,
             )
         case Reject():
@@ -132,6 +148,10 @@ async def send_action(client: AsyncApi, delivery: Delivery, action: Action) -> A
     )
     if any(getattr(part, "status", None) == "quarantined" for part in parts):
         log_quarantine(event)
+    ask = getattr(get_ending(action), "ask", None)
+    if ask and (question_id := getattr(parts[0], "question_id", None)):
+        awaited = "confirmation" if str(ask.type).endswith(".confirmation") else "an answer"
+        log.info("Waiting for %s event_id=%s question_id=%s", awaited, event.event_id, question_id)
     return response
 
 
@@ -199,6 +219,10 @@ def action_for_result(delivery: Delivery, result: object) -> Action | None:
     if isinstance(result, Failure):
         result = Release(error=result)
     if isinstance(result, Release):
+        if result.ask is not None:
+            question = to_question(result.ask)
+            jsontext.dumps(question.as_json())  # An invalid field must fail only this attempt.
+            return Release(result.delay_seconds, result.error, result.outage, question)
         if result.outage is not None and result.error is None:
             return _make_outage_release(result.outage, result.delay_seconds)
         if result.delay_seconds is None and result.error is None and not delivery.stop_reason:
@@ -221,7 +245,9 @@ def action_for_error(
     with suppress(Exception):  # Formatting reads attributes that the handler's code may define.
         trace = "".join(traceback.format_exception(error))
     if isinstance(error, AttemptFailed):
-        failure = Failure(error.code, error.message, error.outcome, trace)
+        failure = Failure(
+            error.code, error.message, error.outcome, error.trace or trace, error.reference
+        )
         return _make_release(error.delay_seconds, failure)
     return Release(error=make_failure(type(error).__name__, _to_text(error), trace=trace))
 
@@ -292,12 +318,14 @@ def make_failure(
     message: str,
     outcome: FailureOutcome = FailureOutcome.FAILED,
     trace: str | None = None,
+    reference: str | None = None,
 ) -> Failure:
     """Return a Failure within the server's length limits. A stack trace keeps its exception."""
     code = _truncate(_to_text(code), MAX_CODE_LENGTH)
     message = shorten_error(_to_text(message), MAX_MESSAGE_LENGTH)
     trace = shorten_trace(_to_text(trace)) if trace else None
-    return Failure(code or "error", message, outcome, trace)
+    reference = _truncate(_to_text(reference), MAX_REFERENCE_LENGTH) if reference else None
+    return Failure(code or "error", message, outcome, trace, reference)
 
 
 def reject_result(event_id: str, code: str, cause: object) -> Reject:
@@ -329,8 +357,8 @@ def _make_release(delay_seconds: float | None, error: object) -> Release:
         return _fail_invalid_action(
             f"The error of a Release has the type {type(error).__name__}. Pass Failure(code, message)."
         )
-    trace = getattr(error, "trace", None)
-    return Release(delay_seconds, make_failure(error.code, error.message, error.outcome, trace))
+    failure = make_failure(error.code, error.message, error.outcome, error.trace, error.reference)
+    return Release(delay_seconds, failure)
 
 
 def _make_outage_release(reason: object, seconds: Any) -> Release:
@@ -399,10 +427,12 @@ def _is_caused_by_content(action: Action, error: ApiError | InvalidScope) -> boo
         if isinstance(error, ValidationFailed):
             return any(str(item.get("pointer")).startswith("/result") for item in error.errors)
         return action.result is not None and isinstance(error, CONTENT_ERRORS)
-    if not isinstance(action, Turn):
+    if not needs_more_scopes(action):
         return isinstance(error, CONTENT_ERRORS) and action != Release()
     if isinstance(error, TurnConflict):
         return not error.is_stale
+    if isinstance(action, Release) and isinstance(error, StaleClaim | NotFound):
+        return False
     return isinstance(error, InsufficientScope | InvalidScope) or not isinstance(
         error, RETRIED_ERRORS
     )
@@ -435,8 +465,13 @@ def _reject_refused_result(event_id: str, result: Any, error: ApiError) -> Rejec
 
 
 def _release_refused_action(action: Action, error: ApiError | InvalidScope) -> Release:
+    asks = getattr(get_ending(action), "ask", None) is not None
+    cause = error.ask_error if isinstance(error, TurnConflict) else error
+    if asks and isinstance(cause, InboxFull):
+        return _make_outage_release(f"There is no room for a question: {cause}", NO_ROOM_SECONDS)
     code = error.slug.replace("-", "_") if isinstance(error, ApiError) else error.error
-    message = f"The server did not accept the {type(action).__name__.lower()}: {error}"
+    name = "question" if asks and cause else type(action).__name__.lower()
+    message = f"The server did not accept the {name}: {cause or error}"
     outcome = FailureOutcome.NONE if isinstance(action, Turn) else FailureOutcome.FAILED
     return Release(error=make_failure(code, message, outcome))
 

@@ -1,7 +1,7 @@
 """The queue of finished events, which sends their settlements in batches and retries them.
 
 A batch normally travels with the next claim. `Settler.run` sends the events that no claim takes in
-time. Turns, large results and settlements that the server refused get a request of their own.
+time. Turns, questions, large results and refused settlements get a request of their own.
 """
 
 from __future__ import annotations
@@ -42,6 +42,7 @@ from restante_agent.worker.settle import (
     find_failure,
     get_outcome,
     log_quarantine,
+    needs_more_scopes,
     settle_once,
 )
 from restante_agent.worker.state import Outcome, WorkerState
@@ -121,7 +122,7 @@ class Settler:
                 self._on_journal_error(error)
         state, size = self._state, _measure(action)
         has_progress = delivery.unsent_progress is not None
-        alone = size > MAX_ITEM_BYTES or isinstance(action, Turn) or has_progress
+        alone = size > MAX_ITEM_BYTES or needs_more_scopes(action) or has_progress
         send_at = state.clock.monotonic() + FLUSH_SECONDS
         item = Finished(delivery, action, size, send_at, alone, known)
         if alone:
@@ -358,7 +359,8 @@ def _measure(action: Action) -> int:
     elif isinstance(action, Reject):
         content = action.reason
     elif isinstance(action, Release) and action.error is not None:
-        content = action.error.code + action.error.message + (action.error.trace or "")
+        error = action.error
+        content = [error.code, error.message, error.trace, error.reference]
     elif isinstance(action, Release):
         content = action.outage
     return ITEM_OVERHEAD_BYTES + (0 if content is None else len(jsontext.dumps(content)))

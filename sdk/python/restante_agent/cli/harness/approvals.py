@@ -19,7 +19,7 @@ class EventApprovals:
     """Asks about the tool calls of one event, one at a time."""
 
     def __init__(self, inbox: ApprovalInbox, harness: Harness, delivery: Delivery) -> None:
-        self.questions = EventQuestions(inbox, harness.store, delivery, "tool.approval")
+        self.questions = EventQuestions(inbox, harness.store, delivery)
         self._harness, self._event = harness, delivery.event
         self._has_expired = False
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, ClassVar, TypeVar
 
 from restante_agent.cli.child_process import ChildProcess
-from restante_agent.cli.environment import cut_at_secret
+from restante_agent.cli.environment import cut_at_secret, list_secret_values
 from restante_agent.cli.harness.instructions import FolderInstructions
 from restante_agent.cli.harness.mcp_config import McpConfig
 from restante_agent.cli.harness.process import HarnessProcess, Record
@@ -231,7 +231,7 @@ class Harness(ABC):
 
     def _start_process(self, argv: Sequence[str], environ: Mapping[str, str]) -> HarnessProcess:
         secrets = self.mcp.list_secrets() if self.mcp else []
-        return HarnessProcess(argv, environ, self.folder, secrets)
+        return HarnessProcess(argv, environ, self.folder, [*secrets, *list_secret_values(environ)])
 
     def describe_step(self, tool: object, target: object = None) -> str:
         """Return one short line about a tool call, with paths relative to the folder."""

@@ -9,6 +9,7 @@ from dataclasses import asdict, dataclass
 from functools import partial
 
 from restante_agent.api_types.leases import Ack, ClaimedEvent, FailureOutcome, Reject, RunReport
+from restante_agent.cli.environment import cut_at_secret
 from restante_agent.cli.harness.approvals import EventApprovals
 from restante_agent.cli.harness.base import Harness, Run
 from restante_agent.cli.harness.effects import ask_with_effects
@@ -73,9 +74,11 @@ class HarnessHandler:
             raise Outage(message, run.resets_at and run.resets_at - time.time())
         # The sender reads an attempt's error, and this text can contain keys and local paths.
         log.warning("The harness failed event_id=%s error=%r", delivery.event.event_id, message)
-        reason = "It is too long." if _TOO_LONG.search(message) else "See the listener's log."
+        reason = "It is too long." if _TOO_LONG.search(message) else "The console shows why."
         raise AttemptFailed(
-            "harness_error", f"{self.harness.title} could not handle the event. {reason}"
+            "harness_error",
+            f"{self.harness.title} could not handle the event. {reason}",
+            trace=cut_at_secret(" ".join(message.split())),
         )
 
     def _converse(self, delivery: Delivery, approvals: EventApprovals | None) -> Run:
@@ -162,6 +165,7 @@ class HarnessHandler:
             errors = re.findall(r"(?im)^error: (.+)", process.error_text)
             lines = errors or process.error_text.splitlines() or [ending]
             run.note_error(lines[-1], is_outage=False)
+        run.error = run.error and process.hide_secrets(run.error)
         return run
 
     def _report(self, delivery: Delivery, run: Run) -> None:

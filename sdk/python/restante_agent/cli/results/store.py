@@ -1,63 +1,45 @@
-"""The results that `listen` saves, so that a retry runs neither the handler nor the question."""
+"""The results that `listen` saves, so that a retry does not run the handler again."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from threading import Event, Thread
-from typing import Literal
 
 from restante_agent.api_types.leases import ClaimedEvent
-from restante_agent.cli.questions import cancel_question, get_question_key
 from restante_agent.cli.record_store import RecordStore, hash_json
 from restante_agent.client import Client
 from restante_agent.errors import NotFound, RestanteError
 from restante_agent.messages import NO_RETRY
-from restante_agent.protocol.calls.requests import generate_key
 
 log = logging.getLogger("restante_agent")
 
-QUESTION_TYPE = "result.confirmation"
 CLEAN_SECONDS = 300
 EXIT_SECONDS = 5
 
 
-@dataclass(frozen=True, slots=True)
-class SavedResult:
-    """A result as JSON text, a person's decision about it, and the key for asking that person."""
-
-    text: str
-    decision: Literal["accept", "decline"] | None = None
-    idempotency_key: str = field(default_factory=generate_key)
-
-
 class ResultStore:
-    """Keeps each result in a private file until its event has ended."""
+    """Keeps each result's JSON text in a private file until its event has ended."""
 
     def __init__(self, directory: Path, client: Client) -> None:
         self.records = RecordStore(directory)
         self._client = client.with_options(retry=NO_RETRY)
 
-    def get(self, event: ClaimedEvent) -> SavedResult | None:
+    def get(self, event: ClaimedEvent) -> str | None:
         record = self.records.get(event.event_id)
-        return SavedResult(**record["result"]) if record.get("content") == _hash(event) else None
+        return record["result"]["text"] if record.get("content") == _hash(event) else None
 
-    def put(self, event: ClaimedEvent, result: SavedResult) -> None:
-        record = {"event_id": event.event_id, "content": _hash(event), "result": asdict(result)}
+    def put(self, event: ClaimedEvent, text: str) -> None:
+        record = {"event_id": event.event_id, "content": _hash(event), "result": {"text": text}}
         self.records.put(event.event_id, record)
 
     def delete(self, event_id: str) -> None:
-        """Cancel an event's open question and delete its result, unless the server is unreachable."""
-        key = get_question_key(QUESTION_TYPE, event_id)
-        if cancel_question(self._client, self.records.get(key)):
-            self.records.delete(key)
-            self.records.delete(event_id)
+        self.records.delete(event_id)
 
     def clean(self) -> None:
-        """Delete the results and questions of events that have ended, perhaps without a listener."""
+        """Delete the results of events that have ended, perhaps without a listener."""
         try:
             self.records.prune()
             for record in self.records:
@@ -91,7 +73,7 @@ class ResultStore:
         except NotFound:
             return True
         if status in ("cancelled", "expired"):
-            log.warning(
+            log.info(
                 "Dropping the result of an ended event status=%s event_id=%s", status, event_id
             )
         return status in ("completed", "cancelled", "expired")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, TypeVar
 
@@ -11,6 +11,7 @@ from restante_agent.api_types.leases import (
     Ack,
     AckResult,
     ActiveClaims,
+    Ask,
     Claim,
     Failure,
     Reject,
@@ -28,11 +29,12 @@ from restante_agent.api_types.memory import MemoryWrite
 from restante_agent.api_types.publication_forms import (
     PublicationLike,
     to_publications,
+    to_question,
 )
 from restante_agent.api_types.turns import TurnResult
 from restante_agent.errors import ApiError, StaleClaim, UnexpectedResponse, build_api_error
 from restante_agent.handler_context import get_handler_context
-from restante_agent.jsontext import to_json_value
+from restante_agent.jsontext import loads_keeping_numbers, to_json_value
 from restante_agent.messages import Request, Response, parse_json_body
 from restante_agent.protocol.calls.base import Call, CallBuilder, build_parser, is_replayed
 from restante_agent.protocol.calls.publishing import (
@@ -51,7 +53,8 @@ from restante_agent.protocol.calls.requests import (
 
 T = TypeVar("T")
 
-_OPERATIONS = {Ack: "ack", Release: "release", Reject: "reject", Renew: "renew"}
+ASK_SCOPE = "granted"
+_OPERATIONS = {Ack: "ack", Release: "release", Ask: "release", Reject: "reject", Renew: "renew"}
 
 
 class LeaseCalls(CallBuilder):
@@ -115,11 +118,14 @@ class LeaseCalls(CallBuilder):
             # because the response may be read much later, after a suspend.
             return min(response.received_at, response.sent_at + hold_seconds)
 
-        request = Request(method="POST", path=path, body=body, hold_seconds=hold_seconds)
+        scope = _get_ask_scope(item.action for item in settlements)
+        request = Request(
+            method="POST", path=path, body=body, hold_seconds=hold_seconds, scope=scope
+        )
         parse_claim = build_parser(Claim, sent_at=get_lease_start, results=lambda _: ())
 
         def parse(response: Response) -> Claim:
-            claim = parse_claim(response)
+            claim = _keep_answers_exact(parse_claim(response), response)
             return replace(claim, results=decode_results(claim.raw.get("results") or []))
 
         return Call(request, parse)
@@ -222,6 +228,7 @@ class LeaseCalls(CallBuilder):
         delay_seconds: float | None = None,
         error: Failure | None = None,
         outage: str | None = None,
+        ask: PublicationLike | None = None,
         run: RunReport | None = None,
     ) -> Call[ReleaseResult]:
         """Return an event to the inbox (nack), claimable again after `delay_seconds`.
@@ -229,11 +236,14 @@ class LeaseCalls(CallBuilder):
         The attempt counts as failed only if `error` is given. If the agent cannot handle any event,
         pass the reason as `outage` instead (at most 500 characters). The console shows it.
 
+        `ask` is a publication to one recipient. The event then waits for its answer, as with `Ask`.
+        If the question cannot be published, this raises the errors of `publish` and keeps the lease.
+
         Raises:
             StaleClaim: The lease has ended.
 
         """
-        release = Release(delay_seconds, error, outage)
+        release = Release(delay_seconds, error, outage, None if ask is None else to_question(ask))
         request = self._lease_request(event_id, claim_generation, release, run)
         recover = _recover_if_stale("released", ReleaseResult(status="pending"))
         return Call(request, build_parser(ReleaseResult), recover)
@@ -269,7 +279,8 @@ class LeaseCalls(CallBuilder):
     def settle(self, settlements: Sequence[Settlement]) -> Call[tuple[SettleResult, ...]]:
         """Settle or renew up to 1,000 events. Each can fail alone, so check every result's `error`."""
         request = build_post(self._path("inbox/settle"), **_group_by_operation(settlements))
-        return Call(request, _parse_settled)
+        scope = _get_ask_scope(item.action for item in settlements)
+        return Call(replace(request, scope=scope), _parse_settled)
 
     def turn(
         self,
@@ -304,7 +315,8 @@ class LeaseCalls(CallBuilder):
             path=self._path("inbox/turn"),
             body=body,
             headers={"idempotency-key": idempotency_key or generate_key()},
-            scope=get_turn_scope(memory, publications, projects),
+            scope=_get_ask_scope(item.action for item in settlements)
+            or get_turn_scope(memory, publications, projects),
             probe=self._probe_request(),
         )
 
@@ -336,8 +348,29 @@ class LeaseCalls(CallBuilder):
         )
         probe = self._probe_request() if isinstance(action, Ack) else None
         return Request(
-            method="POST", path=path, body=_encode_action(generation, action, run), probe=probe
+            method="POST",
+            path=path,
+            body=_encode_action(generation, action, run),
+            probe=probe,
+            scope=_get_ask_scope([action]),
         )
+
+
+def _get_ask_scope(actions: Iterable[object]) -> str | None:
+    """Return the scope to request if a release asks. Only the server knows its event's project."""
+    return ASK_SCOPE if any(isinstance(a, Release) and a.ask for a in actions) else None
+
+
+def _keep_answers_exact(claim: Claim, response: Response) -> Claim:
+    """Return the claim, with the numbers in each `Answer.raw` as they were written."""
+    if not any(event.answer for event in claim.events):
+        return claim
+    exact = loads_keeping_numbers(response.content)["events"]
+    events = (
+        replace(event, answer=event.answer and replace(event.answer, raw=fields["answer"]))
+        for event, fields in zip(claim.events, exact, strict=True)
+    )
+    return replace(claim, events=tuple(events))
 
 
 def _encode_action(
@@ -350,6 +383,8 @@ def _encode_action(
             fields = build_body(delay_seconds=action.delay_seconds)
             if action.outage is not None:
                 fields["outage"] = {"reason": action.outage}
+            if action.ask:
+                fields["ask"] = build_body(**action.ask.as_json())
             if action.error:
                 fields["error"] = _encode_error(action.error)
         case Reject():
@@ -363,7 +398,11 @@ def _encode_action(
 
 def _encode_error(error: Failure) -> dict[str, Any]:
     return build_body(
-        code=error.code, message=error.message, outcome=str(error.outcome), trace=error.trace
+        code=error.code,
+        message=error.message,
+        outcome=str(error.outcome),
+        trace=error.trace,
+        reference=error.reference,
     )
 
 
