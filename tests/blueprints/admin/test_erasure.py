@@ -42,7 +42,7 @@ ERASED_COLUMNS = {
     "callback": "url",
     "event_content": "envelope payload result progress",
     "event_failure": "code message trace",
-    "event_history": "consumer reason",
+    "event_history": "consumer reason reference",
     "event_run": "report",
     "agent_inbox": "consumer",
     "idempotency_key": "result_ids",
