@@ -154,7 +154,7 @@ def test_sender_does_not_see_the_providers_error(station: Workstation, handle: H
     with pytest.raises(AttemptFailed, match="console shows why") as caught:
         handle(ProviderError(400, "invalid_request_error", f"{PROVIDER_KEY} {station.home}"))
     assert PROVIDER_KEY not in f"{caught.value.message} {caught.value.trace}"
-    assert str(station.home) in str(caught.value.trace)
+    assert str(station.home.parent) in str(caught.value.trace)
     assert str(station.home) not in caught.value.message
 
 

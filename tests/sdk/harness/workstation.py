@@ -22,7 +22,7 @@ from tests.sdk.real_server import COMMAND, PROJECT, Account, Server
 from tests.support.mcp_clients import launch
 from tests.support.scripted_model import Json, Model, Reply, ToolCall, serve_model
 
-PROVIDER_KEY = "PROVIDER-KEY"
+PROVIDER_KEY = "PROVIDER-KEY-AS-LONG-AS-A-REAL-ONE"
 PROMPT = "Answer the question."
 
 
