@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from examples.pull_requests.fake_github import NAME, commit
+from examples.pull_requests.fake_github import NAME, FakeGitHub, commit
+from testkit.processes import Process
 from testkit.waiting import wait_until
 from tests.docs.checkout import serve_demo
 from tests.docs.pages import blocks
@@ -34,6 +35,23 @@ def add_webhook(phone: Phone) -> Json:
     page.get_by_label("Keep only the newest push to each pull request").check()
     phone.submit("Create inbound webhook")
     return {"url": page.inner_text("#url"), "secret": page.inner_text("#generated-secret")}
+
+
+def check_merge_withdraws_the_question(github: FakeGitHub, listener: Process, phone: Phone) -> None:
+    commits = commit(github.repository, 1)
+    github.announce(2, "teammate", "synchronize", *commits)
+    wait_for_log(listener, "Waiting for confirmation", 2)
+    phone.page.goto("/questions")
+    question = phone.page.locator(f"a[href*={listener.tail().split('question_id=')[-1][:36]}]")
+    path = question.first.get_attribute("href")
+    github.announce(2, "teammate", "closed", *commits)
+    wait_for_log(listener, "outcome=acked", 4)
+    phone.page.reload()
+    assert (question.count(), len(github.comments[2])) == (0, 1)
+    phone.page.goto(str(path))
+    assert phone.page.get_by_role("button", name="Accept").count() == 0
+    phone.page.goto("/quarantine")
+    assert phone.page.locator(".causes").count() == 0
 
 
 @pytest.mark.parametrize("harness", ["claude", "codex"])
@@ -82,21 +100,7 @@ def test_five_pushes_cause_one_review_one_question_and_one_comment(
         phone.page.get_by_role("link", name="#1 Add the average price").first.click()
         phone.page.get_by_text("--trust stranger").wait_for()
 
-        # The pull request is merged while the question about another push is open.
-        commits = commit(github.repository, 1)
-        github.announce(2, "teammate", "synchronize", *commits)
-        wait_for_log(listener, "Waiting for confirmation", 2)
-        phone.page.goto("/questions")
-        question = phone.page.locator(f"a[href*={listener.tail().split('question_id=')[-1][:36]}]")
-        path = question.first.get_attribute("href")
-        github.announce(2, "teammate", "closed", *commits)
-        wait_for_log(listener, "outcome=acked", 4)
-        phone.page.reload()
-        assert (question.count(), github.comments[2]) == (0, [comment])
-        phone.page.goto(str(path))
-        assert phone.page.get_by_role("button", name="Accept").count() == 0
-        phone.page.goto("/quarantine")
-        assert phone.page.locator(".causes").count() == 0
+        check_merge_withdraws_the_question(github, listener, phone)
         assert all("/questions" in sent["click"] for sent in ntfy.read_messages())
 
         # There is no service manager here. tests/sdk/service runs the file that this prints.

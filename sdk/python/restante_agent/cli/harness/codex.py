@@ -419,7 +419,7 @@ def _select_provider(user: Record) -> tuple[Record, dict[str, str]]:
     secrets: dict[str, str] = {}
 
     def hide(secret: object) -> str:
-        variable = f"RESTANTE_PROVIDER_SECRET_{len(secrets)}"
+        variable = f"RESTANTE_PROVIDER_{len(secrets)}_SECRET"
         secrets[variable] = str(secret)
         return variable
 
