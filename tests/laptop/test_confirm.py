@@ -43,7 +43,7 @@ class Scenario:
     def wait_for_question(self, attempts: int = 0) -> str:
         (question_id,) = wait_for(self.list_questions, "the question")
         found = self.simulation.sender.receipt(self.event_id)
-        assert (found.status, found.attempts) == ("pending", attempts)
+        assert (found.status, found.waiting_for, found.attempts) == ("pending", "answer", attempts)
         return question_id
 
     def take_over(self) -> None:

@@ -268,11 +268,11 @@ def test_listen_ends_a_hanging_command_by_default(cli: Cli) -> None:
 
 def test_sigterm_lets_the_command_finish(cli: Cli, tmp_path: Path) -> None:
     inbox = cli.server.inbox
-    event_id = inbox.publish()
-    go = tmp_path / "go"
-    command = f"while [ ! -e '{go}' ]; do sleep 0.05; done"
+    inbox.publish()
+    started, go = tmp_path / "started", tmp_path / "go"
+    command = f"touch '{started}'; while [ ! -e '{go}' ]; do sleep 0.05; done"
     listener = cli.start("listen", "--exec", command, "--json", log=tmp_path / "log")
-    wait_until(lambda: inbox.rows[event_id].status == "claimed", "claimed")
+    wait_until(started.exists, "the command")
     listener.signal(signal.SIGTERM)
     inbox.publish()
     go.touch()
