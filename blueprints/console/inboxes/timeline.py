@@ -68,6 +68,8 @@ class TimelineEntry:
     generation: int | None = None
     actor: str | None = None
     quoted: str | None = None
+    outcome: str | None = None
+    reference: str | None = None
     link: str | None = None
     question_id: str | None = None
     repeats: tuple[TimelineEntry, ...] = ()
@@ -112,7 +114,7 @@ def _grouping_key(entry: TimelineEntry) -> object:
     """Return a key that is equal for identical failures or outages, and unique for any other entry."""
     if entry.icon not in ("failed", "lease", "paused"):
         return id(entry)
-    return entry.title, entry.quoted
+    return entry.title, entry.quoted, entry.outcome, entry.reference
 
 
 def _collapse(group: list[TimelineEntry]) -> TimelineEntry:
@@ -167,6 +169,8 @@ def _build_entries(event: EventDetail) -> Iterator[TimelineEntry]:
             at=datetime.fromisoformat(step["at"].removesuffix("Z")),
             generation=(step["generation"] or None) if event.first_claimed_at else None,
             actor=step.get("actor") or step["consumer"],
+            outcome=step.get("outcome"),
+            reference=step.get("reference"),
             quoted=None if step["kind"] == "asked" else reason,
             link={"asked": reason, "discarded": corrected and corrected[1]}.get(step["kind"]),
         )
