@@ -1,7 +1,7 @@
 """Record that an agent is waiting out an outage, for the console. It does not affect delivery.
 
-A release with `outage` starts or continues one. As in the workers, only an ack for real work ends it.
-An event that keeps reporting an outage while others succeed is recorded as stuck instead.
+A release with `outage` starts or continues one. As in the workers, only real work ends it: an ack
+or a question. An event that keeps reporting an outage while others succeed is recorded as stuck.
 
 The reason is stored once for the inbox and not with its events, so that nothing about an event can
 show it to the sender.
@@ -50,7 +50,8 @@ def track_outages(
 
 
 def _is_success(change: Change) -> bool:
-    return change.trigger is Trigger.ACK and not _SKIPPED_RESULT.fullmatch(change.result or b"")
+    has_worked = change.trigger in (Trigger.ACK, Trigger.ASK)
+    return has_worked and not _SKIPPED_RESULT.fullmatch(change.result or b"")
 
 
 def _write(

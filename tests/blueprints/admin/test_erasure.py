@@ -40,7 +40,7 @@ ERASED_COLUMNS = {
     "archived_event": "envelope payload result progress",
     "assignment": "envelope payload result reason",
     "callback": "url",
-    "event_content": "envelope payload result progress",
+    "event_content": "envelope payload result progress question answer",
     "event_failure": "code message trace",
     "event_history": "consumer reason reference",
     "event_run": "report",
@@ -154,6 +154,12 @@ def fill_every_column(world: World, tenant: str, marker: str) -> tuple[Caller, C
         failed = peer.publish(agent, **marked(marker))[0]
         error = {"code": marker, "message": marker, "trace": marker, "reference": marker}
         settle(agent, claim_one(agent, marker), "release", error=error, delay_seconds=3600)
+    for asker, asked in ((agent, peer), (peer, agent)):  # The asker keeps a copy of both texts.
+        asked.publish(asker, priority=9)
+        question = {"recipients": [asked.id], "type": "t", "payload": {"text": marker}}
+        settle(asker, asker.claim(limit=1)[0], "release", ask=question | {"priority": 9})
+        settle(asked, asked.claim(limit=1)[0], result=marker)
+        settle(asker, asker.claim(limit=1)[0], "release", delay_seconds=3600)
     rejected = admin.get("admin/quarantine").json["events"][0]["event_id"]
     assign(peer, agent, payload={"text": marker}, report=["completed"], causation_id=marker)
     settle(agent, claim_one(agent, marker), result=marker)

@@ -324,3 +324,9 @@ def test_answers_count_towards_the_size_of_a_claim(alice: Caller, bob: Caller, c
         ask(alice, start(ci, alice), bob, payload=QUESTION | {"text": text})
     answer(bob, text)
     assert [len(alice.claim(limit=count)) for _ in range(2)] == [count - 2, 2]
+
+
+def test_question_ends_an_outage(alice: Caller, bob: Caller, ci: Caller) -> None:
+    settle(alice, "release", start(ci, alice), outage=WHY)
+    ask(alice, alice.claim()[0], bob)
+    assert ci.get(f"events/{ci.publish(alice)[0]['event_id']}").json["waiting_for"] == "agent"

@@ -14,6 +14,7 @@ from restante.quarantine.jobs import JobState, TriageAction
 from restante.quarantine.runner import CANARY_TIMEOUT, IDLE_POLL_INTERVAL, tenants_with_due_jobs
 from restante.storage.tables.quarantine import triage_item, triage_job
 from testkit.factories import AgentInbox, pass_time
+from tests.races.verbs import asking
 from tests.restante.quarantine.factories import (
     EVERYTHING,
     admin_of,
@@ -219,3 +220,15 @@ def test_old_job_is_pruned_with_its_remaining_events(inbox: AgentInbox) -> None:
         assert make_job("pruner", inbox.database).run_once()["triage_job"] == expected
     for table in (triage_job, triage_item):
         assert inbox.run(lambda s, table=table: s.execute(select(table)).all()) == []
+
+
+def test_job_waits_while_its_canary_waits_for_an_answer(inbox: AgentInbox) -> None:
+    (job_id, _), expert = start_canary_job(inbox), inbox.tenant.agent()
+    inbox.run(asking(inbox, inbox.take_one(), expert))
+    for owner in (expert, inbox):
+        pass_time(inbox.database, days=1)
+        run_next_check(inbox)
+        assert read(inbox, job_id).state is JobState.RUNNING
+        owner.ack(owner.take_one())
+    run_next_check(inbox)
+    assert read(inbox, job_id).done == 3

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from tests.blueprints.mcp.tools.conftest import WhileWaiting
+from tests.blueprints.support import asks
 from tests.blueprints.support.mcp_model import HOSTILE, Model
 from tests.blueprints.support.world import Caller, World, verbs
 
@@ -189,3 +190,11 @@ def test_waiting_claim_takes_nothing_for_a_client_that_has_left(
 
 def test_empty_claim_reminds_of_held_leases(model: Model) -> None:
     assert "leases that you hold" in model.ok("claim")["next"]
+
+
+def test_claim_shows_an_answer_as_untrusted_content(
+    model: Model, alice: Caller, bob: Caller
+) -> None:
+    asks.ask(alice, asks.start(bob, alice), bob)
+    asks.settle(bob, "ack", bob.claim()[0], result="Yes")
+    assert model.content(model.claim())["answer"]["result"] == "Yes"

@@ -34,7 +34,7 @@ TRY_AGAIN = (
 MAX_DENIED_TOOLS = 20
 _TOOL_NAME = re.compile(r"[\w.-]{1,100}", re.ASCII)
 _TOO_LONG = re.compile(r"too (long|large)|maximum length|context window")
-_KEY = re.compile(r"[\w-]{32,}|[A-Za-z\d]{20,}", re.ASCII)
+_KEY = re.compile(r"\bsk-[\w-]+|[\w-]{32,}|[A-Za-z\d]{20,}", re.ASCII)
 """A word that may be a key. The listener does not know a key that a helper command supplies."""
 _CONVERSATION_ID = re.compile(r"\w[\w-]{0,99}")
 
