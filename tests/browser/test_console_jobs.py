@@ -176,9 +176,9 @@ def test_pages_update_live_and_show_when_offline(server: SeededServer, page: Pag
     agent = server.agents["report-writer"]
     page.goto("/inboxes")
     row = page.get_by_role("row").filter(has_text="report-writer")
-    before = int(row.locator("td").nth(1).inner_text().split()[0])
+    before = int(row.locator("td").nth(2).inner_text().split()[0])
     send(server.admin_service, publications(agent, "research", "late", 7))
-    expect(row.locator("td").nth(1)).to_contain_text(str(before + 7))
+    expect(row.locator("td").nth(2)).to_contain_text(str(before + 7))
     another = server.world.agent(TENANT, "another-one", ["agent:research:read"])
     expect(page.get_by_role("row").filter(has_text="another-one")).to_have_count(1)
     page.goto(f"/inboxes/{another.id}")
