@@ -290,17 +290,16 @@ def test_invalid_request_fails_before_a_code_is_shown(
     assert message in process.stderr
 
 
-def test_running_listener_gets_events_of_a_newly_granted_project(tmp_path: Path) -> None:
-    # With this interval, only the grant's own notification can update the stream during the test.
-    server = Server(tmp_path, RESTANTE_HEARTBEAT_SECONDS="300")
+def test_running_listener_gets_events_of_a_newly_granted_project(
+    server: Server, machine: Machine
+) -> None:
     with ExitStack() as stack:
-        stack.callback(server.served.stop)
-        machine, agent = Machine(server, tmp_path), server.agent().client_id
+        agent = server.agent().client_id
         login = machine.start("--agent", agent)
-        admin = Operator(server, server.tenant, "ops@example.com")
+        admin = Operator(server, server.tenant, "grants@example.com")
         admin.decide("/device/approve", machine.read_code(login))
         assert machine.wait_for_exit(login) == 0
-        log = tmp_path / "listen.log"
+        log = machine.folder / "listen.log"
         listener = Process([*COMMAND, "listen", "--exec", "cat"], log=log, env=machine.environment)
         stack.callback(listener.kill_group)
         wait_until(lambda: "Stream is ready" in log.read_text(), "the stream")

@@ -15,6 +15,7 @@ from restante.permissions.roles import Role
 from restante.session import Session
 from restante.storage.ids import Prefix, parse_id
 from restante.storage.tables.accounts import credential
+from restante_server.jobs.streams import AgentHeartbeatJob
 from tests.blueprints.console.login.test_device import submit_code
 from tests.blueprints.console.support.browser import signed_in
 from tests.blueprints.console.support.operators import APPLY, PREVIEW, ScopeSetup
@@ -69,6 +70,18 @@ def test_issued_token_follows_the_grants(setup: ScopeSetup, bob: Caller, project
     assert (len(readable[own]), len(readable[foreign])) == (2, 1)
     setup.sends(APPLY, f"-agent:{project}:claim")
     assert claim(setup, tokens, "other") == 403
+
+
+def test_open_stream_gains_a_project_before_its_next_heartbeat(setup: ScopeSetup) -> None:
+    state, tenant_id = setup.world.state, setup.world.tenants["acme"]
+    claims = state.authenticator.identify(log_in(setup, "desk")["access_token"]).claims
+    stream = state.streams.open(claims.principal_id, [], tenant_id=tenant_id, subscriber=claims)
+    assert stream is not None
+    stream.heartbeat_at = stream.sweep_at = float("inf")
+    setup.sends(APPLY, "+agent:other:read")
+    AgentHeartbeatJob(state.database, state.streams, state.presence).run_once()
+    state.streams.close(stream)
+    assert (len(stream.project_ids), stream.sweep_at) == (2, float("-inf"))
 
 
 def test_login_outlasts_a_time_without_grants(setup: ScopeSetup) -> None:
