@@ -150,3 +150,17 @@ def test_expired_question_quarantines_its_event(simulation: Simulation, scenario
     scenario.laptop.suspend(8 * DAY)
     receipt = simulation.wait_for_status(scenario.event_id, "quarantined")
     assert "Nobody answered" in str(receipt.last_error)
+
+
+def test_accept_is_posted_after_five_shutdowns(simulation: Simulation, scenario: Scenario) -> None:
+    scenario.listen(scenario.laptop)
+    for _ in range(5):
+        question_id = scenario.wait_for_question()
+        scenario.laptop.cut_power()
+        simulation.pass_time(NIGHT)
+        first_claim = simulation.network.lose("response", "/inbox/claim ")
+        scenario.listen(scenario.laptop)
+        first_claim.wait()
+    simulation.network.cut_connections()
+    simulation.answer(question_id)
+    scenario.assert_posted(RESULT)

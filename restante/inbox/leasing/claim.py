@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from typing import Any, NamedTuple
 
 from sqlalchemy import select
 
@@ -345,9 +346,10 @@ def _serialize_events(session: Session, claims: Sequence[Claim], now: datetime) 
         {"recipient": item.agent.id, "numbers": as_range([e.sequence_number for e in item.events])}
         for item in claims
     ]
+    is_repeat = any([row.first_claimed_at for item in claims for row in item.events])  # noqa: C419 - Faster.
     contents = {
         (content.recipient_id, content.sequence_number): content
-        for content in _CONTENT.rows_merged(session, listed)
+        for content in (_CONTENT if is_repeat else _FIRST_CONTENT).rows_merged(session, listed)
     }
     for item in claims:
         lease_end = item.lease_end(now)
@@ -386,11 +388,24 @@ def _complete_results(session: Session, inbox: _Inbox) -> None:
         result.next_poll_ms = next_poll_ms(session, inbox.agent_id, summary, has_events=has_events)
 
 
+class _FirstContent(NamedTuple):
+    """The `ClaimedContent` of a first claim, for which nothing can have been saved."""
+
+    recipient_id: bytes
+    sequence_number: int
+    envelope: bytes
+    payload: bytes | None
+    progress = question = answer = None  # type: ignore[misc]
+
+
+def _compile_content(row_type: Any) -> CompiledStatement[claim_ids.ClaimedContent]:
+    return CompiledStatement(
+        select(*event_content.c[row_type._fields]).where(*_IS_LISTED), row_type
+    )
+
+
 _IS_LISTED = is_listed(event_content)
-_CONTENT = CompiledStatement(
-    select(*event_content.c[claim_ids.ClaimedContent._fields]).where(*_IS_LISTED),
-    claim_ids.ClaimedContent,
-)
+_CONTENT, _FIRST_CONTENT = map(_compile_content, (claim_ids.ClaimedContent, _FirstContent))
 _SAVED_SIZES = CompiledStatement(
     select(event_content.c.sequence_number, stored_size(*claim_ids.SAVED_COLUMNS)).where(
         *_IS_LISTED
