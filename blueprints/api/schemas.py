@@ -146,6 +146,7 @@ class Answer(ResponseModel):
     """How an event's latest question has ended."""
 
     event_id: str = Field(description="The ID of the question.")
+    type: str = Field(description="Its event type.")
     status: Literal["completed", "quarantined", "cancelled", "expired"]
     result: Any = Field(description="The question's result, or null.")
     answered_by: AnsweredBy | None = Field(description="The person who answered, if one did.")

@@ -93,9 +93,11 @@ class RedactedJson:
         """Return the paths that an operator may not read. Raises ValueError for invalid JSON.
 
         Rules cannot describe a copy of another event's data, or a webhook's body that is kept as
-        text. Any rule therefore hides both.
+        text. Any rule therefore hides both. Rules also apply inside a question's proposal and its
+        answer, which often repeat a payload.
         """
         paths = [*self.rules, *_COPIED_PATHS.get(self.event_type, ())]
+        paths += [f"/proposal{rule}" for rule in self.rules]
         match orjson.loads(self._stored):
             case {"truncated": True}:
                 paths.append("/head")
@@ -103,6 +105,8 @@ class RedactedJson:
                 paths.append("/*")
             case {"items": list()} if self.is_webhook:
                 paths += [start + rule for start in ("/items", "/items/*") for rule in self.rules]
+            case {"decision": _, "value": _}:
+                paths += [f"/value{rule}" for rule in self.rules]
         return paths
 
 

@@ -13,7 +13,7 @@ from sqlalchemy import Column, select
 from restante.a2a.tasks import lock_events
 from restante.accounts.redaction import LISTENER_QUESTION_TYPES
 from restante.errors import NotFound
-from restante.inbox import ordering, rows
+from restante.inbox import ordering, rows, timeline
 from restante.inbox.page_size import CONTENT_COLUMNS
 from restante.inbox.publishing.append import lock_inboxes
 from restante.inbox.publishing.publication import hash_key
@@ -127,6 +127,7 @@ def _find_copies(
         wanted = _follow(session, event_copy.c.event_id, corrections, event_copy.c.original_id)
         wanted |= _add_notices(session, copies, new_ids)
         wanted |= _find_questions(session, tenant_id, added.values())
+        wanted |= timeline.list_questions(session, new_ids)
 
 
 def _find_questions(

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import orjson
-from sqlalchemy import delete, func, or_, select, update
+from sqlalchemy import case, delete, func, or_, select, update
 
 from restante.a2a.errors import TaskNotFound
 from restante.a2a.models import TaskState
@@ -169,6 +169,7 @@ def _erase_from_notice(session: Session, notice: rows.LocatedEvent) -> None:
 
 
 _ERASED_FAILURE = Failure(ERASED, "The error message was erased.")
+_QUESTION_ID = case((event_history.c.kind == TimelineKind.ASKED, event_history.c.reason))
 
 
 def _erase_content(session: Session, event: rows.LocatedEvent, *, payload: bytes | None) -> None:
@@ -200,7 +201,7 @@ def _erase_content(session: Session, event: rows.LocatedEvent, *, payload: bytes
             event_history.c.event_id == event_id,
             or_(event_history.c.reason.is_(None), event_history.c.reason != ERASED),
         )
-        .values(reason=None, consumer=None)
+        .values(reason=_QUESTION_ID, consumer=None)
     )
     session.execute(update(event_history).filter_by(event_id=event_id).values(reference=None))
 

@@ -50,13 +50,15 @@ def save_question(session: Session, asker: rows.EventPosition, payload: bytes) -
 def save_answer(
     session: Session,
     asker: LockedEvent,
+    envelope: bytes,
     state: State,
     result: bytes | None,
     answered_by: AnsweredBy | None,
 ) -> None:
-    """Store how a locked event's question has ended. `result` is JSON text."""
+    """Store how a locked event's question has ended. Its `envelope` and `result` are JSON text."""
     answer = {
         "event_id": encode_id(Prefix.EVENT, not_null(asker.question_id)),
+        "type": orjson.loads(envelope)["type"],
         "status": STATUS_BY_STATE[state],
         "answered_by": answered_by,
         "result": orjson.Fragment(result or b"null"),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import datetime
 from enum import StrEnum
 from typing import Any, NamedTuple
@@ -11,7 +11,7 @@ from sqlalchemy import bindparam, case, delete, func, select
 
 from restante.session import Session
 from restante.storage.clock import format_timestamp
-from restante.storage.ids import new_id
+from restante.storage.ids import Prefix, new_id, parse_id
 from restante.storage.statements import BulkInsert, CompiledStatement
 from restante.storage.tables.quarantine import event_failure, event_history
 
@@ -26,7 +26,7 @@ class TimelineKind(StrEnum):
     RESUMED = "resumed"
     ATTEMPT_RETURNED = "attempt_returned"  # The holder came back, but got no new lease.
     RELEASED = "released"
-    ASKED = "asked"  # The reason is the question's public id.
+    ASKED = "asked"  # The reason is the question's public id. Erasure needs all of these entries.
     OUTAGE = "outage"  # A release during an outage. See `outages` for the reason.
     LEASE_RELEASED = "lease_released"  # By an operator.
     DELIVERED_EARLY = "delivered_early"
@@ -66,7 +66,8 @@ def _trim(session: Session, event_id: bytes) -> None:
     entry_id = event_history.c.entry_id
     newest = select(entry_id).filter_by(event_id=event_id).order_by(entry_id.desc())
     too_old = session.scalar(newest.offset(MAX_TIMELINE_ENTRIES).limit(1))
-    session.execute(delete(event_history).filter_by(event_id=event_id).where(entry_id <= too_old))
+    old = delete(event_history).filter_by(event_id=event_id).where(entry_id <= too_old)
+    session.execute(old.where(event_history.c.kind != TimelineKind.ASKED))
 
 
 def load_timeline(session: Session, event_id: bytes) -> list[dict[str, Any]]:
@@ -97,9 +98,16 @@ def is_erased(session: Session, event_id: bytes) -> bool:
 
 
 def find_question(session: Session, event_id: bytes, generation: int) -> str | None:
-    """Return the public id of the question with which a claim ended, if the timeline has it."""
+    """Return the public id of the question with which a claim ended, if any."""
     query = select(event_history.c.reason).filter_by(event_id=event_id, generation=generation)
     return session.scalar(query.filter_by(kind=TimelineKind.ASKED))
+
+
+def list_questions(session: Session, event_ids: Collection[bytes]) -> set[bytes]:
+    """Return the ids of all questions that these events have waited for."""
+    query = select(event_history.c.reason).filter_by(kind=TimelineKind.ASKED)
+    found = session.scalars(query.where(event_history.c.event_id.in_(sorted(event_ids))))
+    return {parse_id(Prefix.EVENT, public_id) for public_id in found}
 
 
 def load_cancel_reason(session: Session, event_id: bytes) -> str | None:

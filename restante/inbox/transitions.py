@@ -242,7 +242,7 @@ def end_wait(
     asker, now = asks.lock_asker(session, question_id, envelope), database_now(session)
     change = decide(asker, Trigger.ANSWER, now) if asker else None
     if change and change.trigger is Trigger.ANSWER:  # An expired asker is left to its timer.
-        asks.save_answer(session, change.row, state, result, answered_by)
+        asks.save_answer(session, change.row, envelope, state, result, answered_by)
         change_states(session, [change], {}, now)
 
 

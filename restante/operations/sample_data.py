@@ -23,6 +23,7 @@ from restante.inbox.leasing.claim import ClaimOptions, claim
 from restante.inbox.leasing.settle import Ack, Release, settle_one
 from restante.inbox.publishing.publication import Publication
 from restante.inbox.publishing.publish import publish, write_events
+from restante.notifications.presence import write_presence
 from restante.permissions.principal import Principal, PrincipalKind
 from restante.permissions.scopes import parse_scopes
 from restante.questions.inboxes import create_question_inbox
@@ -137,6 +138,7 @@ def _add_agent(session: Session, admin: Administrator, name: str) -> Principal:
 
 def _claim(session: Session, agent: Principal) -> bytes:
     """Claim the agent's next event, and return its id."""
+    write_presence(session, [agent.id])
     (event,) = claim(
         session, agent, ClaimOptions(projects=(agent.projects[PROJECT],), limit=1)
     ).events

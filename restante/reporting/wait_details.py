@@ -11,9 +11,10 @@ from sqlalchemy import select
 from restante.accounts.clients import Client, load_agent
 from restante.accounts.grants import get_grants
 from restante.accounts.projects import load_projects
+from restante.auth.credentials import load_usable_credentials
 from restante.inbox import failures, rows
 from restante.inbox.page_size import CONTENT_COLUMNS
-from restante.permissions.scopes import ProjectScope, ScopeAction
+from restante.permissions.scopes import ProjectScope, ScopeAction, parse_scopes
 from restante.questions.answerers import list_answerers
 from restante.reporting.event_detail import EventSummary, summarize_event
 from restante.reporting.waits import Wait, WaitReason
@@ -32,6 +33,7 @@ class WaitDetails:
         answerers: The email addresses of the members who can answer it.
         error: The failure of the last claim, as the API shows it.
         is_granted: The agent may claim in `project`, so only a credential is missing.
+        narrow_logins: The labels of the agent's logins that may not claim in `project`.
     """
 
     wait: Wait
@@ -41,6 +43,7 @@ class WaitDetails:
     error: Mapping[str, Any] | None = None
     project: str = ""
     is_granted: bool = False
+    narrow_logins: Sequence[str] = ()
 
 
 def load_details(session: Session, tenant_id: bytes, wait: Wait) -> WaitDetails:
@@ -60,11 +63,17 @@ def load_details(session: Session, tenant_id: bytes, wait: Wait) -> WaitDetails:
         case WaitReason.ORDERING_KEY if head_id := _find_head(session, event):
             head = rows.find_event(session, head_id, without=CONTENT_COLUMNS)
             details.other = summarize_event(head, wait.facts.summary.now)
-        case WaitReason.ACCESS:
+        case WaitReason.ACCESS | WaitReason.AGENT:
             projects = load_projects(session, tenant_id).values()
             details.project = next(p.slug for p in projects if p.id == event.project_id)
             needed = {ProjectScope(slug, ScopeAction.CLAIM) for slug in (details.project, "*")}
             details.is_granted = not needed.isdisjoint(get_grants(session, agent.id))
+            details.narrow_logins = [
+                login.label
+                for login in load_usable_credentials(session, [agent.id])[agent.id]
+                if login.has_fixed_scopes
+                and needed.isdisjoint(parse_scopes(str(login.scopes).split()))
+            ]
     if details.asked:
         details.answerers = list_answerers(session, details.asked)
     return details

@@ -63,9 +63,15 @@ def test_person_answers_each_question_in_turn_on_a_phone(browser: Browser, tmp_p
         expect(proposal).to_contain_text("[60 blank characters]")
         assert proposal.evaluate("box => box.scrollHeight == box.clientHeight")
         expect(page.get_by_role("button", name="Accept")).not_to_be_in_viewport()
+        devtools = context.new_cdp_session(page)
+        devtools.send("Animation.enable")
+        devtools.send("Animation.setPlaybackRate", {"playbackRate": 0})
         page.get_by_role("button", name="Accept").tap()
 
         expect(page.get_by_text("Refund this order?")).to_be_visible()
+        # The second tap of a double tap must not answer this question.
+        expect(page.get_by_role("button", name="Accept")).to_have_css("pointer-events", "none")
+        devtools.send("Animation.setPlaybackRate", {"playbackRate": 1})
         assert_within_reach(page, "Accept")
         page.get_by_text("Edit proposal").tap()
         expect(page.get_by_role("button", name="Accept")).to_be_hidden()

@@ -64,6 +64,7 @@ export interface ClaimedEvent<Payload = any> extends Event<Payload> {
 /** How the question of an Ask has ended. `event_id` is the ID of the question. */
 export interface Answer {
   event_id: string;
+  type: string;
   status: "completed" | "quarantined" | "cancelled" | "expired";
   /** The recipient's result. That of a person has `decision` and `value`. */
   result: any;

@@ -9,6 +9,7 @@ import pytest
 from restante import lifecycle
 from restante.context import PAGE_BYTES
 from restante.inbox import timers
+from restante.inbox.timeline import MAX_TIMELINE_ENTRIES
 from restante.permissions.scopes import TenantScope
 from restante.storage.ids import Prefix, parse_id
 from tests.blueprints.support.administration import administrator, change, faults
@@ -58,6 +59,7 @@ def test_event_waits_at_the_head_of_its_key_without_lease_or_attempt(
     assert (again["event_id"], again["attempts"]) == (event["event_id"], 1)
     assert again["answer"] == {
         "event_id": question_id,
+        "type": "question",
         "status": "completed",
         "result": {"result": 1},
         "answered_by": None,
@@ -330,3 +332,16 @@ def test_question_ends_an_outage(alice: Caller, bob: Caller, ci: Caller) -> None
     settle(alice, "release", start(ci, alice), outage=WHY)
     ask(alice, alice.claim()[0], bob)
     assert ci.get(f"events/{ci.publish(alice)[0]['event_id']}").json["waiting_for"] == "agent"
+
+
+def test_erasing_an_event_erases_all_its_questions(
+    alice: Caller, bob: Caller, ci: Caller, admin: Caller
+) -> None:
+    first_id = ask(alice, event := start(ci, alice), bob)
+    answer(bob)
+    for _ in range(MAX_TIMELINE_ENTRIES):
+        settle(alice, "release", alice.claim()[0])
+    second_id = ask(alice, alice.claim()[0], bob)
+    erased = admin.post(f"admin/events/{event['event_id']}/erase", WHY).json
+    assert erased["copies"] == [first_id, second_id]
+    assert alice.get(f"events/{first_id}").json["result"] is None

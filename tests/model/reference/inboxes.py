@@ -86,7 +86,7 @@ class Inboxes(Events):
     def ask_and_wait(self, name: str, generation: int, message: Message) -> tuple[str, str | None]:
         """Return the event's status, and the name of the question if there is one."""
         event = self.events[name]
-        if generation in event.asked and not event.erased:
+        if generation in event.asked:
             return "pending", event.asked[generation]
         if self.find_stale_reason(Settle("release", name, generation)):
             raise Refused("StaleClaim")

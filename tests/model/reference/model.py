@@ -81,6 +81,10 @@ class Model(Coordination):
     def erase(self, name: str) -> str:
         family = self.events[name].family
         events = self._find_copies(family)
+        for event in events:  # The list grows, because a question may have asked in turn.
+            for question in event.asked.values():
+                events += [e for e in self._find_copies(question) if e not in events]
+        events.sort(key=list(self.events.values()).index)
         if (assignment := self.assignments.get(family)) and assignment.state in OPEN_ASSIGNMENT:
             self.end_assignment(assignment, "cancelled")
         if (task := self.tasks.get(family)) and task.state in OPEN_TASK:

@@ -27,6 +27,12 @@ def redacted(payload: bytes, *rules: str) -> str:
             "/l/*/p",
             '{"l":[{"p":#/l/*/p#},{"q":2},{"p":#/l/*/p#}]}',
         ),
+        (b'{"proposal":{"b":1}}', "/b", '{"proposal":{"b":#/proposal/b#}}'),
+        (
+            b'{"decision":"edit","value":{"b":1}}',
+            "/b",
+            '{"decision":"edit","value":{"b":#/value/b#}}',
+        ),
         (b'{"l":[1,[2],3]}', "/l/1", '{"l":[1,#/l/1#,3]}'),
         (b'{"a/b":1,"c~d":2}', "/a~1b", '{"a/b":#/a~1b#,"c~d":2}'),
         (b'{"\\u0062":1}', "/b", '{"\\u0062":#/b#}'),

@@ -222,6 +222,18 @@ def test_accept_of_another_handlers_question_confirms_nothing(
     assert read_lines(station, "posts") == []
 
 
+@pytest.mark.parametrize("wording", [None, "Publish?"])
+def test_listener_with_other_options_follows_the_answer(
+    station: Workstation, questions: Questions, wording: str | None
+) -> None:
+    station.publish()
+    assert confirm(questions, "--until-empty").popen.wait(120) == 0
+    questions.answer(questions.wait_for_next(), "edit", proposal="Better")
+    options = [f"--confirm={wording}", "--approvals", questions.name] if wording else []
+    assert listen(station, "--until-empty", *options).popen.wait(120) == 0
+    assert (read_lines(station, "runs"), read_lines(station, "posts")) == (["run"], ["Better"])
+
+
 def test_question_of_an_older_listener_is_replaced(
     station: Workstation, questions: Questions
 ) -> None:

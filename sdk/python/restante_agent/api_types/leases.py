@@ -25,6 +25,7 @@ class Answer:
 
     Attributes:
         event_id: The ID of the question.
+        type: Its event type.
         status: It is completed, quarantined, cancelled or expired.
         result: The recipient's result. That of a person has ``decision`` and ``value``.
         answered_by: The person who answered, or None. Check it before you act on an approval.
@@ -34,6 +35,7 @@ class Answer:
     """
 
     event_id: str
+    type: str
     status: str
     result: Any = None
     answered_by: AnsweredBy | None = None

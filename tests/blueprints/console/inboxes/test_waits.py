@@ -15,7 +15,13 @@ from restante.permissions.scopes import TenantScope
 from restante.reporting.waits import WaitReason
 from restante.storage.ids import Prefix, parse_id
 from restante.storage.tables.accounts import credential, granted_scope
-from tests.blueprints.console.support.browser import Browser, make_operator, signed_in
+from tests.blueprints.console.support.browser import (
+    Browser,
+    device,
+    make_operator,
+    poll_device,
+    signed_in,
+)
 from tests.blueprints.console.support.questions import reply
 from tests.blueprints.support.administration import administrator, change, step
 from tests.blueprints.support.asks import ask, settle, start
@@ -195,3 +201,16 @@ def test_question_of_a_superseded_event_disappears_and_says_why(
     scene.publish(supersedes_key="pull")
     assert question_id not in person.get("/questions").text
     assert "was superseded by a newer one" in read(person, f"/questions/{question_id}")
+
+
+def test_login_that_may_not_claim_is_named_although_a_secret_may(
+    world: World, scene: Scene, admin: Browser
+) -> None:
+    started = device(world, scene.agent.id, requested_scope="agent:main:read", host="laptop")
+    admin.get("/device")
+    admin.send("/device", user_code=started.user_code)
+    admin.send("/device/approve", same="yes")
+    poll_device(world, started, scene.agent.id)
+    assert "Device login on laptop may not claim in main" in read(
+        admin, f"/events/{scene.publish()['event_id']}"
+    )

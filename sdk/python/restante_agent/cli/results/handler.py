@@ -46,7 +46,7 @@ class ResultHandler:
 
     def __call__(self, delivery: Delivery) -> Action:
         event = delivery.event
-        if (answer := event.answer) and self._is_binding(answer):
+        if (answer := event.answer) and _is_binding(answer):
             with _reporting_outages(delivery):
                 return self._follow_answer(delivery, answer)
         if text := self.store.get(event):
@@ -60,15 +60,6 @@ class ResultHandler:
         with _reporting_outages(delivery):
             self.store.put(event, text)
             return self._deliver(delivery, text, ask_in=self.inbox)
-
-    def _is_binding(self, answer: Answer) -> bool:
-        """Return whether an answer decides about the result. Other handlers can ask questions too."""
-        if answer.question is None:  # It was erased, and may have been declined.
-            return not answer.redriven
-        if answer.question.keys() != {"text", "proposal"}:
-            return False
-        is_own = self.inbox is not None and answer.question["text"] == self.question
-        return is_own or _get_decision(answer) == "decline"
 
     def _follow_answer(self, delivery: Delivery, answer: Answer) -> Action:
         event_id, decision = delivery.event.event_id, _get_decision(answer)
@@ -134,6 +125,14 @@ def _reporting_outages(delivery: Delivery) -> Iterator[None]:
         raise Outage(f"Cannot deliver the result: {error}") from error
     finally:
         delivery.run = delivery.run and replace(delivery.run, step=None)
+
+
+def _is_binding(answer: Answer) -> bool:
+    """Return whether an answer decides about the result, whatever this listener's options are.
+
+    Other handlers can ask questions too. A redrive starts over if the proposal was erased.
+    """
+    return answer.type == QUESTION_TYPE and not (answer.redriven and answer.question is None)
 
 
 def _get_decision(answer: Answer) -> str:
