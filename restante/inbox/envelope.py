@@ -21,8 +21,8 @@ from restante.storage.clock import format_timestamp
 from restante.storage.ids import Prefix
 
 
-class EventFieldsRow(Protocol):
-    """The columns that the JSON of every event includes."""
+class SerializableEventRow(Protocol):
+    """An event in any state. `not_before` is read only if the event is delayed."""
 
     @property
     def event_id(self) -> bytes: ...
@@ -40,11 +40,6 @@ class EventFieldsRow(Protocol):
     def expires_at(self) -> datetime | None: ...
     @property
     def redriven(self) -> bool: ...
-
-
-class SerializableEventRow(EventFieldsRow, Protocol):
-    """An event in any state. `not_before` is read only if the event is delayed."""
-
     @property
     def not_before(self) -> datetime | None: ...
 

@@ -147,4 +147,4 @@ def test_concurrent_requests_cannot_exceed_two_secrets(
 ) -> None:
     works: list[Any] = [lambda s: add_secret(s, administrator, AGENT, inbox.agent.public_id)] * 4
     outcomes = at_once(inbox.database, works)
-    assert sum(isinstance(outcome, TooManyKeys) for outcome in outcomes) == 2
+    assert sum(isinstance(outcome, TooManyKeys) for outcome in outcomes) == 3  # It had one.

@@ -20,7 +20,7 @@ from restante.inbox.leasing import claim_id as claim_ids
 from restante.inbox.leasing.claim_order import ClaimQuery, lock_next
 from restante.inbox.leasing.in_flight import summarize_for_claims
 from restante.inbox.leasing.prefetch import trim_prefetched
-from restante.inbox.page_size import fit_page, stored_size
+from restante.inbox.page_size import ITEM_OVERHEAD_BYTES, fit_page, stored_size
 from restante.inbox.rows import is_listed
 from restante.inbox.summary import COUNT_CAP, InboxSummary, SummaryQuery, check_cursor, next_poll_ms
 from restante.inbox.timeline import TimelineEntry, TimelineKind
@@ -406,8 +406,7 @@ def _compile_content(row_type: Any) -> CompiledStatement[claim_ids.ClaimedConten
 
 _IS_LISTED = is_listed(event_content)
 _CONTENT, _FIRST_CONTENT = map(_compile_content, (claim_ids.ClaimedContent, _FirstContent))
+_SAVED_BYTES = stored_size(*claim_ids.SAVED_COLUMNS) - ITEM_OVERHEAD_BYTES
 _SAVED_SIZES = CompiledStatement(
-    select(event_content.c.sequence_number, stored_size(*claim_ids.SAVED_COLUMNS)).where(
-        *_IS_LISTED
-    )
+    select(event_content.c.sequence_number, _SAVED_BYTES).where(*_IS_LISTED)
 )

@@ -202,6 +202,7 @@ _ROWS = st.builds(
     attempts=st.integers(0, 100),
     max_attempts=st.integers(1, 100),
     ordering_sequence=st.none() | _NUMBERS,
+    ordering_gap=st.none(),
     fence_base=st.none() | _NUMBERS,
     available_at=_TIMES,
     not_before=st.none() | _TIMES,
@@ -239,7 +240,7 @@ def test_event_text_agrees_with_building_a_dict(
     }
     assert json.loads(serialize_event(row, envelope, stored, status=state)) == plain
 
-    content = SimpleNamespace(envelope=envelope, payload=stored, progress=None)
+    content = SimpleNamespace(envelope=envelope, payload=stored, progress=None, answer=None)
     claimed = json.loads(
         serialize_claimed_event(row, content, generation=3, attempts=2, lease_end=now, now=now)
     )

@@ -22,7 +22,7 @@ from restante.inbox.failures import Failure
 from restante.inbox.leasing.commit import commit_through
 from restante.inbox.leasing.operator_release import release_leases
 from restante.inbox.leasing.settle import Ack, Reject, Release
-from restante.lifecycle import FINAL_STATUSES, STATUS_BY_STATE, State, Status, Trigger
+from restante.lifecycle import FINAL_STATUSES, MAX_ASKS, STATUS_BY_STATE, State, Status, Trigger
 from restante.permissions.principal import PrincipalKind
 from restante.storage.clock import database_now
 from restante.storage.tables.coordination import assignment
@@ -31,6 +31,7 @@ from restante.storage.tables.notifications import notification
 from restante.storage.tables.quarantine import event_failure
 from testkit.entries import find_wrong_entries
 from testkit.factories import AgentInbox, Event, Tenant, pass_time
+from tests.races.verbs import asking
 from tests.restante.a2a.support import A2ATasks
 from tests.restante.event_states import STATUS_CHANGES, create_event_in_every_state
 from tests.restante.quarantine.factories import work_off
@@ -45,6 +46,7 @@ class PlainEvent:
 
     def __init__(self, tenant: Tenant, source: Status, trigger: Trigger) -> None:
         self.inbox, self.producer = tenant.agent("p"), tenant.agent("p")
+        self.expert = tenant.agent("p")
         self.tasks = A2ATasks(self.inbox)
         self.source, self.trigger = source, trigger
         self.id = self.publish()
@@ -64,6 +66,9 @@ class PlainEvent:
         return self.inbox.publish(
             producer=by, supersedes_key="s", delay_seconds=delay, **fields
         ).event_id
+
+    def ask(self) -> None:
+        self.inbox.run(asking(self.inbox, Event(self.id, 1, {}), self.expert))
 
     def read(self, query: Any) -> list[Any]:
         return self.inbox.run(lambda session: session.scalars(query).all())
@@ -108,6 +113,18 @@ class AwaitedEvent(PlainEvent):
     def check(self, target: Status) -> None:
         woken = self.read(select(notification.c.recipient_id).filter_by(recipient_id=self.id))
         assert len(woken) == self.had_ended + (target in ENDED)
+
+
+class QuestionEvent(PlainEvent):
+    def publish(self) -> bytes:
+        self.producer.publish()
+        delay = 50 if self.source is Status.SCHEDULED else None
+        fields = {"supersedes_key": "s", "delay_seconds": delay, "expires_in_seconds": 40 * 86400}
+        return self.inbox.run(asking(self.producer, self.producer.take_one(), self.inbox, **fields))
+
+    def check(self, target: Status) -> None:
+        outcomes = [self.source] * self.had_ended + [target] * (target in ENDED)
+        assert [asker.told["answer"]["status"] for asker in self.producer.take()] == outcomes[:1]
 
 
 class TaskEvent(PlainEvent):
@@ -155,21 +172,31 @@ class AssignmentEvent(PlainEvent):
         assert self.read(query) == [expected]
 
 
-KINDS = (PlainEvent, KeyedEvent, ReportedEvent, AwaitedEvent, TaskEvent, AssignmentEvent)
+KINDS = (
+    PlainEvent,
+    KeyedEvent,
+    ReportedEvent,
+    AwaitedEvent,
+    QuestionEvent,
+    TaskEvent,
+    AssignmentEvent,
+)
 
 
 def prepare(event: PlainEvent, target: Status) -> None:
     """Bring an event into its source status, in such a way that its trigger leads to `target`."""
     inbox, source, trigger = event.inbox, event.source, event.trigger
-    was_claimed = trigger in (Trigger.RETRY, Trigger.EXPIRE)
+    was_claimed = trigger in (Trigger.RETRY, Trigger.ANSWER, Trigger.EXPIRE)
     if source in (Status.SCHEDULED, Status.PENDING) and not was_claimed:
         return
     claimed = inbox.take_one(lease_seconds=60)
     if target is Status.EXPIRED:
         event.set_columns(expires_at=inbox.run(database_now) + timedelta(seconds=50 * was_claimed))
     if target is Status.QUARANTINED:
-        event.set_columns(max_attempts=1, releases=100)
-    if source is Status.PENDING:
+        event.set_columns(max_attempts=1, releases=100, asks=MAX_ASKS)
+    if trigger is Trigger.ANSWER:
+        event.ask()
+    elif source is Status.PENDING:
         inbox.release(claimed, delay=50)
     elif source is Status.QUARANTINED:
         inbox.reject(claimed)
@@ -217,6 +244,8 @@ def cause_trigger(event: PlainEvent, target: Status) -> None:
         Trigger.ACK: lambda: inbox.order(Ack(event.id, 1)),
         Trigger.COMMIT: lambda: inbox.run(lambda s: commit_through(s, inbox.agent, 1, None)),
         Trigger.RELEASE: lambda: inbox.order(Release(event.id, 1)),
+        Trigger.ASK: event.ask,
+        Trigger.ANSWER: lambda: event.expert.ack(event.expert.take_one()),
         Trigger.FAIL: lambda: inbox.order(Release(event.id, 1, error=BOOM)),
         Trigger.REVOKE: lambda: inbox.run(revoke),
         Trigger.REJECT: lambda: inbox.order(Reject(event.id, 1, "never")),
