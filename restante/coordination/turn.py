@@ -127,7 +127,7 @@ def _settle(session: Session, agent: Principal, turn: Turn) -> dict[bytes, settl
     replay = not turn.memory and not turn.publish
     releases = [item for item in turn.release if item.ask is None]
     items: list[settle.Settlement] = [*turn.ack, *releases, *turn.reject]
-    results = settle.settle_many(session, agent, items, replay_acks=replay)
+    results = settle.settle_many(session, agent, items, replay=replay)
     outcomes = {item.event_id: result for item, result in zip(items, results, strict=True)}
     for item in [item for item in turn.release if item.ask]:
         try:

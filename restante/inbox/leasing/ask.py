@@ -46,14 +46,14 @@ def ask_and_wait(
     event = fence.find_own_event(session, agent, release.event_id)
     now = database_now(session)
     if event.state is not State.CLAIMED or check_fence(event.row, release.claim_generation, now):
-        return settle_one(session, agent, release, replay_acks=replay)
+        return settle_one(session, agent, release, replay=replay)
     with point_to_ask():
         batch = prepare_batch(session, agent, [_add_defaults(agent, release, event.project_id)])
     (question,) = batch.events
     question.options = replace(EventOptions.load(question.options), has_asker=True).dump()
     lock_inboxes(session, {agent.id, question.recipient_id})
     release = replace(release, question_id=question.event_id)
-    result = settle_one(session, agent, release, replay_acks=replay)
+    result = settle_one(session, agent, release, replay=replay)
     if result.get("question_id") == encode_id(Prefix.EVENT, question.event_id):
         asks.save_question(session, event.row, question.payload)
         write_batches(session, [batch], lock_inboxes(session, [question.recipient_id]))

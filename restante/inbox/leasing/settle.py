@@ -135,10 +135,10 @@ class Settled(NamedTuple):
 
 
 def settle_one(
-    session: Session, agent: Principal, settlement: Settlement, *, replay_acks: bool = True
+    session: Session, agent: Principal, settlement: Settlement, *, replay: bool = True
 ) -> SettleResult:
     """Apply one settlement and return its result. If it fails, raise its error and change nothing."""
-    (outcome,) = settle_many(session, agent, [settlement], replay_acks=replay_acks)
+    (outcome,) = settle_many(session, agent, [settlement], replay=replay)
     if isinstance(outcome, RestanteError):
         raise outcome
     return outcome
@@ -149,7 +149,7 @@ def settle_many(
     agent: Principal,
     settlements: Sequence[Settlement],
     *,
-    replay_acks: bool = True,
+    replay: bool = True,
 ) -> list[SettleOutcome]:
     """Apply settlements to events that the agent has claimed.
 
@@ -157,19 +157,19 @@ def settle_many(
         session: The open transaction.
         agent: The owner of the inbox.
         settlements: At most one for each event. The caller must check this.
-        replay_acks: Return the original result for a repeated ack or ask, instead of `StaleClaim`.
+        replay: Return the original result for a repeated ack or ask, instead of `StaleClaim`.
 
     Returns:
         A result or an error for each settlement, in the same order.
     """
-    (settled,) = settle_batches(session, [SettleBatch(agent, settlements)], replay_acks=replay_acks)
+    (settled,) = settle_batches(session, [SettleBatch(agent, settlements)], replay=replay)
     if isinstance(settled, Postponed):
         raise RunSeparately
     return settled.outcomes
 
 
 def settle_batches(
-    session: Session, batches: Sequence[SettleBatch], *, replay_acks: bool = True
+    session: Session, batches: Sequence[SettleBatch], *, replay: bool = True
 ) -> list[Settled | Postponed]:
     """Do the work of `settle_many` for several agents, with one set of statements.
 
@@ -185,7 +185,7 @@ def settle_batches(
     results = [
         Postponed(batch.agent.id)
         if blocked_ids and any(item.event_id in blocked_ids for item in batch.settlements)
-        else _settle_batch(session, batch, locked, replay_acks=replay_acks)
+        else _settle_batch(session, batch, locked, replay=replay)
         for batch in batches
     ]
     changes = [c for result in results if isinstance(result, Settled) for c in result.changes]
@@ -226,7 +226,7 @@ def _lock(session: Session, batches: Sequence[SettleBatch]) -> tuple[LockedEvent
 
 
 def _settle_batch(
-    session: Session, batch: SettleBatch, locked: LockedEvents, *, replay_acks: bool
+    session: Session, batch: SettleBatch, locked: LockedEvents, *, replay: bool
 ) -> Settled:
     """Check each settlement against the fence, then renew its lease or decide on its change."""
     agent, now, settled = batch.agent, locked.now, Settled([], [])
@@ -234,7 +234,7 @@ def _settle_batch(
     for settlement in batch.settlements:
         row = locked.rows.get(settlement.event_id)
         if row is None or lifecycle.check_fence(row, settlement.claim_generation, now):
-            outcome = _refuse(session, agent, settlement, locked, replay_acks=replay_acks)
+            outcome = _refuse(session, agent, settlement, locked, replay=replay)
             settled.outcomes.append(outcome)
             continue
         if error := _find_limit_error(session, settlement):
@@ -328,7 +328,7 @@ def _refuse(
     settlement: Settlement,
     locked: LockedEvents,
     *,
-    replay_acks: bool,
+    replay: bool,
 ) -> SettleOutcome:
     """Answer a settlement that holds no lease. A repeated ack or ask gets its original result."""
     event_id, generation = settlement.event_id, settlement.claim_generation
@@ -336,9 +336,9 @@ def _refuse(
         row = locked.rows.get(event_id) or fence.find_own_event(session, agent, event_id).row
     except NotFound as error:
         return error
-    if replay_acks and isinstance(settlement, Ack) and _was_acked_by(row, generation):
+    if replay and isinstance(settlement, Ack) and _was_acked_by(row, generation):
         return _describe_ack(row, row.finished_at)
-    may_have_asked = replay_acks and isinstance(settlement, Release) and settlement.ask
+    may_have_asked = replay and isinstance(settlement, Release) and settlement.ask
     if may_have_asked and (question_id := timeline.find_question(session, event_id, generation)):
         return _describe_ask(row, question_id)
     if event_id in locked.rows:

@@ -197,9 +197,7 @@ def test_ack_of_an_inaccessible_event_raises_not_found(inbox: AgentInbox, tenant
 def test_only_an_ack_is_replayed_and_only_on_request(inbox: AgentInbox) -> None:
     inbox.publish()
     inbox.ack(event := inbox.take_one())
-    repeated = inbox.run(
-        lambda s: settle_many(s, inbox.agent, [Ack(event.id, 1)], replay_acks=False)
-    )
+    repeated = inbox.run(lambda s: settle_many(s, inbox.agent, [Ack(event.id, 1)], replay=False))
     assert [type(o) for o in (*repeated, *inbox.settle(Release(event.id, 1)))] == [StaleClaim] * 2
 
 
