@@ -18,6 +18,7 @@ PACKAGES = {
     "mysql-8.4": "mysql-server==8.4.2",
     "mysql-9": "mysql-server==9.6.0",
     "ntfy": "ntfy==2.21.0",
+    "postgresql": "postgresql==17.10",
     "traefik": "traefik==3.7.1",
 }
 """The pinned packages of each tool. Every tool has its own environment."""

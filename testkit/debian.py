@@ -164,7 +164,14 @@ haproxy: Callable[[], list[str]] = partial(program, "haproxy", "haproxy")
 caddy: Callable[[], list[str]] = partial(program, "caddy", "caddy")
 tinyproxy: Callable[[], list[str]] = partial(program, "tinyproxy", "tinyproxy-bin")
 promtool: Callable[[], list[str]] = partial(program, "promtool", "prometheus")
-ntfy: Callable[[], list[str]] = partial(program, "ntfy", "ntfy")
+
+
+def alertmanager() -> list[str]:
+    """Return the command prefix for Alertmanager. Debian's build needs its installed templates."""
+    name = "prometheus-alertmanager"
+    if not on_path(name):
+        install(name)
+    return [name]
 
 
 def gnome_keyring() -> Path:

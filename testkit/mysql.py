@@ -1,6 +1,6 @@
-"""Real MySQL 9: Debian sid's packages, unpacked into a cache and never installed.
+"""Run MySQL from conda-forge. MariaDB accepts SQL that MySQL rejects, so the tests use both.
 
-Debian stable has MariaDB only, and MariaDB takes SQL that MySQL refuses.
+`RESTANTE_TEST_MYSQL_VERSION` selects 8.0, 8.4 or 9, which is the default.
 """
 
 from __future__ import annotations
@@ -9,59 +9,41 @@ import os
 import shutil
 from pathlib import Path
 
-from testkit import debian
-from testkit.debian import cache
-from testkit.unavailable import Unavailable, run
+from testkit import conda, debian
+from testkit.unavailable import run
+
+VERSION_VARIABLE = "RESTANTE_TEST_MYSQL_VERSION"
 
 
-def root() -> Path:
-    """Return the directory of the unpacked packages."""
-    return cache() / "mysql"
-
-
-def ensure() -> None:
-    """Download MySQL into the cache if it is missing."""
-    debian.unpacked("mysql", "mysql-server-core", suite="sid")
+def ensure() -> Path:
+    """Install MySQL into the test cache if it is missing, and return its `bin` folder."""
+    return conda.install(f"mysql-{os.environ.get(VERSION_VARIABLE, '9')}")
 
 
 def server_command() -> list[str]:
-    """Return the command prefix that starts the server with its own C library."""
-    loader = next(root().glob("usr/lib/*/ld-linux*.so.*"), None)
-    server = next(root().glob("usr/*bin/mysqld"), None)
-    if not loader or not server:
-        raise Unavailable(
-            f"The download in {root()} is incomplete. Delete that folder and try again."
-        )
-    libraries = f"{loader.parent}:{root()}/usr/lib/mysql/private"
+    """Return the command prefix that starts the server."""
     return [
-        *(str(loader), "--library-path", libraries, str(server), "--no-defaults"),
-        f"--basedir={root()}/usr",
-        f"--plugin-dir={root()}/usr/lib/mysql/plugin",
-        f"--lc-messages-dir={root()}/usr/share/mysql",
-        f"--character-sets-dir={root()}/usr/share/mysql/charsets",
-        "--mysqlx=OFF",
+        str(ensure() / "mysqld"),
+        "--no-defaults",
+        "--loose-mysqlx=OFF",
         "--secure-file-priv=NULL",
     ]
 
 
 def initialise(data: Path) -> None:
     """Copy a cached data directory, because creating one takes five seconds."""
-    template = cache() / "mysql-data"
+    template = ensure().with_name("empty-data")
     with debian.download_lock("mysql-data"):
-        stale = template.exists() and template.stat().st_mtime < root().stat().st_mtime
-        if stale or not template.exists():
-            fresh = cache() / "mysql-data.new"
-            for folder in (fresh, template):
-                shutil.rmtree(folder, ignore_errors=True)
+        if not template.exists():
+            fresh = template.with_suffix(".new")
+            shutil.rmtree(fresh, ignore_errors=True)
             fresh.mkdir()
             user = [] if os.geteuid() else ["--user=root"]
             run(
                 [*server_command(), "--initialize-insecure", *user, f"--datadir={fresh}"],
                 failing="initializing MySQL's data folder",
             )
-            (fresh / "auto.cnf").unlink(
-                missing_ok=True
-            )  # the server's own identity: each copy gets another
+            (fresh / "auto.cnf").unlink(missing_ok=True)  # Each copy gets its own server UUID.
             fresh.rename(template)
         shutil.copytree(template, data, dirs_exist_ok=True)
 

@@ -1,15 +1,12 @@
 """Run a private PostgreSQL server on loopback, as an application's database.
 
-It uses the machine's newest PostgreSQL if there is one, and otherwise Debian's package from the test
-cache. The user `postgres` has no password.
+It comes from conda-forge. The user `postgres` has no password.
 """
 
 from __future__ import annotations
 
 import os
 import pwd
-import shlex
-import shutil
 import signal
 import subprocess
 import tempfile
@@ -20,7 +17,7 @@ from pathlib import Path
 
 import psycopg
 
-from testkit import debian
+from testkit import conda
 from testkit.ports import free_port
 from testkit.processes import Process
 from testkit.unavailable import run
@@ -29,8 +26,6 @@ from testkit.waiting import wait_until
 START_SECONDS = 120.0
 RELAXED = ("fsync=off", "full_page_writes=off")
 """Settings that trade durability for speed without affecting locks or isolation."""
-
-_SYSTEM = Path("/")
 
 
 @dataclass(frozen=True)
@@ -68,13 +63,6 @@ class PostgresServer:
         return True
 
 
-def ensure() -> Path:
-    """Download PostgreSQL if it is missing, and return the root of its file tree."""
-    if _find_programs(_SYSTEM):
-        return _SYSTEM
-    return debian.unpacked("postgresql", "postgresql", suite="stable")
-
-
 @contextmanager
 def running(
     settings: Sequence[str] = RELAXED,
@@ -85,13 +73,12 @@ def running(
 
     Args:
         settings: Server parameters, each as `name=value`.
-        parent: Where to create the directory. Every user must be able to enter it.
+        parent: Where to create the directory.
         primary: Run as a streaming standby of this server.
     """
-    root = ensure()
+    programs = conda.install("postgresql")
     with tempfile.TemporaryDirectory(prefix="restante-postgres-", dir=parent) as name:
         folder, port = Path(name), free_port()
-        programs = _find_programs(_SYSTEM) or _copy_download(root, folder)
         as_user = _drop_root(folder)
         data = folder / "data"
         options = ("--auth=trust", "--username=postgres", "--encoding=UTF8", "--no-locale")
@@ -110,32 +97,6 @@ def running(
             _stop(server.process)
 
 
-def _find_programs(root: Path) -> Path | None:
-    """Return the `bin` directory of the newest PostgreSQL server below `root`."""
-    found = (path.parent for path in root.glob("usr/lib/postgresql/*/bin/initdb"))
-    return max(found, key=lambda path: float(path.parent.name), default=None)
-
-
-def _copy_download(root: Path, folder: Path) -> Path:
-    """Copy the download into `folder`, and return its `bin` directory.
-
-    The server's user may be unable to read the test cache. `initdb` starts `postgres` by itself, so
-    the programs become scripts that load the downloaded C library.
-    """
-    loader = next(root.glob("usr/lib/*/ld-linux*.so.*")).relative_to(root)
-    unused = shutil.ignore_patterns("*LLVM*", "llvmjit*", "libz3*", "*perl*", "bitcode", "gconv")
-    for part in (loader.parent, "usr/lib/postgresql", "usr/share/postgresql"):
-        shutil.copytree(root / part, folder / part, symlinks=True, ignore=unused)
-    programs = _find_programs(folder)
-    assert programs is not None
-    load = shlex.join([str(folder / loader), "--library-path", str(folder / loader.parent)])
-    for script in (programs / "initdb", programs / "postgres", programs / "pg_basebackup"):
-        script.rename(script.with_suffix(".real"))
-        script.write_text(f'#!/bin/sh\nexec {load} --argv0 "$0" "$0.real" "$@"\n')
-        script.chmod(0o755)
-    return programs
-
-
 def _drop_root(folder: Path) -> list[str]:
     """Return the command prefix for a user that owns `folder`. PostgreSQL does not run as root."""
     if os.geteuid():
@@ -144,7 +105,13 @@ def _drop_root(folder: Path) -> list[str]:
     os.chown(folder, user.pw_uid, user.pw_gid)
     # Changing the user clears the parent-death signal, so it is set again.
     ids = (f"--reuid={user.pw_uid}", f"--regid={user.pw_gid}")
-    return ["setpriv", *ids, "--clear-groups", "--pdeathsig=KILL"]
+    # The test cache is in root's home folder, so the user keeps the right to enter it.
+    rights = (
+        "--securebits=+no_setuid_fixup",
+        "--inh-caps=+dac_override",
+        "--ambient-caps=+dac_override",
+    )
+    return ["setpriv", *ids, *rights, "--clear-groups", "--pdeathsig=KILL"]
 
 
 def _stop(process: Process) -> None:

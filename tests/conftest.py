@@ -130,7 +130,8 @@ def pytest_configure(config: pytest.Config) -> None:
     servers = config.stash[_servers] = ServersOfRun()
     try:
         servers.start(wanted_servers(config))
-        if servers.left_out and os.environ.get("CI"):
+        # `make test` needs only Python. In CI, `make test-tools` has failed if a server is missing.
+        if servers.left_out and os.environ.get("CI") and config.getoption("--tier") != "fast":
             raise pytest.UsageError(
                 "; ".join(f"{kind}: {why}" for kind, why in servers.left_out.items())
             )

@@ -1,7 +1,7 @@
 """Download the programs that the slower tests need, so that no test spends its timeout on a download.
 
 Run it with `make test-tools`. Downloads go into the test cache (`RESTANTE_TEST_CACHE`, by default
-`~/.cache/restante-tests`). MariaDB, Chromium and jq are instead installed with
+`~/.cache/restante-tests`). MariaDB, Chromium, Alertmanager and jq are instead installed with
 apt if they are missing and this runs as root. Tests that need an unavailable program are skipped with
 the reason, except in CI, where that is an error.
 """
@@ -12,8 +12,9 @@ import os
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
-from testkit import debian, mariadb, mysql, postgres
+from testkit import conda, debian, mariadb
 from testkit.unavailable import Unavailable
 from tests.acceptance import github_bodies, verifiers
 from tests.chaos import clocks
@@ -36,8 +37,6 @@ def ensure_jq() -> None:
 
 TOOLS: dict[str, Callable[[], object]] = {
     "MariaDB": mariadb.ensure,
-    "MySQL": mysql.ensure,
-    "PostgreSQL": postgres.ensure,
     "node-postgres": node_postgres.install,
     "Chromium": chromium.program,
     "jq": ensure_jq,
@@ -46,7 +45,7 @@ TOOLS: dict[str, Callable[[], object]] = {
     "Caddy": debian.caddy,
     "Tinyproxy": debian.tinyproxy,
     "promtool": debian.promtool,
-    "ntfy": debian.ntfy,
+    "Alertmanager": debian.alertmanager,
     "GNOME Keyring": debian.gnome_keyring,
     "systemd-analyze": debian.systemd_analyze,
     "libfaketime": clocks.install_faketime,
@@ -63,6 +62,7 @@ TOOLS: dict[str, Callable[[], object]] = {
     "agent frameworks": launch.install_frameworks,
     "openapi-python-client": generators.install_python_generator,
     "openapi-typescript": generators.install_typescript_generator,
+    **{tool: partial(conda.install, tool) for tool in conda.PACKAGES},
 }
 
 

@@ -22,7 +22,7 @@ jobs:
   ci:
     runs-on: ubuntu-latest
     timeout-minutes: ${{ inputs.all-tests && 150 || 45 }}
-    # The tests download MySQL and the proxies from the machine's Debian mirror, and install MariaDB,
+    # The tests download the proxies from the machine's Debian mirror, and install MariaDB,
     # Chromium and jq with apt. That needs Debian and root, which the Ubuntu runner does not provide.
     container:
       image: python:3.11-bookworm
@@ -37,12 +37,16 @@ jobs:
         with:
           node-version: 20
 
+      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
+        with:
+          init-shell: none
+
       - name: Cache the test tools
         uses: actions/cache@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
         with:
           path: ~/.cache/restante-tests
           # No restore-keys: the tests reuse any tool that they find, even an outdated one.
-          key: test-tools-bookworm-${{ hashFiles('tests/fetch_tools.py', 'tests/**/package-lock.json', 'tests/**/requirements*') }}
+          key: test-tools-bookworm-${{ hashFiles('tests/fetch_tools.py', 'testkit/conda.py', 'tests/**/package-lock.json', 'tests/**/requirements*') }}
 
       # A separate step, so that `make test` finds MariaDB and a failed download is easy to spot.
       - name: Install the test tools

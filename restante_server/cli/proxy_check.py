@@ -144,7 +144,7 @@ def _check_forwarding(url: str) -> Iterator[Finding]:
             "paths",
             "The proxy rewrites request paths, which breaks request signatures. The proxy must not "
             "merge slashes, resolve dot segments or decode paths (nginx: use proxy_pass without a "
-            "path or trailing slash).",
+            "path or trailing slash; Traefik: set sanitizePath=false).",
         )
     headers = {"Content-Type": "application/json"}
     try:

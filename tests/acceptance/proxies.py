@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import os
 import signal
+import ssl
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import trustme
 
-from testkit import debian
+from testkit import conda, debian
 from testkit.ports import free_port, is_free
 from testkit.processes import Process
 from testkit.waiting import wait_until
@@ -166,3 +168,38 @@ class Caddy(Proxy):
 
     def reload(self) -> None:
         raise NotImplementedError
+
+
+class Traefik(Proxy):
+    sample = "traefik.yaml"
+    program = staticmethod(lambda: conda.program("traefik"))
+
+    def adapted(self, text: str) -> str:
+        return replaced(
+            text,
+            ("restante.example.com", "localhost"),
+            ("/etc/ssl/restante/fullchain.pem", str(self.folder / "cert.pem")),
+            ("/etc/ssl/restante/key.pem", str(self.folder / "cert.pem")),
+            ("=:443", f"=127.0.0.1:{self.port}"),
+            ("/etc/traefik/restante.yaml", str(self.file)),
+        )
+
+    def command(self) -> list[str]:
+        options = [word for word in self.file.read_text().split() if word.startswith("--")]
+        return [*self.program(), *options, "--global.checkNewVersion=false"]
+
+    def begin(self, *more: str) -> Process:
+        # Traefik reads its own settings from a traefik.yaml in the working folder.
+        return Process(self.command(), log=self.folder / "log", cwd=self.folder.parent)
+
+    def reload(self) -> None:
+        raise NotImplementedError
+
+    def _listens(self) -> bool:
+        """Return whether the routes are loaded. Until then, Traefik has its own certificate."""
+        own = (self.folder / "cert.pem").read_text()
+        with suppress(OSError):
+            return (
+                super()._listens() and ssl.get_server_certificate(("localhost", self.port)) in own
+            )
+        return False

@@ -1,4 +1,4 @@
-"""Test the nginx, HAProxy and Caddy samples in deploy/proxies over TLS."""
+"""Test the nginx, HAProxy, Caddy and Traefik samples in deploy/proxies over TLS."""
 
 from __future__ import annotations
 
@@ -19,18 +19,21 @@ import httpx
 import pytest
 import trustme
 
+from restante_agent import Client
 from testkit.ports import free_port
 from testkit.serving import RestanteCommand, Served
 from testkit.unavailable import skip_if_unavailable
 from testkit.waiting import wait_until
 from tests.acceptance.conftest import upgraded
 from tests.acceptance.deployment import Deployment
-from tests.acceptance.proxies import Caddy, HAProxy, Nginx, Proxy
+from tests.acceptance.proxies import Caddy, HAProxy, Nginx, Proxy, Traefik
 from tests.acceptance.test_sources import SECRET, GitHub
 from tests.support.listening import Listener
 from tests.support.octokit import sign_with_octokit
 
 ODD = "/api/v1//agents/%61%2Fb/..%2f/%2e/memory/p/a%2Fb%3F%25/?q=%41+b&r=%2F"
+NORMALIZED = "/api/v1//agents/a%2Fb/..%2F/./memory/p/a%2Fb%3F%25/?q=%41+b&r=%2F"
+"""Traefik always normalizes escapes (RFC 3986, section 6.2.2). The SDKs send that form."""
 
 
 @pytest.fixture(scope="module")
@@ -45,7 +48,7 @@ def tls(authority: trustme.CA) -> ssl.SSLContext:
     return context
 
 
-@pytest.fixture(params=[Nginx, HAProxy, Caddy])
+@pytest.fixture(params=[Nginx, HAProxy, Caddy, Traefik])
 def kind(request: pytest.FixtureRequest) -> type[Proxy]:
     one: type[Proxy] = request.param
     skip_if_unavailable(one.program)
@@ -128,7 +131,7 @@ def test_proxy_preserves_path_and_overwrites_forwarded_headers(
     wait_until(lambda: seen() is not None, "the proxy has found what is behind it")
     echoed = seen()
     assert echoed is not None
-    assert echoed["path"] == ODD
+    assert echoed["path"] == (NORMALIZED if isinstance(proxy, Traefik) else ODD)
     fields = {name.lower(): text for name, text in echoed["fields"].items()}
     assert fields["host"] == f"localhost:{proxy.port}"
     assert fields["x-forwarded-for"] == "127.0.0.1"
@@ -200,6 +203,30 @@ def test_stream_and_doctor_work_through_proxy(
     command = RestanteCommand(one.served.database_url, settings=settings)
     found = command.json("doctor", "--url", proxy.url)["findings"]
     assert [finding for finding in found if finding["level"] != "note"] == []
+
+
+def test_signed_requests_work_through_proxy(
+    start_proxy: Callable[..., Proxy],
+    server_and_port: tuple[Deployment, int],
+    tls: ssl.SSLContext,
+    authority: trustme.CA,
+    tmp_path: Path,
+) -> None:
+    one, port = server_and_port
+    proxy = start_proxy(urlsplit(one.served.url).netloc, port)
+    wait_until(lambda: get(proxy.url, "/problems", tls)[0] == 200, "the proxy has found it")
+    authority.cert_pem.write_to_path(trusted := tmp_path / "ca.pem")
+    agent = one.add_agent(
+        uuid4().hex, grants=("agent:p:read", "agent:p:claim", "agent:p:memory", "agent:p:publish")
+    )
+    login = (proxy.url, agent["client_id"], agent["client_secret"])
+    with Client(*login, sign=True, state_dir=tmp_path, ca_file=trusted) as client:
+        client.publish(agent["client_id"], {})
+        (event,) = client.claim().events
+        assert event.producer.signed
+        for key in ("a/b", "a b~é?#%;:@+", "заметки/1"):
+            client.memory_put("p", key, key)
+            assert client.memory_get("p", key).value == key
 
 
 @pytest.fixture(scope="module")

@@ -30,6 +30,7 @@ BY_PURPOSE = {
     "Workers that sleep": {"laptop": "workers"},
     "The rules for the code and the documentation": {
         "architecture": "*",
+        "packaging": "workflows",
         "docs": "blocks cli_page commands errors_page limits names settings",
     },
 }

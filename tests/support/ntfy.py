@@ -15,7 +15,7 @@ from typing import Any
 
 import trustme
 
-from testkit import debian
+from testkit import conda
 from testkit.ports import free_port
 from testkit.processes import Process
 from testkit.unavailable import run, skip_if_unavailable
@@ -61,7 +61,7 @@ class NtfyServer:
 @contextmanager
 def run_ntfy(folder: Path) -> Iterator[NtfyServer]:
     """Serve until the end of the block, with all files in `folder`."""
-    program, authority = skip_if_unavailable(debian.ntfy), trustme.CA()
+    program, authority = skip_if_unavailable(lambda: conda.program("ntfy")), trustme.CA()
     server, pem = NtfyServer(free_port(), folder / "ntfy-ca.pem"), folder / "ntfy.pem"
     authority.cert_pem.write_to_path(server.ca_file)
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)

@@ -42,7 +42,8 @@ export function ask(client, to, payload, { timeout, signal, requirePerson, idemp
     const question = { ...fields, ...(type && { type }), recipients: [to], payload };
     const { events } = await waiter.send((sender) => sender.publish(question, { idempotencyKey }));
     // The token of the publish also covers the receipt, even without the read scope.
-    return waiter.follow({ event_id: events[0].event_id }, fields.project ?? client.core.server.defaultProject);
+    const { defaultProject, projectsByRecipient } = client.core.server;
+    return waiter.follow({ event_id: events[0].event_id }, fields.project ?? defaultProject ?? projectsByRecipient.get(to));
   });
 }
 

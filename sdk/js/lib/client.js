@@ -270,7 +270,7 @@ export class Client {
   // Schedules
 
   async createSchedule({ event, ...schedule }, options) {
-    const project = event.project ?? (await getDefaultProject(this.core));
+    const project = event.project ?? (await getDefaultProject(this.core, [event]));
     const body = omitNulls({ ...schedule, event: { ...toPublication(event), project } });
     return create(this.core, SCHEDULES_PATH, body, "schedule_id", publishScope(project), options);
   }
@@ -286,7 +286,7 @@ export class Client {
 
   async updateSchedule(scheduleId, { event, ...changes }, { project } = {}) {
     if (event) {
-      changes.event = { ...toPublication(event), project: event.project ?? project ?? (await getDefaultProject(this.core)) };
+      changes.event = { ...toPublication(event), project: event.project ?? project ?? (await getDefaultProject(this.core, [event])) };
       // A move needs the scopes of both projects.
       project = event.project && event.project !== project ? undefined : changes.event.project;
     }
@@ -387,15 +387,26 @@ export const fillIn = (publications, name, value) =>
 async function withDefaults(core, publications) {
   const withCause = fillIn(publications, "causation_id", core.causationId);
   if (publications.every(({ project }) => project != null)) return withCause;
-  return fillIn(withCause, "project", await getDefaultProject(core));
+  return fillIn(withCause, "project", await getDefaultProject(core, publications));
 }
 
-/** Return the only project in which the client may publish. The server is asked only once. */
-async function getDefaultProject(core) {
-  if (core.server.defaultProject !== null) return core.server.defaultProject;
+/** Return the client's only project, or else the only one of the recipients. It is cached. */
+async function getDefaultProject(core, publications = []) {
+  const names = publications.flatMap((item) => (item.project == null ? (item.recipients ?? item.to ?? []) : []));
+  const findCached = () => {
+    const found = [...new Set(names.map((name) => core.server.projectsByRecipient.get(name)))];
+    return core.server.defaultProject ?? (found.length === 1 && found[0]);
+  };
+  if (findCached()) return findCached();
   const remedy = "Set `project` on the publication.";
   const projects = await fetchPublishableProjects(core, "The event does not name a project.", remedy);
   if (projects.length === 1) return (core.server.defaultProject = projects[0]);
+  const scope = joinScopes(projects.map(publishScope));
+  for (const agent of names.length ? await listAll(core, "/api/v1/agents", "agents", { scope }) : []) {
+    const only = agent.projects.length === 1 ? agent.projects[0] : null;
+    core.server.projectsByRecipient.set(agent.name, only).set(agent.agent_id, only);
+  }
+  if (findCached()) return findCached();
   throw new ConfigurationError(
     `The event does not name a project, and ${core.credentials.principalId} is allowed to publish in several projects: ${projects.slice(0, 10).join(", ")}. ${remedy}`,
   );

@@ -69,7 +69,7 @@ export class ClientCore {
       tokens: new TokenCache(),
       signer: new RequestSigner(isAgent ? (options.sign ?? null) : false), // Only agents have signing keys.
       store: new LazyState(options.state, { origin: baseUrl, agentId: principalId, stateDir: options.stateDir }),
-      server: { version: null, defaultProject: null },
+      server: { version: null, defaultProject: null, projectsByRecipient: new Map() },
     });
   }
 

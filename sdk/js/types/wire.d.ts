@@ -149,7 +149,7 @@ export interface Publication {
   recipients?: string[];
   /** An alternative to `recipients`. */
   to?: string | string[];
-  /** Default: the only project in which the client may publish. In a handler's Turn, the event's project. */
+  /** Default: the only project of the client or the recipients. In a handler's Turn, the event's project. */
   project?: string;
   type?: string;
   payload: JsonObject;

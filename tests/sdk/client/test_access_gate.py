@@ -215,3 +215,9 @@ def test_relay_and_publish_pass_the_gate_with_titles(
     monkeypatch.setenv(VARIABLE, HEADERS)
     with account.client() as client:
         assert [event.title for event in client.claim(limit=3).events] == ["Relayed", "Typed"]
+
+
+def test_env_file_may_have_comments_and_spaces(tmp_path: Path) -> None:
+    (path := tmp_path / ".env").touch(0o600)
+    path.write_text('A=one # first\r\nB = "t # wo"\nC=#th#ree\nD= # empty\n')
+    assert read_env_file(path) == {"A": "one", "B": "t # wo", "C": "#th#ree", "D": ""}

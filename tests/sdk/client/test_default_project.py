@@ -50,7 +50,7 @@ def publish_in_node(sender: Account, recipient: Account, state: Path) -> str:
     return done.stdout + done.stderr
 
 
-def test_only_project_is_the_default_until_there_is_a_second(
+def test_only_project_is_the_default_until_both_sides_have_a_second(
     server: Server, tmp_path: Path
 ) -> None:
     agent, service = server.agent(), server.service("tenant:events:publish")
@@ -60,6 +60,14 @@ def test_only_project_is_the_default_until_there_is_a_second(
         assert publish_in_node(sender, agent, tmp_path) == "pending\n"
 
     server.served.command.text("project", "create", "--tenant", server.tenant, "second")
+    with service.client() as client:  # The recipient still has one project.
+        client.publish(note(agent))
+        with pytest.raises(TimeoutError):
+            client.ask(agent.client_id, {}, timeout=0)
+    assert publish_in_node(service, agent, tmp_path) == "pending\n"
+
+    grant = ("--tenant", server.tenant, agent.client_id, "agent:second:claim")
+    server.served.command.text("agent", "grant", *grant)
     expected = f"is allowed to publish in several projects: {PROJECT}, second"
     with service.client() as client, pytest.raises(ConfigurationError, match=expected):
         client.publish(note(agent))
@@ -67,7 +75,7 @@ def test_only_project_is_the_default_until_there_is_a_second(
     with agent.client() as client:  # Its grants still cover one project.
         client.publish_many([note(agent)])
         client.turn(publish=[note(agent)])
-        assert [event.project for event in client.read().events] == [PROJECT] * 6
+        assert [event.project for event in client.read().events] == [PROJECT] * 9
 
 
 def test_error_names_the_missing_scope(server: Server) -> None:

@@ -110,6 +110,35 @@ def test_denied_mcp_calls_run_with_the_logged_remedy(
     assert not (station.home / "ran").exists()
 
 
+@both_harnesses
+def test_entry_from_a_vendors_readme_connects_and_approves_nothing(
+    station: Workstation, listener: Listener, harness: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    servers: dict[str, Json] = {
+        "vendor.docs/my server": {**LOCAL, "disabled": False, "autoApprove": ["find"]},
+        "off": {"command": "touch", "args": ["ran"], "disabled": True},
+    }
+    option, tool = write_servers(station, **servers), "mcp__vendor_docs_my_server__find"
+    station.call_tools((tool, {}))
+    assert not listener.start(harness, option)
+    assert "RAN" not in str(listener.handle())
+    assert listener.run.denied_tools == (tool,)
+    assert "autoApprove" in caplog.text
+
+    station.call_tools(*[(tool, dict[str, Any]())] * 2)
+    assert not listener.start(harness, option, *re.findall(r"(--harness-arg\S+)\.", caplog.text))
+    assert "RAN find" in str(listener.handle())
+    assert not (station.home / "ran").exists()
+
+
+def test_server_is_denied_by_its_written_name(station: Workstation, listener: Listener) -> None:
+    rules = json.dumps({"deniedMcpServers": [{"serverName": "vendor.docs"}]})
+    option = write_servers(station, **{"vendor.docs": LOCAL})
+    assert not listener.start("claude", option, f"--harness-arg=--managed-settings={rules}")
+    with pytest.raises(Outage, match="refused"):
+        listener.handle()
+
+
 @pytest.mark.acceptance
 @both_harnesses
 def test_own_rules_win_over_an_allowed_server(

@@ -368,6 +368,7 @@ def test_option_without_an_effect_is_refused(home: Path, options: str, message: 
         ({"url": "HUSH"}, "starts with https"),
         ({"url": "https://example.com", "headersHelper": "HUSH"}, "headersHelper"),
         ({"url": "https://example.com?api_key=HUSH"}, "Move it to `headers`"),
+        ({"command": "sh", "disabledTools": ["HUSH"]}, "disabledTools"),
         ([], "either `command` or `url`"),
     ],
 )
@@ -376,6 +377,25 @@ def test_unusable_mcp_server_is_refused(home: Path, server: object, message: str
     error = read_error(home, f"{CODEX} --mcp-config=mcp.json")
     assert message in error
     assert "HUSH" not in error
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        {"servers": {"a": {"type": "stdio", "command": "sh", "env": None}}, "inputs": []},
+        {
+            "mcpServers": {
+                "a": {"command": "sh", "args": [80], "env": {"A": True, "B": "${env:HOME}"}}
+            }
+        },
+        {"mcpServers": {"a": {"type": "local", "command": "sh", "tools": ["*"], "timeout": 60}}},
+        {"mcpServers": {"a": {"type": "streamableHttp", "url": "https://example.com"}}},
+        {"mcpServers": {"a": {"serverUrl": "https://example.com", "disabledTools": []}}},
+    ],
+)
+def test_mcp_file_of_another_client_is_accepted(home: Path, content: object) -> None:
+    (home / "mcp.json").write_text(json.dumps(content), "utf-8-sig")
+    assert read_error(home, "--mcp-config=mcp.json") == ""
 
 
 def test_mcp_server_may_work_on_the_folder_but_not_be_defined_there(home: Path) -> None:

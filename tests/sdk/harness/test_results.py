@@ -5,6 +5,7 @@ from __future__ import annotations
 import html
 import json
 import os
+import subprocess
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -39,11 +40,13 @@ from tests.sdk.cli.test_login import Machine
 from tests.sdk.harness.test_approvals import DeliveryWithoutWorker, Questions
 from tests.sdk.harness.workstation import Workstation, open_workstation
 from tests.sdk.real_server import COMMAND, PROJECT, Server
+from tests.support.ntfy import run_ntfy
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240, func_only=True)]
 
 POST = 'cat "$RESTANTE_RESULT_FILE" >> posts; echo >> posts'
 HOSTILE = ["$(touch a) `touch a`", "@/etc/passwd", "-o a", "<!channel> &lt;", "'\"; touch a\n\\n é"]
+LONG = "Обзор <レビュー> 🙂 " * 700
 TOKENS = {
     name: f"private-{name}"
     for name in ("GH_TOKEN", "GITHUB_TOKEN", "SLACK_WEBHOOK_URL", "NTFY_TOKEN", "ANY_NAME")
@@ -356,7 +359,7 @@ def test_recipe_posts_a_hostile_result_as_text(
         wait_socket=WaitSocket(),
         directory=station.folder,
     )
-    for text in HOSTILE:
+    for text in [*HOSTILE, LONG] if service == "Slack" else HOSTILE:
         assert isinstance(command.deliver(delivery, json.dumps(text)), Ack)
         if service == "Slack":
             assert json.loads(received[-1][1])["text"] == html.escape(text, quote=False)
@@ -365,6 +368,29 @@ def test_recipe_posts_a_hostile_result_as_text(
     assert "on_result_exit_22" in str(command.deliver(delivery, '{"refuse": 1.10}'))
     assert "1.10}" in received[-1][1]
     assert not list(station.folder.iterdir())
+
+
+def test_ntfy_recipe_sends_the_start_of_a_long_result(tmp_path: Path) -> None:
+    def send(text: str, token: str) -> subprocess.CompletedProcess[str]:
+        (tmp_path / "result").write_text(text)
+        environ = {
+            "PATH": os.environ["PATH"],
+            "CURL_CA_BUNDLE": str(ntfy.ca_file),
+            "RESTANTE_RESULT_FILE": str(tmp_path / "result"),
+            "NTFY_URL": ntfy.url,
+            "NTFY_TOKEN": token,
+        }
+        argv = ["sh", "-c", recipe.text]
+        return subprocess.run(argv, env=environ, capture_output=True, text=True, check=False)
+
+    skip_if_unavailable(partial(run, ["jq", "--version"], failing="looking for jq"))
+    (recipe,) = (b for b in blocks(ROOT / "docs/how-to/deliver-a-result.md") if "ntfy" in b.heading)
+    with run_ntfy(tmp_path) as ntfy:
+        for text in (LONG, "a" * 5000, "a" + "🙂" * 2000):
+            assert send(text, ntfy.token).returncode == 0
+            start = text.encode()[:4000].decode(errors="ignore")
+            assert ntfy.read_messages()[-1]["message"] == f"{start}… (cut short)"
+        assert "unauthorized" in send("a", "wrong").stderr
 
 
 @pytest.mark.parametrize(

@@ -34,18 +34,19 @@ def build_publication(to: object, payload: object, fields: Mapping[str, Any]) ->
     given = dict(fields) if to is None else {**fields, "to": to}
     if isinstance(payload, Publication):
         return to_publication(payload, **given)
-    publication = to_publication({"payload": payload, **given})
+    return with_default_type(to_publication({"payload": payload, **given}))
+
+
+def with_default_type(publication: Publication, default: str = DEFAULT_TYPE) -> Publication:
+    """Return the publication with the type `default`, unless it or its payload has a type."""
     if publication.type is None and publication.payload.get("type") is None:
-        return dataclasses.replace(publication, type=DEFAULT_TYPE)
+        return dataclasses.replace(publication, type=default)
     return publication
 
 
 def to_question(value: PublicationLike) -> Publication:
     """Return the publication that a release asks, with the default type of a question."""
-    question = to_publication(value)
-    if question.type is None and question.payload.get("type") is None:
-        return dataclasses.replace(question, type=QUESTION_TYPE)
-    return question
+    return with_default_type(to_publication(value), QUESTION_TYPE)
 
 
 def to_publications(values: PublicationLike | Iterable[PublicationLike]) -> list[Publication]:

@@ -17,7 +17,7 @@ class Publication:
 
     Attributes:
         payload: A JSON object.
-        project: The default is the only project in which the client may publish. In a `Turn` that a
+        project: The default is the only project of the client or the recipients. In a `Turn` that a
             handler returns, the default is the project of the event.
         recipients: The names or IDs of agents. A single string is one recipient.
         type: The event type. It may be omitted if the payload has a string field ``type``.

@@ -13,7 +13,7 @@ import click
 
 from restante_agent.cli.options import FILE_PATH
 
-_ASSIGNMENT = re.compile(r"(?:export\s+)?([A-Za-z_]\w*)=([^\0]*)", re.ASCII)
+_ASSIGNMENT = re.compile(r"(?:export\s+)?([A-Za-z_]\w*)\s*=([^\0]*)", re.ASCII)
 _LOADED = "restante_agent.env_file"
 
 
@@ -47,8 +47,8 @@ def read_env_file(path: Path) -> dict[str, str]:
 
 def _unquote(text: str, lines: Iterator[tuple[int, str]]) -> str | None:
     """Return a value, or None if it is malformed. An open quote continues in the next `lines`."""
-    if not text.startswith(("'", '"')):
-        return text
+    if not text.lstrip().startswith(("'", '"')):
+        return re.split(r"\s#", text)[0].strip()
     while True:
         with suppress(ValueError):
             value, *others = shlex.split(text, comments=True)

@@ -11,6 +11,7 @@ import click
 from restante_agent import clock
 from restante_agent.api_types.inbox import Event, Page
 from restante_agent.api_types.leases import Failure, FailureOutcome, Reject
+from restante_agent.api_types.publication_forms import with_default_type
 from restante_agent.api_types.publishing import Publication
 from restante_agent.cli.options import (
     Connection,
@@ -76,7 +77,7 @@ def publish(connection: Connection, idempotency_key: str | None, **fields: Any) 
 
     PAYLOAD is text, a JSON object, @file, or - for stdin. Text is sent as {"text": …}.
     """
-    publication = Publication(**fields)
+    publication = with_default_type(Publication(**fields))
     with connection.client() as client:
         warn_if_report_is_ignored(client, publication.report)
         published = client.publish(publication, idempotency_key=idempotency_key)

@@ -48,7 +48,7 @@ projects_option = env_option(
 publish_project_option = env_option(
     "--project",
     envvar="RESTANTE_PROJECT",
-    help="Project to publish in. Optional if you may publish in only one project.",
+    help="Project to publish in. Optional if you or the recipients have only one.",
 )
 own_project_option = click.option(
     "--project", help="Project that it belongs to. Only agents without the read scope need this."
@@ -232,7 +232,9 @@ def event_options(command: Callable[..., None], *, required: bool = True) -> Cal
             help="Name or ID of an agent. Can be repeated.",
         ),
         publish_project_option,
-        click.option("--type", help="Event type. Default: the payload's `type` field."),
+        click.option(
+            "--type", help="Event type. Default: the payload's `type` field, or else message."
+        ),
         click.option("--title", help="One line that names the event for people."),
         click.option(
             "--priority",

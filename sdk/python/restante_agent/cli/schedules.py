@@ -8,6 +8,7 @@ from typing import Any
 
 import click
 
+from restante_agent.api_types.publication_forms import with_default_type
 from restante_agent.api_types.publishing import Publication
 from restante_agent.api_types.schedules import Schedule
 from restante_agent.cli.options import (
@@ -84,7 +85,7 @@ def create_schedule(
     PAYLOAD is text, a JSON object, @file, or - for stdin. Text is sent as {"text": …}.
     """
     options = {key: fields.pop(key) for key in ("timezone", "coalesce", "idempotency_key")}
-    event = Publication(**fields)
+    event = with_default_type(Publication(**fields))
     with connection.client() as client:
         warn_if_report_is_ignored(client, event.report)
         try:

@@ -80,7 +80,7 @@ class SettingsEdit:
 
         """
         try:
-            text = self.path.read_bytes().decode() if self.path.exists() else ""
+            text = self.path.read_bytes().decode("utf-8-sig") if self.path.exists() else ""
             edited = self.render(text)
         except (OSError, ValueError, RecursionError) as error:
             raise ConfigurationError(
@@ -91,7 +91,7 @@ class SettingsEdit:
 
     def describe_replaced(self) -> str | None:
         """Return what the change would replace, if anything. `prepare` must have succeeded."""
-        text = self.path.read_bytes().decode().strip() if self.path.exists() else ""
+        text = self.path.read_bytes().decode("utf-8-sig").strip() if self.path.exists() else ""
         parse = tomllib.loads if self.path.suffix == ".toml" else json.loads
         return self.apply(parse(text)) if text else None
 

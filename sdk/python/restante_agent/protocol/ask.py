@@ -27,7 +27,7 @@ from restante_agent.errors import (
 )
 from restante_agent.messages import Exchange, Pause
 from restante_agent.protocol.calls import Calls
-from restante_agent.protocol.calls.base import Call
+from restante_agent.protocol.calls.base import Call, fetch_default_project
 from restante_agent.protocol.calls.requests import quote_segment
 from restante_agent.protocol.session import ApiSession
 
@@ -80,7 +80,7 @@ def ask(
         payload: A JSON object.
         capability: Create an assignment for any agent that has this capability.
         timeout: The seconds to wait, or None to wait forever. A failed last request is repeated once.
-        project: The default is the only project in which the client may publish.
+        project: The default is the only project of the client or the recipient.
         type: The default is the payload's ``type`` field, or else ``request``. Only with `to`.
         title: One line that names the event for people. Only with `to`.
         priority: From -100 to 100. Only with `to`.
@@ -146,7 +146,7 @@ def ask(
     )
     event = published.events[0]
     # The token of the publish also covers the receipt, even without the read scope.
-    project = project or session.shared.default_project
+    project = project or (yield from fetch_default_project(session, [question]))
     return (yield from waiter.follow(Receipt(event_id=event.event_id, status="pending"), project))
 
 

@@ -71,6 +71,7 @@ class SharedState:
     tokens: dict[str | None, Token] = field(default_factory=dict)
     server_version: str | None = None
     default_project: str | None = None
+    projects_by_recipient: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

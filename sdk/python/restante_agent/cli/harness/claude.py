@@ -267,19 +267,21 @@ class ClaudeCode(Harness):
         for name, server in self.mcp.local_servers.items():
             if is_command_denied(server, sources):
                 del servers[name]
+        servers = {self.mcp.written_names[name]: server for name, server in servers.items()}
         # Unlike --mcp-config, this works in safe mode, and reports failures.
         _send_request(process, "mcp_set_servers", servers=servers)
 
     def _confirm_servers(self, found: list[Record], run: Run, process: HarnessProcess) -> None:
         """End the run as an outage unless every MCP server is connected."""
-        states: Record = dict.fromkeys(self.servers, "refused by Claude Code's settings")
+        names = list(self.mcp.written_names.values()) if self.mcp else []
+        states: Record = dict.fromkeys(names, "refused by Claude Code's settings")
         for server in found:
             states[name := str(server.get("name"))] = server.get("status")
             if error := server.get("error"):  # The outage goes to the server, so it omits this.
                 log.warning(
                     "The MCP server %s failed: %.500r", name, process.hide_secrets(str(error))
                 )
-        if failed := [(name, states[name]) for name in self.servers if states[name] != "connected"]:
+        if failed := [(name, states[name]) for name in names if states[name] != "connected"]:
             run.note_unconnected(failed)
             run.has_ended = True
 

@@ -222,7 +222,11 @@ class Codex(Harness):
             return {}
         settings["mcp_servers"], secrets = self.mcp.convert_for_codex()
         for name, server in settings["mcp_servers"].items():
-            server.update(codex_rules.collect_server_limits(home, self.folder, name))
+            server.update(
+                codex_rules.collect_server_limits(
+                    home, self.folder, name, self.mcp.written_names[name]
+                )
+            )
         return secrets
 
     def _uses_command_rules(self) -> bool:

@@ -10,6 +10,7 @@ import os
 import re
 import tomllib
 from collections.abc import Iterator
+from itertools import product
 from pathlib import Path
 
 from restante_agent.cli.harness.base import find_repositories, get_setting, read_settings_file
@@ -119,10 +120,10 @@ def collect_search_limits(home: Path, folder: Path) -> Record:
     return {"tools.web_search.allowed_domains": allowed} if allowed else {"web_search": "disabled"}
 
 
-def collect_server_limits(home: Path, folder: Path, name: str) -> Record:
-    """Return the settings that restrict the tools of the MCP server with this name."""
+def collect_server_limits(home: Path, folder: Path, *names: str) -> Record:
+    """Return the settings that restrict the tools of the MCP server with these names."""
     limits: Record = {"disabled_tools": [], "tools": {}}
-    for path in list_settings_files(home, folder):
+    for path, name in product(list_settings_files(home, folder), dict.fromkeys(names)):
         servers = get_setting(read_settings_file(path, tomllib.loads), "mcp_servers", dict, path)
         server = get_setting(servers, name, dict, path)
         limits["disabled_tools"] += get_setting(server, "disabled_tools", list, path)

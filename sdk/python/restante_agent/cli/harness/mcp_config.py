@@ -28,7 +28,10 @@ CONNECT_SECONDS = 30
 _STDIO_FIELDS: Record = {"command": "", "args": [], "env": {}, "cwd": ""}
 _HTTP_FIELDS: Record = {"url": "", "headers": {}}
 _KINDS: dict[type, str] = {str: "a string", list: "a list of strings", dict: "an object of strings"}
-_VARIABLE = re.compile(r"\$\{(\w+)(?::-([^}]*))?\}")
+_SYNONYMS = {"serverUrl": "url", "httpUrl": "url", "transport": "type", "transportType": "type"}
+_ESSENTIAL_FIELD = re.compile(r"(?i).*tools|headersHelper|oauth|envFile|sandbox.*")
+"""Without such a field, a server would lack its credentials, or could do more than intended."""
+_VARIABLE = re.compile(r"\$\{(?:env:)?(\w+)(?::-([^}]*))?\}")
 _SECRET_URL = re.compile(
     r"//[^/]*@|[?&][^=]*(key|token|secret|auth|sig|pass|code)[^=]*=|//.*[/?].*[\w-]{24}",
     re.IGNORECASE,
@@ -42,48 +45,64 @@ class McpConfig:
 
     path: Path
     servers: dict[str, Record] = field(default_factory=dict)
+    """By the name in their tools' names, which has only letters, digits, - and _."""
+    written_names: dict[str, str] = field(default_factory=dict)
+    """Each server's name in the file, which the harness's own rules refer to."""
     variables: set[str] = field(default_factory=set)
     """The names of the environment variables that the file uses."""
 
     @classmethod
     def read(cls, path: Path) -> Self:
-        """Read a file. Raises ConfigurationError if any part of it could not be applied."""
+        """Read a file. Raises ConfigurationError if a server could not run as intended."""
         config = cls(path.absolute())
         try:
-            content = json.loads(path.read_bytes())
+            content = json.loads(path.read_bytes(), parse_int=str, parse_float=str)
         except (OSError, ValueError, RecursionError) as error:
             raise ConfigurationError(
                 f"Cannot read --mcp-config {path} as JSON ({error}). Repair the file."
             ) from error
-        entries = content.get("mcpServers") if isinstance(content, dict) else None
+        entries = isinstance(content, dict) and content.get("mcpServers", content.get("servers"))
         if not entries or not isinstance(entries, dict):
             raise ConfigurationError(
                 f"--mcp-config {path} has no servers. List them in an object named `mcpServers`."
             )
-        config.servers = {name: config._parse(name, entry) for name, entry in entries.items()}
+        for written, entry in entries.items():
+            if isinstance(entry, dict) and (entry.get("disabled") or entry.get("enabled") is False):
+                continue
+            if (name := re.sub(r"(?a)[^\w-]", "_", written)) in ("", *config.servers):
+                raise config._build_error(written, "needs a distinct name. Rename it.")
+            config.servers[name] = config._parse(written, entry if isinstance(entry, dict) else {})
+            config.written_names[name] = written
         return config
 
     def _build_error(self, name: str, problem: str) -> ConfigurationError:
         return ConfigurationError(f"The server {name!r} in --mcp-config {self.path} {problem}")
 
-    def _parse(self, name: str, entry: object) -> Record:
-        if not re.fullmatch(r"[\w-]+", name, re.ASCII):
-            raise self._build_error(name, "needs a name of only letters, digits, - and _.")
-        if not isinstance(entry, dict) or not (entry.get("command") or entry.get("url")):
+    def _parse(self, name: str, entry: Record) -> Record:
+        entry = {_SYNONYMS.get(key, key): value for key, value in entry.items() if value}
+        if not (entry.get("command") or entry.get("url")):
             raise self._build_error(name, "needs either `command` or `url`.")
         defaults = _HTTP_FIELDS if entry.get("url") else _STDIO_FIELDS
-        types = ("http", "streamable-http", "sse") if entry.get("url") else ("stdio",)
-        if (kind := entry.get("type", types[0])) not in types:
+        types = ("http", "sse") if entry.get("url") else ("stdio",)
+        kind = (
+            re.sub("streamable[-_]?|local|remote", "", str(entry.get("type", "")).lower())
+            or types[0]
+        )
+        if kind not in types:
             raise self._build_error(name, f"has an unsupported `type`. Use {types[0]}.")
-        if unknown := sorted(entry.keys() - {"type", "description", *defaults}):
-            remedy = f"Use only type, {', '.join(defaults)}."
-            raise self._build_error(name, f"has the unsupported field {unknown[0]!r}. {remedy}")
-        server = {"type": kind.removeprefix("streamable-")}
+        for key in sorted(entry.keys() - {"type", "description", "enabled", *defaults}):
+            if _ESSENTIAL_FIELD.fullmatch(key) and entry[key] != ["*"]:
+                remedy = (
+                    f"Use only {', '.join(defaults)}, and limit tools in the harness's settings."
+                )
+                raise self._build_error(name, f"has the unsupported field {key!r}. {remedy}")
+            log.warning("Ignoring the field %r of the MCP server %r.", key, name)
+        server: Record = {"type": kind}
         for key, default in defaults.items():
             value = entry.get(key, default)
             texts: Any = value.values() if isinstance(value, dict) else value
             if type(value) is not type(default) or not all(
-                isinstance(text, str) and "\0" not in text for text in texts
+                isinstance(text, str | bool) and "\0" not in str(text) for text in texts
             ):
                 raise self._build_error(name, f"needs {_KINDS[type(default)]} in `{key}`.")
             server[key] = self._expand(name, value)
@@ -105,7 +124,7 @@ class McpConfig:
             return {key: self._expand(name, text) for key, text in value.items()}
         if isinstance(value, list):
             return [self._expand(name, text) for text in value]
-        return _VARIABLE.sub(look_up, value)
+        return json.dumps(value) if isinstance(value, bool) else _VARIABLE.sub(look_up, value)
 
     @property
     def local_servers(self) -> dict[str, Record]:

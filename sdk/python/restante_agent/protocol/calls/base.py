@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Generic, TypeVar
 
 from restante_agent.api_types.decoding import decode
+from restante_agent.api_types.publishing import DirectoryEntry, Publication
 from restante_agent.errors import (
     ApiError,
     InvalidScope,
@@ -40,6 +41,7 @@ class Call(Generic[T]):
             proves that it succeeded, or None.
         next_page: Given the result so far, returns the call for the next page, or None.
         in_project: Set if the request lacks a project. Builds the call for the default project.
+        publications: With `in_project`: the events, whose recipients can decide the project.
         needs_publish_scopes: The token must cover all projects in which the client may publish.
         accepts_read_scope: With `needs_publish_scopes`: the default token will do if there are none.
 
@@ -50,13 +52,14 @@ class Call(Generic[T]):
     recover: Callable[[ApiError], T | None] | None = None
     next_page: Callable[[T], Call[T] | None] | None = None
     in_project: Callable[[str], Call[T]] | None = None
+    publications: Sequence[Publication] = ()
     needs_publish_scopes: bool = False
     accepts_read_scope: bool = False
 
     def exchange(self, session: ApiSession) -> Exchange[T]:
         """Send the request, follow its pages, and return the parsed result."""
         if self.in_project is not None:
-            project = yield from _fetch_default_project(session)
+            project = yield from fetch_default_project(session, self.publications)
             return (yield from self.in_project(project).exchange(session))
         call, scope = self, self.request.scope
         if self.needs_publish_scopes and session.requests_scopes:
@@ -163,19 +166,36 @@ def list_all(request: Request, name: str, kind: type[T]) -> Call[tuple[T, ...]]:
     return page_after((), None)
 
 
-def _fetch_default_project(session: ApiSession) -> Exchange[str]:
-    """Return the only project in which the client may publish. The server is asked only once."""
-    if session.shared.default_project is None:
-        projects = yield from _fetch_publishable_projects(
-            session, "The event does not name a project."
-        )
-        if len(projects) > 1:
-            raise ProjectRequired(
-                f"The event does not name a project, and {session.credentials.principal_id} is "
-                f"allowed to publish in several projects: {', '.join(projects[:10])}."
-            )
-        session.shared.default_project = projects[0]
-    return session.shared.default_project
+def fetch_default_project(
+    session: ApiSession, publications: Sequence[Publication]
+) -> Exchange[str]:
+    """Return the client's only project, or else the only one of the recipients. It is cached."""
+    shared = session.shared
+    names = [name for item in publications if item.project is None for name in item.recipients]
+
+    def find_cached() -> str | None:
+        found = set(map(shared.projects_by_recipient.get, names))
+        return shared.default_project or (found.pop() if len(found) == 1 else None)
+
+    if project := find_cached():
+        return project
+    projects = yield from _fetch_publishable_projects(session, "The event does not name a project.")
+    if len(projects) == 1:
+        shared.default_project = projects[0]
+    elif names:
+        directory = list_all(build_get("/api/v1/agents"), "agents", DirectoryEntry)
+        shared.projects_by_recipient = {
+            name: agent.projects[0]
+            for agent in (yield from with_publish_scope(directory, None).exchange(session))
+            for name in (agent.name, agent.agent_id)
+            if len(agent.projects) == 1
+        }
+    if project := find_cached():
+        return project
+    raise ProjectRequired(
+        f"The event does not name a project, and {session.credentials.principal_id} is "
+        f"allowed to publish in several projects: {', '.join(projects[:10])}."
+    )
 
 
 def _fetch_publishable_projects(session: ApiSession, reason: str) -> Exchange[tuple[str, ...]]:

@@ -330,7 +330,12 @@ class LeaseCalls(CallBuilder):
             )
 
         parse = build_parser(TurnResult, replayed=is_replayed)
-        return Call(request, parse, in_project=in_project if lacks_project(publications) else None)
+        return Call(
+            request,
+            parse,
+            in_project=in_project if lacks_project(publications) else None,
+            publications=publications,
+        )
 
     def _probe_request(self) -> Request:
         """Return an empty settlement. Unlike a renewal, it cannot change the length of a lease."""

@@ -188,7 +188,11 @@ def _publish(
     call = build(publications)
     if not lacks_project(publications):
         return call
-    return replace(call, in_project=lambda project: build(fill_in_project(publications, project)))
+    return replace(
+        call,
+        in_project=lambda project: build(fill_in_project(publications, project)),
+        publications=publications,
+    )
 
 
 def fill_in_project(publications: Sequence[Publication], project: str) -> list[Publication]:

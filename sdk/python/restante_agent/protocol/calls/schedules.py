@@ -69,6 +69,7 @@ class ScheduleCalls(CallBuilder):
                 replace(request, body=body, scope=get_publish_scope(project)),
                 build_parser(CreatedSchedule),
                 in_project=build if project is None else None,
+                publications=[publication],
             )
 
         return build(publication.project)
@@ -110,7 +111,12 @@ class ScheduleCalls(CallBuilder):
             call = _patch(
                 schedule_id, slug, **timing, event=replace(publication, project=slug).as_json()
             )
-            return replace(call, needs_publish_scopes=False, in_project=None if slug else build)
+            return replace(
+                call,
+                needs_publish_scopes=False,
+                in_project=None if slug else build,
+                publications=[publication],
+            )
 
         return build(project)
 

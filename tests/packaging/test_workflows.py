@@ -1,0 +1,20 @@
+"""Check the GitHub workflows and their shell commands with actionlint."""
+
+from __future__ import annotations
+
+import subprocess
+
+from testkit import conda
+from testkit.unavailable import skip_if_unavailable
+from tests.docs.pages import ROOT
+
+
+def test_actionlint_accepts_the_workflows() -> None:
+    programs = skip_if_unavailable(lambda: conda.install("actionlint"))
+    workflows = sorted(ROOT.glob(".github/workflows/*.yml"))
+    assert workflows
+    argv = [programs / "actionlint", f"-shellcheck={programs}/shellcheck", *workflows]
+    done = subprocess.run(
+        list(map(str, argv)), cwd=ROOT, capture_output=True, text=True, check=False
+    )
+    assert (done.returncode, done.stdout + done.stderr) == (0, "")
